@@ -1,22 +1,22 @@
 """Runs transcripts: interleavings that a reader can review without Python.
 
-A transcript is a text of blocks. A block is some commands, a line of dashes, and what they caused, up to an empty line.
+A transcript is a sequence of blocks. A block has commands, a line of dashes and their output, and ends at a blank line.
 Lines that begin with # are comments.
 
-    submit 1 append k y          node 1 is asked by a client; `if` gives a condition: put k x if 0, cas k new if old;
-                                 `until 2000` an expiry (milliseconds);
-                                 several operations, separated by semicolons, reach it in one turn
-    deliver 1>2                  the oldest frame on that link arrives; `deliver 1>2 Accept` the oldest that has one
-    deliver *                    all that is in flight arrives, and what that causes stays in flight
-    duplicate 1>2                it arrives, and stays in flight all the same; `drop 1>2` it never arrives
-    commit 1                     the node's disk finishes the oldest row that it was given; `commit *` all of them
-    crash 1                      with nothing more on its disk; `crash 1 keeping 1` with one more row
+    submit 1 append k y          submit to node 1; `if` adds a condition: put k x if 0, cas k new if old;
+                                 `until 2000` adds an expiry in milliseconds;
+                                 operations separated by semicolons arrive in one iteration
+    deliver 1>2                  deliver the link's oldest frame; `deliver 1>2 Accept`: the oldest with an Accept
+    deliver *                    deliver every frame in flight, but not the replies
+    duplicate 1>2                deliver the frame and keep a copy in flight; `drop 1>2`: lose it
+    commit 1                     commit the node's oldest queued row; `commit *`: all rows of all nodes
+    crash 1                      crash and lose the queued rows; `crash 1 keeping 1`: commit one of them first
     restart 1, load 1, checkpoint 1
-    forget 1 a                   the node, as the key's home, has its tombstone forgotten
-    clock 1 2000                 the node's wall clock shows so many milliseconds; `clock * 2000` everybody's
-    pass 0.1                     so many seconds, for everybody
-    settle                       everything works and time passes until nothing happens any more
-    holds                        what every acceptor has on its disk of each key that was named
+    forget 1 a                   start collecting the key's tombstone at node 1, its home
+    clock 1 2000                 set the node's wall clock, in milliseconds; `clock * 2000`: on all nodes
+    pass 0.1                     advance time by this many seconds on all nodes
+    settle                       run without faults until the cluster is idle
+    holds                        print each acceptor's durable state for every key used so far
 """
 
 from collections.abc import Callable
@@ -138,7 +138,11 @@ class Transcript(Player):
         for packet in self.cluster.packets:
             if (packet.source, packet.target) == (source, target) and (
                 kind is None
-                or any(said["kind"] == kind for message in _messages(packet) for said in describe.message(message))
+                or any(
+                    description["kind"] == kind
+                    for message in _messages(packet)
+                    for description in describe.message(message)
+                )
             ):
                 return packet
         raise AssertionError(f"nothing of that kind is in flight on {link}: {kind}")
@@ -181,8 +185,8 @@ class Transcript(Player):
                 self._packets.add(packet)
                 if not self._quiet:
                     for message in _messages(packet):
-                        for said in describe.message(message):
-                            self.lines.append(f"{packet.source}>{packet.target} {_words(said)}")
+                        for description in describe.message(message):
+                            self.lines.append(f"{packet.source}>{packet.target} {_words(description)}")
         for operation, result in self.cluster.answers[self._shown :]:
             self.lines.append(f"answer {name_of(operation)}: {_answer(result)}")
         self._shown = len(self.cluster.answers)
@@ -194,9 +198,11 @@ def _messages(packet: Packet) -> list[Message]:
     return [paxos.CODEC.decode(message) for message in encoded]
 
 
-def _words(said: dict[str, Any]) -> str:
-    fields = [f"{name}={_show(value)}" for name, value in said.items() if name not in ("kind", "batch", "index", "key")]
-    return " ".join([said["kind"], *([said["key"]] if "key" in said else []), *fields])
+def _words(description: dict[str, Any]) -> str:
+    fields = [
+        f"{name}={_show(value)}" for name, value in description.items() if name not in ("kind", "batch", "index", "key")
+    ]
+    return " ".join([description["kind"], *([description["key"]] if "key" in description else []), *fields])
 
 
 def _show(value: Any) -> str:
@@ -225,7 +231,7 @@ def _answer(result: Result) -> str:
 
 
 def _version(text: str) -> int:
-    """`3.1/2` as a number; 0 for absent."""
+    """Parse a version such as `3.1/2`, or `0` for an absent key."""
     if text == "0":
         return 0
     ballot, step = text.split("/")
