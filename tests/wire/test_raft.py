@@ -78,7 +78,7 @@ everything = st.one_of(
 
 
 def fields(value: Any) -> Any:
-    """A message as plain data, without the bytes that it carries along."""
+    """A message as plain data, without its cached encoding."""
     if isinstance(value, (list, tuple)):
         return [fields(item) for item in value]
     if isinstance(value, Batch):
