@@ -66,9 +66,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """Fail the report rather than the call that starts the process, whose caller may catch the error or hang."""
     report = yield
     # A fixture counts even if an earlier test set it up, so that the result does not depend on which tests run.
-    for name in getattr(item, "fixturenames", ()):
-        if command := _process_fixtures.get((item.path, name)):
-            _started.append(command)
+    commands = (_process_fixtures.get((item.path, name)) for name in getattr(item, "fixturenames", ()))
+    _started.extend(filter(None, commands))
     # Teardown is exempt, because the last test of a file or session also tears down the fixtures of other tests.
     if _started and report.passed and report.when != "teardown" and not any(map(item.get_closest_marker, _MARKERS)):
         report.outcome = "failed"
