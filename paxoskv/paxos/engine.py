@@ -178,6 +178,7 @@ class PaxosEngine:
         self.publisher = Publisher(self.context)
         self.subscriber = Subscriber(self.context, self.detector)
         # Components that only hold messages come first. They must drop stale ones before the others send new ones.
+        # The proposer precedes the intake, so that writes that a new map releases find their key's new replicas.
         self._components: list[Component] = [
             self.durability,
             self.fence,

@@ -8,6 +8,7 @@ from harness.cluster import Cluster
 
 from paxoskv.core import operations
 from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -351,6 +352,17 @@ def test_the_load_timeout_is_extended_while_the_disk_makes_progress() -> None:
     assert len(engine.intake.parked) == 2
     engine.tick(0.056)
     assert not engine.intake.parked
+
+
+def test_a_write_whose_deadline_passes_while_its_record_loads_is_refused() -> None:
+    engine = alone()
+    late = Operation(operations.PUT, KEY, b"late", deadline=0.005)
+    engine.submit([late], 0.0)
+    engine.take_effects()
+    engine.tick(0.056)
+    effects = engine.take_effects()
+    assert [(operation, result.status) for operation, result in effects.answers] == [(late, Unavailable.status)]
+    assert not effects.sends
 
 
 def test_throttling_large_prepares_is_not_quadratic(monkeypatch: pytest.MonkeyPatch) -> None:

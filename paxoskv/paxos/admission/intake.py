@@ -7,7 +7,9 @@ one key stay in order.
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from paxoskv.core import errors
 from paxoskv.core.operations import GET, Operation
+from paxoskv.core.results import Result
 from paxoskv.paxos.admission.large_values import Window
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
@@ -16,6 +18,9 @@ from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.records import Record, Records
 
 _NEVER: Final = float("inf")
+_NOT_LOADED: Final = Result(
+    errors.Unavailable.status, b"the node's disk did not return the key in time; nothing was changed, try again", 0
+)
 
 
 class _Parked:
@@ -165,6 +170,9 @@ class Intake(Component):
         for operation in parked.operations:
             if operation.kind == GET:
                 self._reader.submit(operation, False)
+            elif operation.deadline <= self._context.now:
+                self._proposer.counters["timeouts"] += 1
+                self._context.answer(operation, _NOT_LOADED)
             else:
                 # The key may be known to be new by now.
                 self._proposer.submit(operation, records.get(key) if self._context.is_local(key) else None)
