@@ -97,6 +97,7 @@ class MemberCalls:
     async def _begin(self, change: wire.Remove | wire.Replace | wire.SetReplicas, dry_run: bool) -> ClusterMap:
         """Begin a change. One that removes a lost joiner first aborts the move, which may be waiting for that node."""
         planner: Planner
+        candidate: wire.Candidate | None = None
         if isinstance(change, wire.Remove):
             planner = partial(move_plan.without_nodes, nodes=change.nodes)
             if self._must_abort(change.nodes, dry_run):
@@ -113,7 +114,10 @@ class MemberCalls:
             if self._must_abort((change.node,), dry_run):
                 return await self._replace_joiner(change.node, candidate)
             planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
-        await self._members.wait_for_quorums(planner)
+        if self._members.lacks_quorum(planner):
+            await self._members.wait_for_quorums(planner)
+            if candidate is not None:
+                await _check_reachable(self._context, candidate)  # The standby may have stopped meanwhile.
         if dry_run:
             return self._members.preview(planner) or self._context.cluster_map
         return await self._members.begin(planner)

@@ -5,7 +5,6 @@ contains it.
 """
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -131,16 +130,21 @@ class Members:
             if progress.purging:
                 raise Busy(f"node {node} is still deleting the keys that it gave away")
 
-    async def wait_for_quorums(self, planner: Planner) -> None:
-        """If a change lacks a quorum, give the missing members a moment to reconnect. Raises BadRequest and Busy."""
-        with contextlib.suppress(move_plan.NoQuorum):
+    def lacks_quorum(self, planner: Planner) -> bool:
+        """Whether a change needs a member that is unreachable. Raises BadRequest and Busy."""
+        try:
             self.preview(planner)
-            return
+        except move_plan.NoQuorum:
+            return True
+        return False
+
+    async def wait_for_quorums(self, planner: Planner) -> None:
+        """Give the members that a change needs a moment to reconnect. Raises BadRequest and Busy."""
         for link in self._peers.member_links().values():
             if not link.up:
                 link.wake()
         deadline = self._context.now() + _RECONNECT_S_MAX
-        while self._peers.missing_voters() and self._context.now() < deadline:  # noqa: ASYNC110
+        while self.lacks_quorum(planner) and self._context.now() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
 
     async def begin(self, planner: Planner) -> ClusterMap:

@@ -95,6 +95,32 @@ def test_a_node_is_replaced_as_soon_as_it_is_ready_after_a_restart():
     run(script, replicas=1)
 
 
+def test_a_standby_that_stops_during_the_wait_is_not_admitted():
+    async def script(cluster, kv):
+        standby = cluster.add_joiner(standby=True)
+        await kill(cluster.servers[2])
+        replacing = asyncio.create_task(members.begin_change(kv, Replace(3, standby.peer_address), False))
+        await asyncio.sleep(0.3)
+        await kill(standby)
+        await start(cluster, cluster.servers[2])
+        with pytest.raises(Unavailable, match="the cluster cannot reach"):
+            await replacing
+        assert cluster.map.epoch == 0
+
+    run(script, replicas=1)
+
+
+def test_the_wait_ends_with_a_quorum_although_another_node_stays_down():
+    async def script(cluster, kv):
+        await kill(cluster.servers[2])
+        await kill(cluster.servers[1])
+        await start(cluster, cluster.servers[1])
+        async with asyncio.timeout(1):
+            await apply(kv, Remove((3,)), dry_run=True)
+
+    run(script)
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("seconds", [14, 15, 16, 17, 18])
 def test_a_change_is_accepted_as_soon_as_a_long_partition_has_healed(seconds):
