@@ -1,6 +1,7 @@
 """The simulator's adapter for an engine: how to build it, check its invariants and trace it."""
 
 import random
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -8,6 +9,7 @@ from typing import Any, Protocol
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects, Engine
+from paxoskv.core.operations import Operation
 from paxoskv.sim.engine.disk import Disk
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.wire import peer
@@ -36,6 +38,17 @@ class Watch(Protocol):
         """Called when all rows up to `sequence` are durable."""
 
 
+class Specification(Protocol):
+    """Compares a run with a reference implementation. The mode's `Watch` passes it the other events."""
+
+    violation: str
+    """The first difference, or empty."""
+    counts: Counter[str]
+
+    def submitted(self, node: int, operation: Operation) -> None:
+        """Called when a client's operation on one key reaches a node."""
+
+
 @dataclass(frozen=True, slots=True)
 class Mode:
     """The adapter for one engine type. It is stateful, so each run needs its own."""
@@ -60,3 +73,4 @@ class Mode:
     """Whether an idle engine has no timer set. False for engines that send heartbeats."""
     describe_node: Callable[[Engine[Any]], dict[str, Any]] = lambda engine: {}
     """Returns the trace fields of an engine's node-wide state."""
+    specification: Specification | None = None

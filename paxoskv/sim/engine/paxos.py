@@ -3,6 +3,7 @@
 import random
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from paxoskv.core.cluster.map import ClusterMap
@@ -12,19 +13,21 @@ from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Proposals
-from paxoskv.paxos.records import Records
+from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import is_tombstone
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
 from paxoskv.sim.engine.join_invariants import JoinInvariants
 from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
 from paxoskv.sim.engine.paxos_invariants import RecoveryCheck, SyncInvariant
+from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.wire import paxos
 
 
 def mode() -> Mode:
     """Build the Paxos mode for one simulation run."""
-    watch = _Watch()
+    refinement = Refinement()
+    watch = _Watch(refinement)
     return Mode(
         paxos.CODEC,
         watch.build,
@@ -36,6 +39,7 @@ def mode() -> Mode:
         describe.message,
         _describe_state,
         quiet=True,
+        specification=refinement,
     )
 
 
@@ -68,13 +72,15 @@ def _build(
 
 
 class _Watch:
-    """Runs the invariant checks, and checks A3 across nodes: a version never carries two registers.
+    """Runs the refinement and invariant checks, and checks A3 across nodes: a version never carries two registers.
 
     A vote lost in a crash before it was committed or sent does not count, since an initial ballot then reuses its
     version.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, refinement: Refinement) -> None:
+        self._refinement = refinement
+        self._disks: dict[int, Disk] = {}
         self._registers: dict[tuple[bytes, int], bytes] = {}
         self._queued: dict[int, list[tuple[int, Sequence[Any]]]] = defaultdict(list)
         """Uncommitted rows by node: (sequence number, messages)."""
@@ -87,17 +93,20 @@ class _Watch:
     ) -> PaxosEngine:
         """Build an engine, and remember its disk."""
         if node not in self._recoveries:
+            self._disks[node] = disk
             self._recoveries[node] = RecoveryCheck(disk, first_map)
         return _build(node, disk, first_map, rng, configuration)
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
+        self._refinement.started(node, engine.cluster_map, partial(_recovered, engine, self._disks[node]))
         self._syncs.record_start(node)
         for _, journal in self._queued.pop(node, []):
             self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.
 
     def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
+        self._refinement.check_iteration(node, effects)
         self._joins.check(engine, effects.journal)
         self._recoveries[node].check(engine)
         if engine.context.epoch:
@@ -109,6 +118,7 @@ class _Watch:
         self._queued[node].append((sequence, journal))
 
     def committed(self, node: int, sequence: int) -> None:
+        self._refinement.committed(node, sequence)
         queued = self._queued[node]
         while queued and queued[0][0] <= sequence:
             journal = queued.pop(0)[1]
@@ -126,11 +136,19 @@ class _Watch:
                     assert known == encoded, f"(A3) version {version} of {key!r} carries two registers"
 
 
-def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> tuple[int, bytes]:
+def _record(engine: Engine[Any], stored: bytes | None, key: bytes) -> Record:
     assert isinstance(engine, PaxosEngine)
     record = engine.records.resident.get(key)
-    if record is None:
-        record = Records(0).admit(key, stored)
+    return Records(0).admit(key, stored) if record is None else record
+
+
+def _recovered(engine: Engine[Any], disk: Disk, key: bytes) -> tuple[int, int, bytes]:
+    record = _record(engine, disk.records.get(key), key)
+    return record.promised, record.accepted, record.register
+
+
+def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> tuple[int, bytes]:
+    record = _record(engine, stored, key)
     return record.accepted, record.register
 
 

@@ -297,6 +297,8 @@ class Replica:
             self._scans.append(operation)
         else:
             self._operations.append(operation)
+            if self._mode.specification is not None:
+                self._mode.specification.submitted(self.number, operation)
         self._schedule()
         return True
 

@@ -81,7 +81,7 @@ def simulate(configuration: Configuration, trace: Trace | None = None) -> Report
     outcome = simulation.run()
     failure, undecided = outcome.failure, 0
     proof: list[int] = []
-    if failure is None:
+    if failure is None or failure.kind == "refinement":  # A wrong result is the more convincing report.
         illegal, proof, undecided = history.judge(outcome.calls)
         if illegal:
             failure = Failure("illegal", illegal)

@@ -34,7 +34,7 @@ _LEADER_S_MAX: Final = 30.0
 
 
 class Failure(NamedTuple):
-    """A violated property. `kind` is assertion, exception, illegal (not linearizable) or liveness."""
+    """A violated property. `kind` is assertion, exception, illegal (not linearizable), liveness or refinement."""
 
     kind: str
     message: str
@@ -104,6 +104,9 @@ class Simulation:
             # Engines must not raise: a real node would crash, possibly again after every restart.
             frame = traceback.extract_tb(error.__traceback__)[-1]
             failure = Failure("exception", f"{type(error).__name__}: {error} ({_location(frame)})")
+        specification = self._mode.specification
+        if failure is None and specification is not None and specification.violation:
+            failure = Failure("refinement", specification.violation)
         return Outcome(
             self.configuration,
             failure,
@@ -123,6 +126,8 @@ class Simulation:
         marks.update({name: count - probed[name] for name, count in probe_counts(self.configuration.mode).items()})
         marks.update(self._moves.marks)
         marks.update(self._caller.retries.marks)
+        if self._mode.specification is not None:
+            marks.update({f"reference: {name}": count for name, count in self._mode.specification.counts.items()})
         for replica in self._members.everybody.values():
             marks.update(replica.marks())
         return marks

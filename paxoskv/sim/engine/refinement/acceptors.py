@@ -1,0 +1,165 @@
+"""A reference acceptor for each key of one node, fed with the requests in the node's journal.
+
+The engine journals every request that changes its state, so these acceptors vote as it should have. A request that it
+ignores is never journaled, and counts as a lost message. The reference never deletes or copies a vote, so the floor,
+tombstone collection, moves and restarts are extensions, each with its own condition here.
+"""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from paxoskv.core.result_table import ResultTable
+from paxoskv.core.slots import key_slot
+from paxoskv.paxos.messages import GcRequest, MapState, Message, Proposals, Purged, SyncPage
+from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Acceptor, Ballot, Refusal, Version, Vote
+from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_version
+from paxoskv.sim.engine.refinement.tree import Promise, Tree
+
+Recovered = Callable[[bytes], tuple[int, int, bytes]]
+"""Returns a key's promise, accepted version and register on a node that has just restarted."""
+
+
+class Acceptors:
+    """One node's reference acceptors. Their promises and votes reach the trees only once they are durable (D1)."""
+
+    def __init__(self, node: int, epoch: int, tree_of: Callable[[bytes], Tree], counts: Counter[str]) -> None:
+        self._node = node
+        self._tree_of = tree_of
+        self._counts = counts
+        self._acceptors: dict[bytes, Acceptor] = defaultdict(Acceptor)
+        self._floor, self._time_floor = NO_VOTE.version, 0
+        self._uncommitted: deque[tuple[int, Callable[[], None]]] = deque()
+        """Journal sequence numbers, each with an update of the durable state below."""
+        self._sequence = 0
+        self._durable: dict[bytes, tuple[Ballot, Vote]] = {}
+        self._durable_floors = (self._floor, self._time_floor)
+        self._epoch = epoch
+        self._stale_slots = 0
+
+    def apply(self, sequence: int, journal: Iterable[Message]) -> None:
+        """Apply one journal row."""
+        self._sequence = sequence
+        for entry in journal:
+            if isinstance(entry, Proposals):
+                self._vote(entry)
+            elif isinstance(entry, GcRequest):
+                self._collect(entry)
+            elif isinstance(entry, SyncPage):
+                self._adopt(entry)
+            elif isinstance(entry, Purged):
+                self._purge(entry)
+            elif isinstance(entry, MapState):
+                self._uncommitted.append((sequence, partial(self._install, entry)))
+
+    def commit(self, sequence: int) -> None:
+        """Make the rows up to `sequence` durable."""
+        while self._uncommitted and self._uncommitted[0][0] <= sequence:
+            self._uncommitted.popleft()[1]()
+
+    def _vote(self, request: Proposals) -> None:
+        if request.epoch != self._epoch:
+            raise RefinementError(f"(M2) node {self._node} votes in epoch {request.epoch} with map {self._epoch}")
+        for key, packed in zip(request.prepare_keys, request.prepare_ballots, strict=True):
+            acceptor, ballot = self._acceptors[key], to_ballot(packed)
+            if self._is_below_floor(acceptor, Version(ballot, 0)):
+                continue
+            reply = acceptor.prepare(ballot)
+            if not isinstance(reply, Refusal):
+                self._counts["promises checked"] += 1
+                self._save(key, Promise(reply, self._floor, self._time_floor))
+        for key, packed, encoded in zip(
+            request.accept_keys, request.accept_versions, request.accept_registers, strict=True
+        ):
+            acceptor, proposal = self._acceptors[key], self._tree_of(key).vote_for(packed, encoded)
+            if self._is_below_floor(acceptor, proposal.version):
+                continue
+            before = acceptor.vote
+            acceptor.accept(proposal)
+            if acceptor.vote is not before:
+                self._counts["votes checked"] += 1
+                self._save(key)
+
+    def _is_below_floor(self, acceptor: Acceptor, version: Version) -> bool:
+        """The floor stands in for the promises of dropped records."""
+        return acceptor.promised == NO_BALLOT and version <= self._floor
+
+    def _collect(self, request: GcRequest) -> None:
+        """Extension: a tombstone with no later promise may be replaced by the floor and the time floor (R10)."""
+        for key, version in zip(request.keys, map(to_version, request.versions), strict=True):
+            tree, acceptor = self._tree_of(key), self._acceptors.pop(key, Acceptor())
+            value = acceptor.vote.register.value
+            if (acceptor.promised, acceptor.vote.version) != (version.ballot, version) or value.data is not None:
+                raise tree.error(f"node {self._node} drops {show(version)}, but holds a value or a later promise")
+            self._counts["tombstones collected"] += 1
+            tree.collected.add(version)
+            self._save(key)
+            self._raise_floors(version, ResultTable(value.table).highest_timestamp())
+
+    def _adopt(self, page: SyncPage) -> None:
+        """Extension: a move may copy any promise, and a vote that a majority of the old replicas holds (M5)."""
+        for key, promised, packed, encoded in zip(page.keys, page.promised, page.versions, page.registers, strict=True):
+            tree, acceptor = self._tree_of(key), self._acceptors[key]
+            acceptor.prepare(to_ballot(promised))
+            if to_version(packed) > acceptor.vote.version:
+                acceptor.vote = tree.vote_for(packed, encoded)
+                if not tree.is_held_by_old_replicas(acceptor.vote.version, page.epoch):
+                    raise tree.error(f"(M5) node {self._node} copies {show(acceptor.vote.version)} from a minority")
+                self._counts["votes copied"] += 1
+            self._save(key)
+        self._raise_floors(to_version(page.floor), page.time_floor)
+
+    def _purge(self, page: Purged) -> None:
+        """Extension: a node may forget the keys of slots that its durable map says it has left (M8)."""
+        for key in page.keys:
+            if not self._is_stale(key):
+                raise self._tree_of(key).error(f"(M8) node {self._node} purges a key that it still replicates")
+            self._counts["records purged"] += 1
+            self._acceptors.pop(key, None)
+            self._save(key)
+
+    def restart(self, trees: Iterable[Tree], recovered: Recovered) -> None:
+        """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them."""
+        self._uncommitted.clear()
+        self._floor, self._time_floor = self._durable_floors
+        for tree in trees:
+            packed_ballot, packed, encoded = recovered(tree.key)
+            promised, vote = to_ballot(packed_ballot), tree.vote_for(packed, encoded) if packed else NO_VOTE
+            durable = self._durable.get(tree.key, (NO_BALLOT, NO_VOTE))
+            if (promised < durable[0] or vote.version < durable[1].version) and not self._is_stale(tree.key):
+                raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
+            self._acceptors[tree.key] = Acceptor(promised, vote)
+            self._store(tree.key, promised, vote, None)
+            self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
+            tree.forget_unsent(self._node)
+
+    # Durable state.
+
+    def _save(self, key: bytes, promise: Promise | None = None) -> None:
+        acceptor = self._acceptors[key]
+        self._uncommitted.append((self._sequence, partial(self._store, key, acceptor.promised, acceptor.vote, promise)))
+
+    def _store(self, key: bytes, promised: Ballot, vote: Vote, promise: Promise | None) -> None:
+        self._durable[key] = (promised, vote)
+        if promise is not None:
+            self._tree_of(key).promises[promised, self._epoch][self._node] = promise
+        elif vote is not NO_VOTE and not self._is_stale(key):
+            self._tree_of(key).record_vote(self._node, self._epoch, vote)
+
+    def _raise_floors(self, floor: Version, time_floor: int) -> None:
+        self._floor, self._time_floor = max(self._floor, floor), max(self._time_floor, time_floor)
+        self._uncommitted.append((self._sequence, partial(self._store_floors, self._floor, self._time_floor)))
+
+    def _store_floors(self, floor: Version, time_floor: int) -> None:
+        self._durable_floors = (floor, time_floor)
+
+    def _install(self, state: MapState) -> None:
+        """Enter the map's epoch. The votes that the node keeps now count in that epoch's quorums."""
+        is_new = state.epoch != self._epoch
+        self._epoch, self._stale_slots = state.epoch, int.from_bytes(state.stale_slots, "little")
+        if is_new:
+            for key, (promised, vote) in self._durable.items():
+                self._store(key, promised, vote, None)
+
+    def _is_stale(self, key: bytes) -> bool:
+        return bool(self._stale_slots and self._stale_slots >> key_slot(key) & 1)

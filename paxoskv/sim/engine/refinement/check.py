@@ -1,0 +1,174 @@
+"""Observes the engines of one run through their requests, messages, journals and answers. It changes nothing."""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.engine import Effects
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.paxos.messages import Accepted, MapState, Message, Promised, Proposals, Reads, Versions
+from paxoskv.paxos.reference import Version
+from paxoskv.sim.engine.refinement.acceptors import Acceptors, Recovered
+from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_version
+from paxoskv.sim.engine.refinement.tree import Proposal, Tree
+
+
+class Refinement:
+    """Records the first violation instead of raising it, so that the run can go on to show its effect on clients."""
+
+    def __init__(self) -> None:
+        self.violation = ""
+        self.counts: Counter[str] = Counter()
+        """How often each check, extension and exemption has applied."""
+        self._placements: dict[int, Placement] = {}
+        self._trees: dict[bytes, Tree] = {}
+        self._acceptors: dict[int, Acceptors] = {}
+        self._prepares: dict[tuple[int, int, int], Proposals] = {}
+        """Requests by sender, recipient and number, like the next two."""
+        self._accepts: dict[tuple[int, int, int], Proposals] = {}
+        """A retransmission replaces its original. It omits the keys whose votes the sender no longer counts."""
+        self._reads: dict[tuple[int, int, int], Reads] = {}
+        self._heads: dict[Operation, Proposal | None] = {}
+        """For each unanswered operation, the highest chosen proposal when it was submitted."""
+
+    def submitted(self, node: int, operation: Operation) -> None:
+        """Note a client's operation on one key."""
+        tree = self._tree_of(operation.key)
+        self._heads[operation] = tree.head
+        if operation.kind != operations.GET:
+            tree.submitted[node].append(operation)
+
+    def started(self, node: int, cluster_map: ClusterMap, recovered: Recovered) -> None:
+        """Check the state that a node has recovered."""
+        if node not in self._acceptors:
+            self._learn(cluster_map)
+            self._acceptors[node] = Acceptors(node, cluster_map.epoch, self._tree_of, self.counts)
+        self._run(self._acceptors[node].restart, self._trees.values(), recovered)
+
+    def committed(self, node: int, sequence: int) -> None:
+        """Count the promises and votes that have become durable."""
+        self._run(self._acceptors[node].commit, sequence)
+
+    def check_iteration(self, node: int, effects: Effects[Message]) -> None:
+        """Check everything that one iteration of a node does."""
+        if effects.sends or effects.journal or effects.answers:
+            self._run(self._check_effects, node, effects)
+
+    def _run(self, check: Callable[..., None], *arguments: Any) -> None:
+        if not self.violation:
+            try:
+                check(*arguments)
+            except RefinementError as error:
+                self.violation = str(error)
+
+    def _tree_of(self, key: bytes) -> Tree:
+        tree = self._trees.get(key)
+        if tree is None:
+            tree = self._trees[key] = Tree(key, self._placements, self.counts)
+        return tree
+
+    def _learn(self, cluster_map: ClusterMap) -> None:
+        if cluster_map.epoch not in self._placements:
+            self._placements[cluster_map.epoch] = Placement(cluster_map)
+
+    def _check_effects(self, node: int, effects: Effects[Message]) -> None:
+        sent: list[Proposals] = []
+        for peer, messages in effects.sends.items():
+            for message in messages:
+                if type(message) is Proposals:
+                    self._accepts[node, peer, message.number] = message
+                    if message.prepare_keys:
+                        self._prepares[node, peer, message.number] = message
+                    if message not in sent:
+                        sent.append(message)
+                elif type(message) is Reads:
+                    self._reads[node, peer, message.number] = message
+                elif type(message) is Accepted:
+                    self._check_accepted(node, self._accepts[peer, node, message.number], message)
+                elif type(message) is Promised:
+                    self._check_promised(node, self._prepares[peer, node, message.number], message)
+                elif type(message) is Versions and message.versions:
+                    self._check_versions(node, self._reads[peer, node, message.number], message)
+        journaled: list[Proposals] = []
+        for entry in effects.journal:
+            if type(entry) is Proposals:
+                journaled.append(entry)
+            elif type(entry) is MapState and entry.epoch not in self._placements:
+                self._learn(ClusterMap.decode(entry.map))
+        if sent or journaled:
+            self._add_proposals(node, sent + journaled)
+            for request in sent:
+                self._check_sent(node, request)
+        if effects.journal:
+            self._acceptors[node].apply(effects.sequence, effects.journal)
+        for operation, result in effects.answers:
+            self._check_answer(operation, result)
+
+    def _add_proposals(self, node: int, requests: list[Proposals]) -> None:
+        new: dict[tuple[int, bytes], tuple[int, bytes]] = {}
+        for request in requests:
+            for key in request.prepare_keys:
+                self._tree_of(key)
+            for key, packed, encoded in zip(
+                request.accept_keys, request.accept_versions, request.accept_registers, strict=True
+            ):
+                if to_version(packed) not in self._tree_of(key).proposals:
+                    new[packed, key] = (request.epoch, encoded)
+        for (packed, key), (epoch, encoded) in sorted(new.items()):
+            self._trees[key].propose(node, epoch, packed, encoded)
+
+    def _check_sent(self, node: int, request: Proposals) -> None:
+        for key, packed, encoded in zip(
+            request.accept_keys, request.accept_versions, request.accept_registers, strict=True
+        ):
+            tree = self._trees[key]
+            ballot = tree.vote_for(packed, encoded).version.ballot
+            if not ballot.round and not tree.has_voted(ballot.node, Version(ballot, 1)):
+                raise tree.error(f"(B16) node {node} reveals an initial ballot before its own vote is durable")
+
+    def _check_promised(self, node: int, request: Proposals, reply: Promised) -> None:
+        refused = {refusal.key for refusal in reply.exceptions}
+        prepares = zip(request.prepare_keys[reply.start :], request.prepare_ballots[reply.start :], strict=True)
+        for (key, ballot), packed, encoded in zip(prepares, reply.accepted, reply.registers, strict=False):
+            if key not in refused:
+                tree = self._trees[key]
+                promise = tree.promises[to_ballot(ballot), request.epoch].get(node)
+                if (
+                    promise is None
+                    or promise.vote.version != to_version(packed)
+                    or promise.floor > to_version(reply.floor)
+                ):
+                    raise tree.error(f"node {node} sends a promise that the reference has not durably made")
+                if encoded:
+                    tree.vote_for(packed, encoded)
+
+    def _check_accepted(self, node: int, request: Proposals, reply: Accepted) -> None:
+        refused = {refusal.key for refusal in reply.exceptions}
+        for key, packed in zip(request.accept_keys, request.accept_versions, strict=True):
+            if key not in refused:
+                self._check_revealed(node, key, packed)
+
+    def _check_versions(self, node: int, request: Reads, reply: Versions) -> None:
+        for key, packed in zip(request.keys, reply.versions, strict=True):
+            if packed:
+                self._check_revealed(node, key, packed)
+
+    def _check_revealed(self, node: int, key: bytes, packed: int) -> None:
+        tree, version = self._tree_of(key), to_version(packed)
+        if not tree.has_voted(node, version):
+            raise tree.error(f"node {node} reports a vote for {show(version)} that the reference has not durably cast")
+
+    def _check_answer(self, operation: Operation, result: Result) -> None:
+        if operation not in self._heads:
+            return  # A scan.
+        oldest = self._heads.pop(operation)
+        if result.status < operations.ERROR_STATUS_MIN:
+            self.counts["answers checked"] += 1
+            if operation.kind == operations.GET:
+                self._trees[operation.key].check_read(oldest, result)
+            else:
+                self._trees[operation.key].check_write(operation, result)
