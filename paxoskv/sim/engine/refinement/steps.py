@@ -4,7 +4,7 @@ One Accept of the engine combines several steps and carries only the last regist
 origin's last write. The other steps are searched for among the writes that clients have submitted.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -12,7 +12,7 @@ from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
-from paxoskv.core.retry import TIMESTAMP_MAX
+from paxoskv.core.retry import TIMESTAMP_MAX, timestamp_of
 from paxoskv.paxos import reference
 from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.reference import Register, Version, Vote, Write
@@ -82,7 +82,7 @@ class Search:
             return
         version = Version(self._ballot, step)
         for origin, write in self._candidates(register, step):
-            for change in (_execute_once, _refuse) if write.retry else (_execute,):
+            for change in self._changes(write):
                 after, result = reference.apply(register, Write(origin, write.number, partial(change, write)), version)
                 yield from self._extend(after, step + 1, (*steps, Step(write, result, after.value)))
         if register.value.expires_at and step not in self._origin_at:
@@ -91,17 +91,27 @@ class Search:
             yield from self._extend(Register(expired, register.lineage), step + 1, (*steps, Step(None, None, expired)))
 
     def _candidates(self, register: Register, step: int) -> list[tuple[int, Operation]]:
-        """Return the writes that can take this step, with their origins."""
+        """Return the writes that can take this step, with their origins, the likeliest first."""
         lineage = self._goal.lineage
         origin = self._origin_at.get(step)
         if origin is not None:
             return [(origin, write) for write in self._writes[origin] if write.number == lineage[origin].number]
-        return [
-            (origin, write)
-            for origin, writes in self._writes.items()
-            for write in writes[:-1]
-            if not reference.has_applied(register, origin, write.number)
-        ]
+        candidates = []
+        for origin, writes in self._writes.items():
+            # Usually an origin's last writes take consecutive steps, and any earlier ones were abandoned.
+            cut = max(0, len(writes) - 1 - (lineage[origin].version.step - step))
+            for write in writes[cut:-1] + writes[:cut][::-1]:
+                if not reference.has_applied(register, origin, write.number):
+                    candidates.append((origin, write))
+        return candidates
+
+    def _changes(self, write: Operation) -> tuple[Callable[[Operation, Value, Version], tuple[Value, object]], ...]:
+        """Return what the write may do at its step, the likeliest first."""
+        if not write.retry:
+            return (_execute,)
+        table = ResultTable(self._goal.value.table)
+        has_trace = table.lookup(write.retry) is not None or timestamp_of(write.retry) <= timestamp_of(table.evicted)
+        return (_execute_once, _refuse) if has_trace else (_refuse, _execute_once)
 
 
 def _execute(write: Operation, value: Value, version: Version) -> tuple[Value, Result]:
