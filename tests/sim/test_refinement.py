@@ -1,0 +1,127 @@
+"""The simulator checks the engine against the reference: the check runs, passes, and catches broken rules by itself."""
+
+from collections import Counter
+
+import pytest
+from harness import mutants
+from harness.mutants import planted
+
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.paxos import register
+from paxoskv.paxos.reference import NO_VOTE, Ballot, Version
+from paxoskv.sim.engine import paxos, run
+from paxoskv.sim.engine.configuration import Configuration, draw
+from paxoskv.sim.engine.refinement.terms import RefinementError, pack
+from paxoskv.sim.engine.refinement.tree import Promise, Tree
+from paxoskv.sim.engine.simulation import Simulation
+
+SEEDS = range(80)
+BY_NAME = {mutant.name: mutant for mutant in (*mutants.PAXOS, *mutants.PAXOS_TOMBSTONE_GC, mutants.COPIES_UNCHOSEN)}
+
+
+def counts_of(configuration: Configuration) -> Counter[str]:
+    report = run.simulate(configuration)
+    assert report.failure is None, configuration.seed
+    prefix = "reference: "
+    return Counter({name.removeprefix(prefix): n for name, n in report.marks.items() if name.startswith(prefix)})
+
+
+def test_each_write_of_an_uncontended_run_is_checked_on_every_replica():
+    changes = ["faults=", "clients=1", "in_flight=1", "reads=0", "loss=0", "workload=counter", "expiring=0"]
+    counts = counts_of(run.change(draw(0, nodes=3, operations=50), changes))
+    assert counts["proposals checked"] >= counts["chosen values checked"] >= 50
+    assert counts["votes checked"] >= 2 * counts["chosen values checked"]
+    assert counts["answers checked"] >= 50
+    assert counts["promises checked"]
+    assert not [name for name in counts if name.startswith("exempt")]
+
+
+@pytest.mark.extended
+def test_runs_with_moves_reach_every_extension_and_few_exemptions():
+    extensions = ("initial ballots", "tombstones collected", "votes copied", "records purged")
+    simulations = run.Simulations("paxos", None, 120, replicas=3)
+    counts = Counter()
+    for seed in SEEDS:
+        counts += counts_of(simulations.configuration(seed))
+        if seed >= 5 and all(counts[name] for name in extensions):
+            break
+    assert all(counts[name] for name in extensions)
+    assert counts["exempt: proposals of the map"] < counts["proposals checked"] / 3
+    assert counts["exempt: searches cut short"] < counts["proposals checked"] / 100
+
+
+@pytest.fixture
+def only_refinement(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Turn off the simulator's invariants. `Simulation` itself does not check linearizability."""
+    for invariant in (paxos.JoinInvariants, paxos.RecoveryCheck, paxos.SyncInvariant):
+        monkeypatch.setattr(invariant, "check", lambda *_: None)
+    monkeypatch.setattr(paxos._Watch, "_see", lambda *_: None)
+
+
+def is_reported(configuration: Configuration, words: str) -> bool:
+    simulation = Simulation(configuration)
+    simulation.run()
+    return words in simulation._mode.specification.violation
+
+
+def extended(*arguments: str):
+    return pytest.param(*arguments, marks=pytest.mark.extended)
+
+
+@pytest.mark.usefixtures("only_refinement")
+@pytest.mark.parametrize(
+    ("name", "words"),
+    [
+        ("promise check skipped on accept", "the reference has not durably cast"),
+        ("accepted value ignored", "does not descend from the highest vote"),
+        ("no lineage", "no sequence of submitted writes"),
+        ("forward answered from an unchosen step", "no chosen step gave it"),
+        extended("quorum of one", "does not descend from the highest vote"),
+        extended("first accepted value instead of the highest", "does not descend from the highest vote"),
+        extended("initial ballot used by any node", "does not descend from the highest vote"),
+        extended("everything revealed before its commit", "the reference has not durably made"),
+        extended("equal ballot promised", "the reference has not durably made"),
+        extended("tombstones leave no floor", "the reference has not durably"),
+        extended("reads see uncommitted votes", "the reference has not durably cast"),
+        extended("promise not persisted", "has lost a durable promise"),
+        extended("first Accept sent before the local commit", "(B16)"),
+        extended("combined operations share a version", "no sequence of submitted writes"),
+        extended("in-doubt operations resolved from promises", "no chosen step gave it"),
+        extended("read without finishing the write it saw", "stale or not chosen"),
+    ],
+)
+def test_the_refinement_check_alone_catches_a_broken_rule(name: str, words: str):
+    with planted(BY_NAME[name]):
+        assert any(is_reported(draw(seed, operations=60), words) for seed in SEEDS)
+
+
+@pytest.mark.extended
+@pytest.mark.usefixtures("only_refinement")
+def test_the_refinement_check_alone_catches_a_move_that_copies_an_unchosen_vote():
+    simulations = run.Simulations("paxos", None, 120, moves=True)
+    with planted(mutants.COPIES_UNCHOSEN):
+        assert any(is_reported(simulations.configuration(seed), "from a minority") for seed in SEEDS)
+
+
+def test_a_violation_that_no_client_sees_fails_the_run():
+    with planted(BY_NAME["acceptance acknowledged before its commit"]):
+        failure = run.simulate(run.change(draw(0, nodes=3, operations=20), ["faults="])).failure
+    assert failure is not None
+    assert failure.kind == "refinement"
+
+
+def test_values_chosen_on_two_branches_are_reported():
+    """The other checks imply this one, so only acceptors that break their promises can reach it."""
+    tree = Tree(b"key", {0: Placement(ClusterMap.of((1, 2, 3)))}, Counter())
+
+    def choose(ballot: Ballot) -> None:
+        tree.promises[ballot, 0] = dict.fromkeys((1, 2), Promise(NO_VOTE, NO_VOTE.version, 0))
+        packed, encoded = pack(Version(ballot, 1)), register.beginning(0)
+        tree.propose(ballot.node, 0, packed, encoded)
+        for node in (1, 2):
+            tree.record_vote(node, 0, tree.vote_for(packed, encoded))
+
+    choose(Ballot(1, 1))
+    with pytest.raises(RefinementError, match=r"1\.1/1 and 2\.2/1 are chosen on two branches"):
+        choose(Ballot(2, 2))
