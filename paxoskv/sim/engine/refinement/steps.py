@@ -100,9 +100,8 @@ class Search:
         for origin, writes in self._writes.items():
             # Usually an origin's last writes take consecutive steps, and any earlier ones were abandoned.
             cut = max(0, len(writes) - 1 - (lineage[origin].version.step - step))
-            for write in writes[cut:-1] + writes[:cut][::-1]:
-                if not reference.has_applied(register, origin, write.number):
-                    candidates.append((origin, write))
+            ordered = writes[cut:-1] + writes[:cut][::-1]
+            candidates += [(origin, w) for w in ordered if not reference.has_applied(register, origin, w.number)]
         return candidates
 
     def _changes(self, write: Operation) -> tuple[Callable[[Operation, Value, Version], tuple[Value, object]], ...]:
