@@ -40,12 +40,12 @@ def paxoskv(cluster: LocalCluster) -> Call:
 
 @pytest.fixture
 def environment(cluster: LocalCluster) -> dict[str, str]:
-    """The environment of a program that is to find the cluster."""
+    """Environment variables that point a subprocess at the cluster."""
     return os.environ | {"PAXOSKV_ENDPOINTS": ",".join(cluster.endpoints), "COLUMNS": "80"}
 
 
 def program(
     *arguments: str | bytes, env: dict[str, str] | None = None, stdin: bytes = b""
 ) -> "subprocess.CompletedProcess[bytes]":
-    """Run `paxoskv` as a program, to its end."""
+    """Run `paxoskv` in a subprocess and wait for it to exit."""
     return subprocess.run([*PROGRAM, *arguments], env=env, input=stdin, capture_output=True, timeout=60, check=False)

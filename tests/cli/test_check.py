@@ -71,7 +71,7 @@ def test_json_output_is_one_object() -> None:
     assert found["operations"] == 2
 
 
-def test_the_order_that_was_found_is_written(tmp_path: Path) -> None:
+def test_the_linearization_is_written_to_a_file(tmp_path: Path) -> None:
     target = tmp_path / "order.jsonl"
     result = CliRunner().invoke(main, ["check", "--linearization", str(target), "-"], input=PUT + FRESH)
     assert result.exit_code == 0

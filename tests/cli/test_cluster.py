@@ -28,7 +28,7 @@ from paxoskv.tools.local.secure import SecureSetup
 
 
 class Running:
-    """The program, and the lines that it has printed."""
+    """A running `paxoskv cluster` process and its output so far."""
 
     def __init__(self, *arguments: str, **environment: str) -> None:
         self.process = subprocess.Popen(
@@ -52,7 +52,7 @@ class Running:
         return self.lines[-1].rstrip("\n")
 
     def end(self, signal_number: int = signal.SIGINT) -> tuple[int, str, str]:
-        """The exit code, and what else it printed on both."""
+        """Send the signal, and return the exit code, the remaining stdout and stderr."""
         self.process.send_signal(signal_number)
         output, errors = self.process.communicate(timeout=60)
         return self.process.returncode, output, errors
@@ -91,14 +91,14 @@ def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> No
         assert cluster.end() == (0, "stopping\nstopped\n", "")
     for number in (1, 2, 3):
         with socket.socket() as probe:
-            assert probe.connect_ex(("127.0.0.1", base + number)) != 0, "nobody is left"
+            assert probe.connect_ex(("127.0.0.1", base + number)) != 0, "a node is still listening"
 
     with running("--dir", str(folder), "--json") as cluster:
         events = [json.loads(cluster.line()) for _ in range(4)]
         assert [event["event"] for event in events] == ["ready"] * 3 + ["all-ready"]
         assert events[0].keys() == {"event", "node", "client", "peer", "pid", "seconds"}
         with paxoskv.sync.connect(events[3]["endpoints"]) as kv:
-            assert kv.get("greeting").value == b"hello", "all data is there again"
+            assert kv.get("greeting").value == b"hello", "the data must survive a restart"
         code, output, errors = cluster.end(signal.SIGTERM)
         assert (code, errors) == (0, "")
         assert [json.loads(line)["event"] for line in output.splitlines()] == ["stopping", "stopped"]
@@ -133,7 +133,7 @@ def test_it_stops_when_its_output_is_blocked(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_a_cluster_that_has_lost_all_its_data_does_not_begin_empty(tmp_path: Path) -> None:
+def test_a_cluster_that_has_lost_all_its_data_refuses_to_start_empty(tmp_path: Path) -> None:
     with running_cluster(tmp_path, nodes=1):
         pass
     shutil.rmtree(tmp_path / "node-1")
@@ -222,10 +222,10 @@ def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_ctrl_c_before_the_nodes_are_ready_leaves_a_folder_that_starts_again(tmp_path: Path) -> None:
+def test_a_cluster_can_be_restarted_after_ctrl_c_during_startup(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     with running("--dir", str(folder), "--base-port", str(free_base_port(3))) as cluster:
-        while not (folder / "node-1.log").exists():  # The first one has been started, and no more is known.
+        while not (folder / "node-1.log").exists():  # Wait only until the first node has been spawned.
             assert cluster.process.poll() is None
         code, output, errors = cluster.end()
         assert (code, errors) == (0, "")
@@ -250,12 +250,12 @@ def refusal(*arguments: str) -> str:
     """Return a failed command's one-line error, and check that --json agrees."""
     done = program("cluster", *arguments)
     assert (done.returncode, done.stdout) == (2, b"")
-    sentence = done.stderr.decode()
-    assert sentence.startswith("configuration: ")
-    assert sentence.count("\n") == 1
+    message = done.stderr.decode()
+    assert message.startswith("configuration: ")
+    assert message.count("\n") == 1
     as_json: dict[str, Any] = json.loads(program("cluster", *arguments, "--json").stdout)
-    assert f"configuration: {as_json['message']}\n" == sentence
-    return sentence
+    assert f"configuration: {as_json['message']}\n" == message
+    return message
 
 
 @pytest.mark.extended
@@ -265,9 +265,9 @@ def test_a_startup_failure_is_one_line(tmp_path: Path) -> None:
     with socket.socket() as occupant:
         occupant.bind(("127.0.0.1", base + 102))
         occupant.listen()
-        sentence = refusal("--dir", folder, "--base-port", str(base))
-    assert f"the peer port of node 2, 127.0.0.1:{base + 102}, cannot be used: Address already in use" in sentence
-    # Nothing was ever started there: the folder is not bound to these ports, nor left behind.
+        message = refusal("--dir", folder, "--base-port", str(base))
+    assert f"the peer port of node 2, 127.0.0.1:{base + 102}, cannot be used: Address already in use" in message
+    # No node started, so the directory is removed and does not pin these ports.
     assert not (tmp_path / "data").exists()
     prepare(tmp_path / "data", 3, base, None)
     assert "holds a cluster of 3 nodes, not 5" in refusal("--dir", folder, "--nodes", "5")

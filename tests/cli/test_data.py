@@ -1,4 +1,4 @@
-"""The commands on one key, against a real cluster: what they print, and what they exit with."""
+"""Single-key commands against a real cluster: output and exit codes."""
 
 import contextlib
 import json
@@ -20,17 +20,17 @@ from harness.processes import started
 from paxoskv.tools.local.launcher import LocalCluster
 
 DONE, NOT_THERE, BAD_USAGE, DEFINITE, UNKNOWN, IO_ERROR, INTERRUPTED = 0, 1, 2, 3, 4, 74, 130
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 def printed(text: str) -> dict[str, object]:
-    """The one JSON object of an output."""
+    """Parse output that consists of one JSON object."""
     found = json.loads(text)
     assert isinstance(found, dict)
     return found
 
 
-# What they do.
+# 0: success.
 
 
 def test_a_value_comes_back_byte_for_byte(paxoskv: Call) -> None:
@@ -98,7 +98,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_a_failed_condition_exits_with_1_and_tells_how_the_key_is(paxoskv: Call, what: str) -> None:
+def test_a_failed_condition_exits_with_1_and_reports_the_current_state(paxoskv: Call, what: str) -> None:
     arguments, code = REFUSED[what]
     version = int(paxoskv("put", "held", "value").stdout)
     text = paxoskv(*arguments)
@@ -109,7 +109,7 @@ def test_a_failed_condition_exits_with_1_and_tells_how_the_key_is(paxoskv: Call,
     assert (error["error"], error["definite"], error["value"], error["version"]) == (code, True, "value", version)
 
 
-def test_numbers_and_values_that_would_get_too_large_are_left_alone(paxoskv: Call) -> None:
+def test_an_overflow_a_non_integer_or_an_oversized_append_is_a_definite_error(paxoskv: Call) -> None:
     paxoskv("put", "most", str(2**63 - 1))
     result = paxoskv("incr", "most")
     assert result.exit_code == DEFINITE
@@ -121,7 +121,7 @@ def test_numbers_and_values_that_would_get_too_large_are_left_alone(paxoskv: Cal
     paxoskv("put", "long", "-", stdin=b"x" * 1024 * 1024)
     result = paxoskv("append", "long", "y", "--json")
     assert (result.exit_code, printed(result.stdout)["error"]) == (DEFINITE, "value-too-large")
-    assert len(result.stderr) < 200, "a long value is no part of a sentence"
+    assert len(result.stderr) < 200, "the error must not quote a long value"
 
 
 # 2: bad usage.
@@ -206,12 +206,12 @@ def test_a_misspelt_option_changes_nothing(paxoskv: Call) -> None:
 
 
 def test_an_unreachable_cluster_exits_with_3_and_names_every_node(paxoskv: Call) -> None:
-    arguments = ["put", "k", "v", "--endpoints", f"{NOBODY},127.0.0.1:2", "--timeout", "0.2"]
+    arguments = ["put", "k", "v", "--endpoints", f"{UNREACHABLE},127.0.0.1:2", "--timeout", "0.2"]
     result = paxoskv(*arguments)
     assert (result.exit_code, result.stdout) == (DEFINITE, "")
     assert result.stderr == (
         "not-reached: no node could be reached within 0.2 s: "
-        f"{NOBODY}: Connection refused; 127.0.0.1:2: Connection refused\n"
+        f"{UNREACHABLE}: Connection refused; 127.0.0.1:2: Connection refused\n"
     )
     error = printed(paxoskv(*arguments, "--json").stdout)
     assert (error["error"], error["definite"]) == ("not-reached", True)
@@ -229,7 +229,7 @@ def paused(cluster: LocalCluster, *numbers: int) -> Iterator[None]:
 
 
 @pytest.mark.extended
-def test_without_a_majority_a_write_that_began_is_unknown_and_one_that_did_not_is_unavailable(
+def test_without_a_majority_a_started_write_is_unknown_and_an_unstarted_one_is_unavailable(
     cluster: LocalCluster, paxoskv: Call
 ) -> None:
     first = ["--endpoints", cluster.endpoints[0]]
@@ -251,14 +251,14 @@ def test_without_a_majority_a_write_that_began_is_unknown_and_one_that_did_not_i
 # Endpoints.
 
 
-def test_the_option_overrules_the_environment(paxoskv: Call, cluster: LocalCluster) -> None:
+def test_the_endpoints_option_overrides_the_environment(paxoskv: Call, cluster: LocalCluster) -> None:
     paxoskv("put", "where", "here")
-    assert paxoskv("get", "where", PAXOSKV_ENDPOINTS=NOBODY, PAXOSKV_TIMEOUT="0.1").exit_code == DEFINITE
-    assert paxoskv("get", "where", "--endpoints", cluster.endpoints[2], PAXOSKV_ENDPOINTS=NOBODY).stdout == "here"
+    assert paxoskv("get", "where", PAXOSKV_ENDPOINTS=UNREACHABLE, PAXOSKV_TIMEOUT="0.1").exit_code == DEFINITE
+    assert paxoskv("get", "where", "--endpoints", cluster.endpoints[2], PAXOSKV_ENDPOINTS=UNREACHABLE).stdout == "here"
     assert paxoskv("get", "where", PAXOSKV_PREFER=cluster.endpoints[1]).stdout == "here"
 
 
-def test_json_can_be_asked_for_by_the_environment(paxoskv: Call) -> None:
+def test_an_environment_variable_selects_json_output(paxoskv: Call) -> None:
     assert printed(paxoskv("get", "nowhere", PAXOSKV_JSON="1").stdout)["found"] is False
     assert printed(paxoskv("get", "", PAXOSKV_JSON="true").stdout)["error"] == "out-of-limits"
     assert printed(paxoskv("get", PAXOSKV_JSON="1").stdout)["error"] == "bad-usage"
@@ -271,7 +271,7 @@ EVERY_BYTE = bytes(range(256)) + b"\n\r\n\0"
 
 
 @pytest.mark.extended
-def test_values_from_standard_input_are_any_bytes(environment: dict[str, str]) -> None:
+def test_a_value_from_standard_input_may_be_any_bytes(environment: dict[str, str]) -> None:
     assert program("put", "binary", "-", env=environment, stdin=EVERY_BYTE).returncode == DONE
     assert program("get", "binary", env=environment).stdout == EVERY_BYTE
     assert program("swap", "binary", "-", env=environment, stdin=b"").stdout == EVERY_BYTE
@@ -305,7 +305,7 @@ def test_values_that_begin_with_a_dash(paxoskv: Call, value: str) -> None:
 
 @pytest.mark.parametrize("value", ["-hi", "- buy the milk", "-Zx9hQ"])
 def test_a_value_containing_dash_h_does_not_print_help(paxoskv: Call, value: str) -> None:
-    """The help was printed, nothing was written, and the exit code was 0."""
+    """Otherwise the command would print help and exit with 0 without writing the value."""
     assert "Usage:" in paxoskv("put", "-h").stdout
     assert paxoskv("put", "dash", value).exit_code == DONE
     assert paxoskv("get", "dash").stdout == value
@@ -315,7 +315,7 @@ def test_a_value_containing_dash_h_does_not_print_help(paxoskv: Call, value: str
 
 
 @pytest.mark.extended
-def test_a_person_at_a_terminal_gets_a_newline_and_a_program_does_not(environment: dict[str, str]) -> None:
+def test_a_trailing_newline_is_added_only_on_a_terminal(environment: dict[str, str]) -> None:
     program("put", "for-people", "hello", env=environment)
     ours, theirs = pty.openpty()
     subprocess.run([*PROGRAM, "get", "for-people"], env=environment, stdout=theirs, check=True)
@@ -354,13 +354,13 @@ def test_a_full_output_device_is_an_io_error(environment: dict[str, str], argume
     assert done.returncode == IO_ERROR
     what = "failed: something could not be read or written"
     if arguments[0] in ("put", "swap"):
-        # Or it would read as if the node's disk were full, and nothing had happened.
+        # The generic message would suggest that the node's disk is full and the write failed.
         what = "the operation completed, but its result could not be printed"
     assert done.stderr == f"{what}: No space left on device\n"
 
 
 @pytest.mark.extended
-def test_a_script_hears_in_json_of_input_that_cannot_be_read(environment: dict[str, str]) -> None:
+def test_unreadable_standard_input_is_reported_in_json(environment: dict[str, str]) -> None:
     with open(os.devnull, "w") as only_for_writing:
         command = [*PROGRAM, "put", "k", "-", "--json"]
         done = subprocess.run(command, env=environment, stdin=only_for_writing, capture_output=True, check=False)
@@ -374,14 +374,14 @@ def test_a_script_hears_in_json_of_input_that_cannot_be_read(environment: dict[s
 @pytest.mark.extended
 @pytest.mark.parametrize("extra", [[], ["--json"]])
 @pytest.mark.parametrize(
-    ("arguments", "definite", "sentence"),
+    ("arguments", "definite", "message"),
     [
         (["put", "k", "v"], False, "operations in flight may or may not have happened"),
         (["get", "k"], True, "no key was changed"),
     ],
 )
-def test_ctrl_c_exits_with_130_and_does_not_claim_to_know(
-    arguments: list[str], definite: bool, sentence: str, extra: list[str]
+def test_ctrl_c_exits_with_130_and_leaves_a_write_unknown(
+    arguments: list[str], definite: bool, message: str, extra: list[str]
 ) -> None:
     def hang(node: FakeNode) -> None:
         node.hang = True
@@ -394,7 +394,7 @@ def test_ctrl_c_exits_with_130_and_does_not_claim_to_know(
             process.send_signal(signal.SIGINT)
             output, errors = process.communicate()
     assert process.returncode == INTERRUPTED
-    assert errors == f"interrupted: {sentence}\n"
+    assert errors == f"interrupted: {message}\n"
     assert output == "" or printed(output)["definite"] is definite
     assert bool(output) is bool(extra)
 
@@ -403,8 +403,8 @@ def test_ctrl_c_exits_with_130_and_does_not_claim_to_know(
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize("as_json", [[], ["--json"]])
 @pytest.mark.parametrize("full", ["stdout", "stderr"])
-def test_an_outcome_that_cannot_be_told_is_still_in_the_exit_code(full: str, as_json: list[str]) -> None:
-    """It was 1, which says that nothing was changed."""
+def test_the_exit_code_survives_a_failure_to_print_the_error(full: str, as_json: list[str]) -> None:
+    """Python's default exit code, 1, would claim that nothing was changed."""
 
     def hang(node: FakeNode) -> None:
         node.hang = True
@@ -420,9 +420,7 @@ def test_an_outcome_that_cannot_be_told_is_still_in_the_exit_code(full: str, as_
 
 @pytest.mark.extended
 @pytest.mark.parametrize("arguments", [["status"], ["--help"], ["scan"]])
-def test_a_reader_that_left_at_once_is_told_by_the_same_exit_code_everywhere(
-    environment: dict[str, str], arguments: list[str]
-) -> None:
+def test_a_closed_output_pipe_exits_with_141(environment: dict[str, str], arguments: list[str]) -> None:
     reading, writing = os.pipe()
     os.close(reading)
     subprocess.run([*PROGRAM, "put", "k", "v"], env=environment, check=True, capture_output=True)
@@ -445,7 +443,7 @@ def test_a_standard_stream_may_be_closed(environment: dict[str, str], shell: str
 
 
 @pytest.mark.extended
-def test_a_value_that_the_encoding_of_the_output_has_no_signs_for_is_escaped(environment: dict[str, str]) -> None:
+def test_characters_outside_the_output_encoding_are_escaped(environment: dict[str, str]) -> None:
     subprocess.run([*PROGRAM, "put", "sign", "\u20ac"], env=environment, check=True, capture_output=True)
     latin = environment | {"PYTHONIOENCODING": "latin-1"}
     done = subprocess.run([*PROGRAM, "scan", "sign"], env=latin, capture_output=True, check=True)

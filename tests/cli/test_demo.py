@@ -40,7 +40,7 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     assert [fault["kind"] for fault in page.data["faults"]] == ["pause", "kill"]
     with (tmp_path / "demo" / "history.jsonl").open("rb") as file:
         history = read(file)
-    # Every operation that succeeded, and every key through every node.
+    # The history has every successful operation, and a read of every key through every node.
     assert len(history) >= found["operations"] + 3 * found["keys_read_back"]
     again = program("demo", "--dir", str(tmp_path / "demo"))
     assert again.returncode == 2
@@ -88,10 +88,10 @@ Sabotage = Callable[[paxoskv.Client, Ledger], Awaitable[object]]
 
 
 def _unknown(key: bytes, token: bytes) -> Sabotage:
-    async def doubt(kv: paxoskv.Client, ledger: Ledger) -> None:
+    async def record_unknown(kv: paxoskv.Client, ledger: Ledger) -> None:
         ledger.unknown[key].add(token)
 
-    return doubt
+    return record_unknown
 
 
 SABOTAGE: dict[str, tuple[Sabotage, int, int]] = {
@@ -109,7 +109,7 @@ SABOTAGE: dict[str, tuple[Sabotage, int, int]] = {
 
 @pytest.mark.parametrize("what", SABOTAGE)
 async def test_the_comparison_detects_lost_and_duplicated_writes(cluster: LocalCluster, what: str) -> None:
-    """An acknowledged write that vanishes between its acknowledgement and the reading back, and the like."""
+    """Each case corrupts the data between the acknowledged writes and the final reads."""
     sabotage, lost, applied_twice = SABOTAGE[what]
     async with paxoskv.connect(cluster.endpoints) as kv:
         verdict = await _compare_after(kv, cluster, sabotage)
@@ -141,7 +141,7 @@ async def test_a_write_of_unknown_outcome_may_have_happened(
 
 
 async def _compare_after(kv: paxoskv.Client, cluster: LocalCluster, sabotage: Sabotage) -> Verdict:
-    """Do and acknowledge a few writes, then the sabotage, then compare."""
+    """Make a few acknowledged writes, run the sabotage, then compare the cluster with the ledger."""
     ledger = Ledger()
     await kv.put("own/0/0", "0-2")
     ledger.last_put[b"own/0/0"] = b"0-2"
@@ -167,9 +167,9 @@ def test_problems_on_any_key_are_listed() -> None:
 
 
 async def test_final_reads_are_part_of_the_history(cluster: LocalCluster) -> None:
-    """A write that was acknowledged, and that no node has."""
+    """An acknowledged write that no node has must make the history non-linearizable."""
 
-    async def pretend(kv: paxoskv.Client, ledger: Ledger) -> None:
+    async def record_lost_write(kv: paxoskv.Client, ledger: Ledger) -> None:
         with ledger.history.call(client=1, kind="put", key="own/0/0", value="0-2") as call:
             call.returned()
         await kv.delete("own/0/0")
@@ -177,12 +177,12 @@ async def test_final_reads_are_part_of_the_history(cluster: LocalCluster) -> Non
 
     histories: list[Recorder] = []
     async with paxoskv.connect(cluster.endpoints) as kv:
-        await _compare_after(kv, cluster, pretend)
+        await _compare_after(kv, cluster, record_lost_write)
     assert check(histories[0].history()).verdict is Judgement.ILLEGAL
 
 
 @pytest.mark.extended
-def test_a_folder_that_cannot_be_written_to_is_refused_before_the_load(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_refused_before_the_load(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     done = program("demo", "--out", str(tmp_path / "file" / "out"))
     assert done.returncode == 2

@@ -23,7 +23,7 @@ def test_reaching_the_state_limit_is_reported() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (["--timeouts", "1"], "need --mode raft"),
         (["--begin", "cold"], "need --mode raft"),
@@ -37,7 +37,7 @@ def test_reaching_the_state_limit_is_reported() -> None:
         (["--operations", "1: take a"], "kinds are get, put, delete, cas, incr, append, swap"),
     ],
 )
-def test_invalid_options_are_refused(arguments: list[str], said: str) -> None:
+def test_invalid_options_are_refused(arguments: list[str], message: str) -> None:
     done = CliRunner().invoke(main, ["explore", *arguments])
     assert done.exit_code == 2
-    assert said in done.output
+    assert message in done.output

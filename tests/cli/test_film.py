@@ -20,9 +20,9 @@ def test_a_scenario_becomes_one_file(tmp_path: Path, mode: str) -> None:
     html = tmp_path / "film.html"
     done = call("film", "--scenario", "duel", "--mode", mode, "--html", html, "--json")
     assert done.exit_code == 0, done.output
-    told = json.loads(done.stdout)
-    assert [film["mode"] for film in told["films"]] == (["paxos", "raft"] if mode == "both" else [mode])
-    assert told["bytes"] == html.stat().st_size
+    summary = json.loads(done.stdout)
+    assert [film["mode"] for film in summary["films"]] == (["paxos", "raft"] if mode == "both" else [mode])
+    assert summary["bytes"] == html.stat().st_size
     text = html.read_text(encoding="utf-8")
     assert "src=" not in text.replace("img-src", "").replace("script-src", "").replace("style-src", "")
     assert "Concurrent writes to one key" in text

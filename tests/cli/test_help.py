@@ -1,4 +1,4 @@
-"""Help that teaches: every command has an example, every option a text, and it fits an 80 column terminal."""
+"""Help output: every command has an example, every option has a description, and all fit in 80 columns."""
 
 import subprocess
 import sys
@@ -10,8 +10,8 @@ from click.testing import CliRunner
 from paxoskv.cli import how_to_call, main
 
 COMMANDS = main.list_commands(click.Context(main))
-# As they are called; a group is called by its commands.
-CALLED = [
+# Full command names, with each group replaced by its subcommands.
+FULL_NAMES = [
     " ".join([name, *part])
     for name in COMMANDS
     for found in [main.get_command(click.Context(main), name)]
@@ -35,53 +35,53 @@ def command(name: str) -> click.Command:
     return found
 
 
-@pytest.mark.parametrize("name", CALLED)
+@pytest.mark.parametrize("name", FULL_NAMES)
 def test_help_has_an_example_of_the_command(name: str) -> None:
     _, _, examples = help_of(*name.split()).partition("Examples:\n")
     assert f"paxoskv {name}" in examples
 
 
-@pytest.mark.parametrize("names", [[], *([name] for name in COMMANDS), *(name.split() for name in CALLED)])
+@pytest.mark.parametrize("names", [[], *([name] for name in COMMANDS), *(name.split() for name in FULL_NAMES)])
 def test_help_fits_80_columns(names: list[str]) -> None:
     assert [line for line in help_of(*names).splitlines() if len(line) > 80] == []
 
 
-@pytest.mark.parametrize("name", CALLED)
-def test_every_option_says_what_it_does(name: str) -> None:
+@pytest.mark.parametrize("name", FULL_NAMES)
+def test_every_option_has_a_description(name: str) -> None:
     for parameter in command(name).params:
         if isinstance(parameter, click.Option) and not parameter.hidden:
             assert parameter.help, parameter.opts
 
 
-@pytest.mark.parametrize("name", CALLED)
+@pytest.mark.parametrize("name", FULL_NAMES)
 def test_help_shows_no_range_for_unbounded_options(name: str) -> None:
-    """--from and --to of film were, in their help: x<=None."""
+    """Click would print such a range as x<=None."""
     assert "None" not in help_of(*name.split())
 
 
-@pytest.mark.parametrize("name", CALLED)
-def test_everything_has_json(name: str) -> None:
+@pytest.mark.parametrize("name", FULL_NAMES)
+def test_every_command_has_a_json_option(name: str) -> None:
     assert "--json" in {name for parameter in command(name).params for name in parameter.opts}
 
 
-def test_the_first_help_lists_all_commands_in_whole_sentences_and_the_exit_codes() -> None:
+def test_top_level_help_lists_complete_command_summaries_and_exit_codes() -> None:
     text = help_of()
     for name in COMMANDS:
         (line,) = [line for line in text.splitlines() if line.startswith(f"  {name} ")]
-        assert line.endswith("."), "click cuts what is too long"
-        assert not line.endswith("..."), "click cuts what is too long"
+        assert line.endswith("."), "click truncates long summaries"
+        assert not line.endswith("..."), "click truncates long summaries"
     for code in (0, 1, 2, 3, 4):
         assert f"\n      {code}    " in text
     assert "PAXOSKV_ENDPOINTS" in text
 
 
-def test_h_is_help_and_nothing_at_all_is_help_too() -> None:
+def test_dash_h_or_no_arguments_prints_help() -> None:
     assert CliRunner().invoke(main, ["get", "-h"]).exit_code == 0
     assert "Read and write keys:" in CliRunner().invoke(main, []).output
 
 
 @pytest.mark.extended
-def test_a_command_on_keys_does_not_load_the_server_nor_the_tables() -> None:
+def test_data_commands_do_not_import_the_server_or_heavy_libraries() -> None:
     script = "import sys, paxoskv.cli.data; print([m for m in sys.modules if m.split('.')[:2] == ['paxoskv', 'server']"
     script += " or m.split('.')[0] in ('rich', 'sqlite3', 'uvloop')])"
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "[]\n"

@@ -21,14 +21,14 @@ def cluster(shared_cluster: SharedCluster) -> LocalCluster:
     return shared_cluster("raft")
 
 
-def leads(paxoskv: Call, number: int) -> None:
+def wait_for_leader(paxoskv: Call, number: int) -> None:
     """Wait until all nodes follow this leader."""
     end = time.monotonic() + 60
     while time.monotonic() < end:
         nodes = json.loads(paxoskv("status", "--json").stdout)
         if {node["raft"]["leader"] for node in nodes} == {number}:
             return
-    pytest.fail("nobody says so")
+    pytest.fail("the nodes did not agree on the expected leader")
 
 
 def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
@@ -37,7 +37,7 @@ def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
         assert result.exit_code == 0, result.stderr
         found = json.loads(result.stdout)
         assert found["leader"] == number
-        leads(paxoskv, number)
+        wait_for_leader(paxoskv, number)
         assert json.loads(paxoskv("status", "--json").stdout)[number - 1]["raft"]["term"] == found["term"]
     result = paxoskv("raft", "transfer", "--to", "2", "--timeout", "30")
     assert (result.exit_code, result.stderr) == (0, "")
@@ -52,7 +52,7 @@ def test_unknown_target_is_a_usage_error(paxoskv: Call) -> None:
 
 def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
-    leads(paxoskv, 2)
+    wait_for_leader(paxoskv, 2)
     result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "60", "--endpoints", cluster.endpoints[0])
     assert result.exit_code == 2
     assert "node 2 leads, and is not among the endpoints; give its address, too" in result.stderr
@@ -61,7 +61,7 @@ def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, clust
 @pytest.mark.extended
 def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
-    leads(paxoskv, 1)
+    wait_for_leader(paxoskv, 1)
     cluster.kill(3)
     try:
         result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "1", "--json")
@@ -77,7 +77,7 @@ def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalC
 @pytest.mark.extended
 def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
-    leads(paxoskv, 1)
+    wait_for_leader(paxoskv, 1)
     cluster.signal(3, signal.SIGSTOP)
     try:
         result = paxoskv("raft", "transfer", "--to", "2", "--timeout", "30", "--json")
@@ -89,7 +89,7 @@ def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluste
 
 def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
     assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
-    leads(paxoskv, 2)
+    wait_for_leader(paxoskv, 2)
     assert paxoskv("put", "k", "v").exit_code == 0
     # The leader learns the followers' progress from their acknowledgements.
     end = time.monotonic() + 60
@@ -112,30 +112,28 @@ def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
 
 
 def test_every_operation_of_the_command_line_works(paxoskv: Call) -> None:
-    def said(*arguments: str) -> Result:
+    def run(*arguments: str) -> Result:
         return paxoskv(*arguments)
 
-    assert said("put", "all", "5").exit_code == 0
-    assert said("get", "all").stdout == "5"
-    assert said("incr", "all").exit_code == 0
-    assert said("append", "all", "0").exit_code == 0
-    assert said("cas", "all", "60", "x").exit_code == 0
-    assert said("swap", "all", "y").stdout == "x"
-    assert said("put", "all", "z", "--if-version", "0").exit_code == 1
-    assert said("expire", "all", "1000").exit_code == 0
-    assert said("ttl", "all").exit_code == 0
-    assert said("persist", "all").exit_code == 0
-    assert "all" in said("scan", "--keys-only").stdout
-    assert said("delete", "all").exit_code == 0
-    assert said("get", "all").exit_code == 1
+    assert run("put", "all", "5").exit_code == 0
+    assert run("get", "all").stdout == "5"
+    assert run("incr", "all").exit_code == 0
+    assert run("append", "all", "0").exit_code == 0
+    assert run("cas", "all", "60", "x").exit_code == 0
+    assert run("swap", "all", "y").stdout == "x"
+    assert run("put", "all", "z", "--if-version", "0").exit_code == 1
+    assert run("expire", "all", "1000").exit_code == 0
+    assert run("ttl", "all").exit_code == 0
+    assert run("persist", "all").exit_code == 0
+    assert "all" in run("scan", "--keys-only").stdout
+    assert run("delete", "all").exit_code == 0
+    assert run("get", "all").exit_code == 1
 
 
 @pytest.mark.extended
-def test_bench_writes_through_the_leader_as_the_client_library_does_and_reads_through_all(
-    paxoskv: Call, cluster: LocalCluster
-) -> None:
+def test_bench_writes_through_the_leader_and_reads_through_all_nodes(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
-    leads(paxoskv, 2)
+    wait_for_leader(paxoskv, 2)
     load = ("bench", "--clients", "8", "--duration", "0.5", "--keys", "100", "--json")
     writes, reads = paxoskv(*load), paxoskv(*load, "--read-ratio", "1")
     assert (writes.exit_code, reads.exit_code) == (0, 0)

@@ -51,10 +51,10 @@ def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1"]
     with started(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}, stderr=subprocess.PIPE) as node:
         assert node.stderr is not None
-        said = node.stderr.readline()
-        assert " warning " in said
-        assert "slower" in said
-        assert 'reason="undefined symbol: _PyModule_Add"' in said
+        warning = node.stderr.readline()
+        assert " warning " in warning
+        assert "slower" in warning
+        assert 'reason="undefined symbol: _PyModule_Add"' in warning
         assert "event=ready" in node.stderr.readline()
         with paxoskv.sync.connect(f"127.0.0.1:{base + 1}") as kv:
             kv.put("k", "v")
@@ -111,21 +111,21 @@ def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Pat
 
 @pytest.mark.extended
 def test_the_lowest_operation_limit_fits_a_multi_key_redis_command(file: Path) -> None:
-    """With less, an MSET would fail half done on a node that is idle."""
+    """With a lower limit, an MSET could fail halfway even on an idle node."""
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1", "--operations-max", str(WINDOW - 1)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 2
     assert "--operations-max" in done.stderr
 
 
-def test_every_option_is_an_environment_variable_of_its_name() -> None:
+def test_every_option_has_a_matching_environment_variable() -> None:
     for parameter in serve.params:
         if isinstance(parameter, click.Option) and not parameter.hidden:
             assert parameter.envvar == "PAXOSKV_" + parameter.opts[0].removeprefix("--").replace("-", "_").upper()
 
 
 @pytest.mark.extended
-def test_a_node_can_be_run_by_the_environment_alone(tmp_path: Path, file: Path, base: int) -> None:
+def test_a_node_can_be_configured_by_environment_variables_alone(tmp_path: Path, file: Path, base: int) -> None:
     variables = {
         "PAXOSKV_CONFIG": str(file),
         "PAXOSKV_NODE": "1",
@@ -192,7 +192,7 @@ def test_errors_for_a_missing_file_and_an_unknown_node_give_the_remedy(tmp_path:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("row", [b"\xc1", b"\x91\xc4\x01\xc1", b"\x91\xc4\x03\x92\x00\x01", b"\x07", b"\x91\x07"])
-def test_a_journal_that_is_damaged_inside_a_row_is_refused_by_name(tmp_path: Path, file: Path, row: bytes) -> None:
+def test_a_corrupt_journal_row_is_refused_by_name(tmp_path: Path, file: Path, row: bytes) -> None:
     data = tmp_path / "node-1"
 
     async def write() -> None:
@@ -210,7 +210,7 @@ def test_a_journal_that_is_damaged_inside_a_row_is_refused_by_name(tmp_path: Pat
 
 
 async def _save(data: Path, keys: list[bytes], text: bytes) -> None:
-    """What a checkpoint would have written."""
+    """Write the keys to the database, as a checkpoint would."""
     written = register.Register()
     written.value = text
     written.modified = 1 << ballot.STEP_BITS + 8 | 1 << ballot.STEP_BITS | 1
@@ -227,14 +227,14 @@ async def _save(data: Path, keys: list[bytes], text: bytes) -> None:
 def test_corruption_found_at_run_time_stops_the_node_with_an_error(tmp_path: Path, file: Path, base: int) -> None:
     """Corruption is reported as a storage error, and corrupt data is never served."""
     data = tmp_path / "node-1"
-    # The sweep, which begins at once, has many pages to go before it comes to the last key, and waits meanwhile.
+    # The sweep starts at once. The filler keys delay it, because it pauses between pages.
     asyncio.run(_save(data, [*(b"before %d" % number for number in range(500)), b"k"], b"precious " * 10_000))
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1"]
     with started(command, stderr=subprocess.PIPE) as node:
         assert node.stderr is not None
         assert "event=ready" in node.stderr.readline()
         node.send_signal(signal.SIGSTOP)
-        # Far into the value, where nothing has been read since the start.
+        # Corrupt the end of the value, which the node has not read yet.
         with (data / datafile.FILE).open("r+b") as content:
             at = content.read().rindex(b"precious precious")
             content.seek(at)
@@ -327,7 +327,7 @@ paxoskv.cli.main()
 
 
 @pytest.mark.extended
-def test_a_node_whose_disk_hangs_in_the_journal_before_it_is_ready_can_be_stopped(tmp_path: Path, file: Path) -> None:
+def test_a_node_can_be_stopped_while_journal_io_hangs_during_startup(tmp_path: Path, file: Path) -> None:
     """The event loop itself must never wait for the disk."""
     script = f"""
 import os, sys, threading
@@ -351,8 +351,8 @@ paxoskv.cli.main()
 
 
 @pytest.mark.extended
-def test_a_node_that_cannot_listen_closes_its_disk(tmp_path: Path, file: Path, base: int) -> None:
-    """Or else the next start would look for a WAL that is not there."""
+def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path, base: int) -> None:
+    """Otherwise the next start would expect a WAL that does not exist."""
     with socket.create_server(("127.0.0.1", base + 1)):
         for _ in range(2):
             done = program("serve", "--config", str(file), "--node", "1")
@@ -414,7 +414,7 @@ def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -
 @pytest.mark.extended
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_a_node_without_a_standard_stream_shuts_down_cleanly(file: Path, base: int, closed: str) -> None:
-    """libuv aborts when it is to close a descriptor below 3."""
+    """libuv aborts when it closes a descriptor below 3."""
     command = f"exec {shlex.join(PROGRAM)} serve --config {file} --node 1 {closed}"
     with started(["bash", "-c", command], stderr=subprocess.DEVNULL) as node:
         with paxoskv.sync.connect(f"127.0.0.1:{base + 1}", timeout=30) as kv:

@@ -1,4 +1,4 @@
-"""`paxoskv simulate` as a person meets it; what it simulates is in tests/sim."""
+"""`paxoskv simulate`: options, output and signals. The simulations themselves are tested in tests/sim."""
 
 import contextlib
 import json
@@ -25,7 +25,7 @@ def simulate(*arguments: str) -> Result:
     return CliRunner().invoke(main, ["simulate", *arguments], prog_name="paxoskv")
 
 
-def test_all_is_well() -> None:
+def test_a_passing_run_exits_with_0_and_reports_its_outcomes() -> None:
     result = simulate("--seeds", "0:3", "--ops", "20", "--jobs", "1", "--json")
     found = json.loads(result.stdout)
     assert (result.exit_code, found["universes"], found["failures"], found["interrupted"]) == (0, 3, [], False)
@@ -33,17 +33,17 @@ def test_all_is_well() -> None:
 
 
 @pytest.mark.parametrize(
-    ("seeds", "sentence"),
+    ("seeds", "message"),
     [
         ("x", "'x' is neither a number nor FIRST:LAST"),
         ("3:3", "'3:3' is an empty range; LAST is not included"),
         ("0:1000000000000", "names more than 1,000,000,000 seeds"),
     ],
 )
-def test_invalid_seeds_are_refused(seeds: str, sentence: str) -> None:
+def test_invalid_seeds_are_refused(seeds: str, message: str) -> None:
     result = simulate("--seeds", seeds)
     assert result.exit_code == 2
-    assert sentence in " ".join(result.stderr.split())
+    assert message in " ".join(result.stderr.split())
 
 
 @pytest.mark.parametrize("change", ["nodes=0", "operations=-1", "loss=2", "loss=nan", "turn_s=-1", "turn_s=inf"])
@@ -59,8 +59,8 @@ def test_changes_invalid_for_any_seed_are_refused() -> None:
     assert "faults='4': seed " in result.stderr
 
 
-def test_faults_that_a_seed_did_not_draw_are_refused() -> None:
-    """It was "numbers from 0 to -1" where none is drawn, and -1 was the last one."""
+def test_a_fault_index_outside_the_seeds_faults_is_refused() -> None:
+    """Covers a seed without faults, and a negative index, which Python would count from the end."""
     result = simulate("--seeds", "7", "--change", "faults=0")
     assert result.exit_code == 2
     assert "faults='0': seed 7 has 0 of them; only faults= fits it" in " ".join(result.stderr.split())
@@ -69,7 +69,7 @@ def test_faults_that_a_seed_did_not_draw_are_refused() -> None:
     assert "faults='-1': seed 17 has " in result.stderr
 
 
-def test_the_examples_of_its_help_are_right(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_examples_in_the_help_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     text = CliRunner().invoke(main, ["simulate", "--help"]).stdout
     examples = re.findall(r"^ +paxoskv (simulate .*)$", text, re.MULTILINE)
@@ -86,7 +86,7 @@ def children(pid: int) -> list[str]:
 
 
 def handles_interrupts(pid: str) -> bool:
-    """Whether a process, which may be gone, has come so far that Python has its handler for SIGINT in place."""
+    """Return whether the process exists and has installed its SIGINT handler."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except OSError:
@@ -95,11 +95,11 @@ def handles_interrupts(pid: str) -> bool:
     return bool(int(caught.split()[1], 16) >> (signal.SIGINT - 1) & 1)
 
 
-def figures_are_told(process: "subprocess.Popen[str]", terminal: int) -> bytes:
-    """Whoever was interrupted says what was done; answers what else came on its terminal."""
+def expect_interrupted_summary(process: "subprocess.Popen[str]", terminal: int) -> bytes:
+    """Check that an interrupted run printed its summary, and return its remaining terminal output."""
     output, _ = process.communicate(timeout=60)
     seen = b""
-    with contextlib.suppress(OSError):  # Linux' way to say that the other end is closed.
+    with contextlib.suppress(OSError):  # Linux reports a closed terminal as EIO.
         while more := os.read(terminal, 4096):
             seen += more
     os.close(terminal)
@@ -111,7 +111,7 @@ def figures_are_told(process: "subprocess.Popen[str]", terminal: int) -> bytes:
 @pytest.mark.extended
 @pytest.mark.parametrize("jobs", ["1", pytest.param("2", marks=pytest.mark.skipif(not LINUX, reason="reads /proc"))])
 def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
-    """Also of a range that would take days: simulations are drawn when their turn comes."""
+    """The seed range would take days, so simulations must be generated lazily."""
     ours, theirs = pty.openpty()
     with started(
         [*PROGRAM, "--seeds", "0:1000000000", "--ops", "5", "--jobs", jobs],
@@ -125,15 +125,15 @@ def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
             seen += os.read(ours, 4096)
         while jobs == "2" and sum(map(handles_interrupts, children(process.pid))) < 2:
             assert process.poll() is None
-        os.killpg(process.pid, signal.SIGINT)  # As a terminal does: the workers get it, too.
-        seen += figures_are_told(process, ours)
+        os.killpg(process.pid, signal.SIGINT)  # Signal the workers too, as a terminal does.
+        seen += expect_interrupted_summary(process, ours)
     assert b"KeyboardInterrupt" not in seen
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("jobs", ["1", "2"])
-def test_sigterm_gives_them_as_well(jobs: str) -> None:
-    """As `timeout` sends it; the workers, left alone, each said with a traceback that nobody reads their results."""
+def test_sigterm_reports_completed_runs(jobs: str) -> None:
+    """`timeout` sends SIGTERM. Orphaned workers would each print a broken-pipe traceback."""
     command = [*PROGRAM, "--seeds", "0:1000000000", "--ops", "5", "--jobs", jobs]
     ours, theirs = pty.openpty()
     with started(command, stdout=subprocess.PIPE, stderr=theirs) as process:
@@ -142,5 +142,5 @@ def test_sigterm_gives_them_as_well(jobs: str) -> None:
         while b"runs" not in seen:
             seen += os.read(ours, 4096)
         process.send_signal(signal.SIGTERM)
-        seen += figures_are_told(process, ours)
+        seen += expect_interrupted_summary(process, ours)
     assert b"Traceback" not in seen

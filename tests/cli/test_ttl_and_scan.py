@@ -35,20 +35,20 @@ def call(cluster: LocalCluster, *arguments: str) -> Result:
 async def page(
     connection: Connection, start: bytes, end: bytes | None, cursor: bytes | None, limit: int | None = None
 ) -> tuple[int, Any, tuple[Any, ...], bytes | None]:
-    """One page, as on the wire."""
+    """Request one scan page and return the raw reply."""
     future: asyncio.Future[tuple[int, Any, tuple[Any, ...], bytes | None]] = asyncio.get_running_loop().create_future()
     connection.submit_scan(start, end, cursor, False, 5000, limit, lambda *answer: future.set_result(answer))
     return await future
 
 
-def test_a_key_lives_as_long_as_it_was_told(cluster: LocalCluster) -> None:
+def test_a_ttl_can_be_set_read_and_removed_and_expires_the_key(cluster: LocalCluster) -> None:
     assert call(cluster, "put", "t", "v", "--ttl", "1h").exit_code == 0
     assert 3000 < float(call(cluster, "ttl", "t").stdout) <= 3600
     assert 3000 < json.loads(call(cluster, "ttl", "t", "--json").stdout)["seconds"] <= 3600
     assert call(cluster, "persist", "t").exit_code == 0
-    for key, found, sentence in (("t", True, "t does not expire\n"), ("no-t", False, "no-t is absent\n")):
+    for key, found, message in (("t", True, "t does not expire\n"), ("no-t", False, "no-t is absent\n")):
         stays = call(cluster, "ttl", key)
-        assert (stays.exit_code, stays.stdout, stays.stderr) == (1, "", sentence)
+        assert (stays.exit_code, stays.stdout, stays.stderr) == (1, "", message)
         stays = call(cluster, "ttl", key, "--json")
         assert (stays.exit_code, json.loads(stays.stdout)) == (1, {"seconds": None, "found": found})
     assert call(cluster, "expire", "t", "1ms").exit_code == 0
@@ -75,13 +75,13 @@ def test_writes_can_set_or_keep_a_ttl(cluster: LocalCluster, setter: list[str]) 
     assert "give ttl or keep_ttl, not both" in refused.stderr
 
 
-def test_a_counter_can_get_its_time_to_live_as_it_is_counted(cluster: LocalCluster) -> None:
+def test_incr_can_set_a_ttl(cluster: LocalCluster) -> None:
     assert call(cluster, "incr", "hits", "--ttl", "1h").stdout == "1\n"
     assert call(cluster, "incr", "hits", "-3").stdout == "-2\n"
     assert 3000 < float(call(cluster, "ttl", "hits").stdout) <= 3600
 
 
-def test_the_time_to_live_of_a_version_can_be_changed_and_of_no_other(cluster: LocalCluster) -> None:
+def test_a_ttl_change_can_be_conditional_on_the_version(cluster: LocalCluster) -> None:
     version = call(cluster, "put", "lease", "mine", "--ttl", "1h").stdout.strip()
     renewed = call(cluster, "expire", "lease", "2h", "--if-version", version).stdout.strip()
     assert int(renewed) > int(version)
@@ -95,13 +95,13 @@ def test_the_time_to_live_of_a_version_can_be_changed_and_of_no_other(cluster: L
 
 
 @pytest.mark.parametrize("time", ["0", "-5s", "5x", "nan", "inf", "1e400d", "99999999d", "", "s"])
-def test_absurd_times_are_bad_usage(cluster: LocalCluster, time: str) -> None:
+def test_invalid_ttls_are_bad_usage(cluster: LocalCluster, time: str) -> None:
     refused = call(cluster, "put", "t", "v", "--ttl", time)
     assert refused.exit_code == 2
     assert "not a duration such as 30s" in refused.stderr
 
 
-async def test_absurd_times_are_refused_by_the_client(cluster: LocalCluster) -> None:
+async def test_invalid_ttls_are_refused_by_the_client(cluster: LocalCluster) -> None:
     async with paxoskv.connect(cluster.endpoints) as kv:
         with pytest.raises(paxoskv.BadRequest, match="a time to live is"):
             await kv.expire("t", math.inf)
@@ -114,7 +114,7 @@ async def test_absurd_times_are_refused_by_the_client(cluster: LocalCluster) -> 
             await kv.put("t", "v", ttl=5, keep_ttl=True)
 
 
-async def test_put_forgets_the_time_to_live_unless_it_keeps_it(cluster: LocalCluster) -> None:
+async def test_put_clears_the_ttl_unless_asked_to_keep_it(cluster: LocalCluster) -> None:
     async with paxoskv.connect(cluster.endpoints) as kv:
         await kv.put("keep", "a", ttl=500)
         await kv.put("keep", "b", keep_ttl=True)
@@ -132,7 +132,7 @@ async def test_put_forgets_the_time_to_live_unless_it_keeps_it(cluster: LocalClu
 
 
 @pytest.mark.extended
-async def test_a_scan_is_in_order_and_whole(cluster: LocalCluster) -> None:
+async def test_a_scan_is_ordered_and_complete(cluster: LocalCluster) -> None:
     names = [b"s/%05d" % number for number in range(1500)] + [b"s/\xff\x00 \n"]
     async with paxoskv.connect(cluster.endpoints) as kv:
         for begin in range(0, len(names), 300):
@@ -155,7 +155,7 @@ async def test_a_scan_is_in_order_and_whole(cluster: LocalCluster) -> None:
 
 
 async def test_the_longest_key_is_within_the_bounds_of_a_scan(cluster: LocalCluster) -> None:
-    """What comes right after the longest key is a bound, too; nothing longer is."""
+    """A bound may be one byte longer than the longest key, to name that key's successor."""
     longest = b"z" * 1024
     async with paxoskv.connect(cluster.endpoints) as kv:
         await kv.put(longest, "v")
@@ -165,9 +165,9 @@ async def test_the_longest_key_is_within_the_bounds_of_a_scan(cluster: LocalClus
     connection = await Connection.open(address.host, address.port, 5.0, lambda *_: None)
     try:
         for start, end in ((longest + b"\0\0", None), (b"", longest + b"\0\0")):
-            status, sentence, _, _ = await page(connection, start, end, None)
+            status, message, _, _ = await page(connection, start, end, None)
             assert status == paxoskv.BadRequest.status
-            assert sentence == b"a bound of a scan has at most 1025 bytes"
+            assert message == b"a bound of a scan has at most 1025 bytes"
     finally:
         connection.close()
 
@@ -184,7 +184,7 @@ def test_the_command_prints_keys_in_order(cluster: LocalCluster) -> None:
     assert (none.exit_code, none.stdout) == (1, "")
 
 
-async def test_a_page_has_no_more_keys_than_are_asked_for(cluster: LocalCluster) -> None:
+async def test_a_page_respects_the_requested_limit(cluster: LocalCluster) -> None:
     host, _, port = cluster.endpoints[0].rpartition(":")
     connection = await Connection.open(host, int(port), 5.0, lambda lost, reason: None)
     async with paxoskv.connect(cluster.endpoints) as kv:
@@ -241,13 +241,13 @@ async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.slow
-async def test_a_scan_is_whole_while_other_keys_come_and_go_and_nodes_die(tmp_path: Path, mode: str) -> None:
+async def test_a_scan_is_complete_despite_concurrent_writes_and_node_failures(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path, mode=mode) as cluster:
         stays = [b"k/%05d" % number for number in range(0, 4000, 2)]
         with redis.Redis(port=cluster.config.node(1).client.port) as filler:
             filler.mset(dict.fromkeys(stays, b"v" * 600))
         async with paxoskv.connect(cluster.endpoints, timeout=60) as kv, asyncio.TaskGroup() as tasks:
-            churn = [tasks.create_task(_come_and_go(kv, first)) for first in (1, 3)]
+            churn = [tasks.create_task(_churn_keys(kv, first)) for first in (1, 3)]
             for round_ in range(3):
                 victim = round_ + 1
                 found = []
@@ -272,8 +272,8 @@ async def test_a_scan_is_whole_while_other_keys_come_and_go_and_nodes_die(tmp_pa
                 task.cancel()
 
 
-async def _come_and_go(kv: paxoskv.Client, first: int) -> None:
-    """Writes and deletes keys between the others, for ever."""
+async def _churn_keys(kv: paxoskv.Client, first: int) -> None:
+    """Write and delete keys among the scanned ones until cancelled."""
     for number in itertools.cycle(range(first, 4000, 4)):
         with contextlib.suppress(paxoskv.PaxosKVError):
             await kv.put(b"k/%05d" % number, b"w" * 600, ttl=0.05 if number % 3 == 0 else None)
