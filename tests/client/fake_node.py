@@ -23,7 +23,7 @@ Store = dict[bytes, tuple[bytes | None, int, int]]
 
 
 class FakeNode:
-    """Well behaved until one of the switches says otherwise; they may be turned at any time."""
+    """Behaves correctly unless one of its fault attributes is set. They may be changed at any time."""
 
     def __init__(self, store: Store | None = None, node: int = 1) -> None:
         self.store: Store = {} if store is None else store
@@ -36,31 +36,31 @@ class FakeNode:
         self.capabilities: tuple[str, ...] = ()
         self.wall_ms = 1_000_000
         self.silent_at_hello = False
-        """Takes connections, and never introduces itself."""
+        """Accepts connections but never sends HELLO."""
         self.after_hello: bytes | None = None
-        """Sent right behind its HELLO; then the connection is cut."""
+        """Bytes to send right after HELLO, before dropping the connection."""
         self.instead_of_hello: bytes | None = None
         self.leader_hint: int | None = None
-        """Where it says that writes are best sent, right behind its HELLO and when `say_writes_to` is called."""
+        """The leader hint to send right after HELLO. `say_writes_to` sends later ones."""
         self.refuse_with: int | None = None
         """The status that every request gets; nothing is executed."""
         self.hang = False
-        """Takes requests, executes nothing, says nothing."""
+        """Receives requests but neither executes nor answers them."""
         self.cut_when_asked = False
-        """Cuts the connection at the first request, before it executes anything."""
+        """Drops the connection at the first request, without executing it."""
         self.execute_then_cut = False
-        """Executes requests, and cuts the connection in place of answering."""
+        """Executes requests, then drops the connection instead of answering."""
         self.goodbye: str | None = None
-        """The farewell that requests get."""
+        """If set, requests are answered with a GOODBYE frame that gives this reason."""
         self.instead_of_answers: bytes | None = None
         self.close_after_answers = False
-        """Ends the connection behind `instead_of_answers`, which may be the beginning of a frame."""
+        """Closes the connection after sending `instead_of_answers`, which may be a partial frame."""
         self.answer_as: Callable[[int], tuple[Any, ...]] | None = None
-        """Makes the answer of a request's id, whatever the request."""
+        """Builds the answer from the request id, instead of executing the request."""
         self.backwards = False
-        """Answers the requests of a frame last to first, each in a frame of its own."""
+        """Answers the requests of a frame in reverse order, one frame per answer."""
         self.hold = False
-        """Executes, and keeps the answers until `release`."""
+        """Executes requests but holds their answers until `release`."""
         self.page_keys: int | None = None
         """Maximum keys per scan page, regardless of the requested limit. If None, scans get no reply."""
         self.scans_seen: list[tuple[Any, ...]] = []
@@ -68,7 +68,7 @@ class FakeNode:
         self.status_json: object = json.dumps({"node": node, "mode": "fake"})
         self.seen: list[wire.Request] = []
         self.statuses_seen = 0
-        """How often its status was asked for."""
+        """The number of status requests received."""
         self.frames: list[int] = []
         """The number of requests of each REQUESTS frame."""
         self.frame_bytes_seen = 0
@@ -83,14 +83,14 @@ class FakeNode:
         return f"127.0.0.1:{self.port}"
 
     async def start(self) -> "FakeNode":
-        """Listen; on the same port again after `stop`."""
+        """Start listening. After `stop`, reuse the same port."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: _Session(self), "127.0.0.1", self.port)
         self.port = self._server.sockets[0].getsockname()[1]
         return self
 
     async def stop(self) -> None:
-        """Stop listening, and cut every connection."""
+        """Stop listening, and drop every connection."""
         if self._server is not None:
             self._server.close()
             self._server = None
@@ -105,7 +105,7 @@ class FakeNode:
         await self.stop()
 
     async def until(self, happened: Callable[[], bool]) -> None:
-        """Wait for something that this node sees."""
+        """Wait until the condition holds, checking it after each event on this node."""
         async with asyncio.timeout(10):
             while not happened():
                 self._changed.clear()
@@ -139,11 +139,11 @@ class FakeNode:
             session.write(self.hello())
 
     def say_writes_to(self, number: object) -> None:
-        """Send a write-routing hint to all connected clients."""
+        """Send a leader hint to all connected clients."""
         for session in self.connections:
             session.write(framing.pack((wire.WRITES_TO, number)))
 
-    # Its sessions' side.
+    # Called by sessions.
 
     def changed(self) -> None:
         self._changed.set()
@@ -172,9 +172,9 @@ class FakeNode:
             if self.backwards:
                 frames = [wire.pack_answers([answer]) for answer in reversed(answers)]
             for frame in frames:
-                self._say(session, frame)
+                self._send_or_hold(session, frame)
 
-    def _say(self, session: "_Session", frame: bytes) -> None:
+    def _send_or_hold(self, session: "_Session", frame: bytes) -> None:
         if self.hold:
             self._held.append((session, frame))
         else:
@@ -202,7 +202,7 @@ class FakeNode:
             if value is not None:
                 items.append((key, None if keys_only else value, version, expires_at))
         following = keys[most] if len(keys) > most else None
-        self._say(session, framing.pack((wire.PAGE, identifier, operations.OK, b"", items, following)))
+        self._send_or_hold(session, framing.pack((wire.PAGE, identifier, operations.OK, b"", items, following)))
 
     def _answer(self, request: wire.Request) -> wire.Answer:
         identifier, key = request.id, request.key
@@ -218,7 +218,7 @@ class FakeNode:
         operation.expiry = request.expiry if request.lifetime_ms is None else now_ms + request.lifetime_ms
         done = operations.evaluate(operation, value, version, expires_at, VALUE_BYTES_MAX)
         if done.effect:
-            # In the dictionary, because nodes that share it must not give one version twice.
+            # The counter is in the store, so that nodes that share it never issue the same version twice.
             counter = self.store.get(b"", (None, 0, 0))[1] + 1
             self.store[b""] = (None, counter, 0)
             version = 0 if done.value is None else counter
@@ -298,7 +298,7 @@ class _Session(asyncio.Protocol):
 
 
 class ThreadedNodes:
-    """Fake nodes on a loop in a thread of its own, for code under test that blocks."""
+    """Fake nodes on an event loop in a separate thread, for testing blocking code."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, nodes: list[FakeNode]) -> None:
         self._loop = loop
@@ -313,12 +313,12 @@ class ThreadedNodes:
         return self.nodes[0].store
 
     def until(self, happened: Callable[[FakeNode], bool]) -> None:
-        """Wait for something that the first node sees."""
+        """Wait until the condition holds for the first node."""
         node = self.nodes[0]
         asyncio.run_coroutine_threadsafe(node.until(lambda: happened(node)), self._loop).result()
 
     def do(self, action: Callable[[FakeNode], None]) -> None:
-        """Do something to every node, in their thread."""
+        """Apply the action to every node, on the nodes' thread."""
 
         async def act() -> None:
             for node in self.nodes:

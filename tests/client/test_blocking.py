@@ -1,4 +1,4 @@
-"""The blocking client: the same as the asyncio one, from any number of threads."""
+"""The blocking client: parity with the asyncio client, and use from many threads."""
 
 import concurrent.futures
 import inspect
@@ -30,14 +30,14 @@ def switch(name: str, value: object) -> Callable[[FakeNode], None]:
     return lambda node: setattr(node, name, value)
 
 
-def test_the_twins_have_the_same_public_names() -> None:
+def test_both_clients_have_the_same_public_names() -> None:
     blocking = [name for name, _ in inspect.getmembers(paxoskv.sync.BlockingClient, inspect.isfunction)]
     assert [name for name in blocking if not name.startswith("_")] == NAMES
     assert "swap" in NAMES
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_twins_have_the_same_signatures_and_only_one_of_them_has_to_be_awaited(name: str) -> None:
+def test_both_clients_have_the_same_signatures_apart_from_async(name: str) -> None:
     theirs = getattr(paxoskv.sync.BlockingClient, name)
     ours = getattr(paxoskv.Client, name)
     assert inspect.signature(theirs).parameters == inspect.signature(ours).parameters
@@ -49,12 +49,12 @@ def test_the_twins_have_the_same_signatures_and_only_one_of_them_has_to_be_await
     assert not inspect.iscoroutinefunction(theirs)
 
 
-def test_both_connects_take_the_same_arguments() -> None:
+def test_both_connect_functions_take_the_same_arguments() -> None:
     theirs, ours = inspect.signature(paxoskv.sync.connect), inspect.signature(paxoskv.connect)
     assert theirs.parameters == ours.parameters
 
 
-def test_every_operation_works_as_in_the_twin(threaded: ThreadedNodes) -> None:
+def test_every_operation_works_as_in_the_asyncio_client(threaded: ThreadedNodes) -> None:
     with connect(threaded) as kv:
         assert kv.get("k") == (None, 0)
         version = kv.put("k", "v", if_version=0)
@@ -87,7 +87,7 @@ def test_many_threads_share_one_client(threaded: ThreadedNodes) -> None:
 
 @pytest.mark.extended
 def test_a_forked_child_cannot_use_its_parents_asyncio_client(threaded: ThreadedNodes) -> None:
-    """They shared a socket and the ids of requests: one was told that it had the lock which the other had got."""
+    """With a shared socket and request ids, one process could receive the other's reply, such as a lock grant."""
     script = f"""
 import asyncio, os, signal, paxoskv
 run = asyncio.new_event_loop().run_until_complete
@@ -101,7 +101,7 @@ if (child := os.fork()) == 0:
         os._exit(0)
     os._exit(2)
 print(os.waitpid(child, 0)[1], run(kv.incr("k")).value)
-with paxoskv.sync.connect({threaded.endpoints!r}) as blocking:  # Without an import of its own, as the README has it.
+with paxoskv.sync.connect({threaded.endpoints!r}) as blocking:  # `import paxoskv` is enough, as in the README.
     print(blocking.incr("k").value)
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
@@ -115,7 +115,7 @@ def test_a_silent_node_leaves_a_write_unknown(threaded: ThreadedNodes) -> None:
             kv.put("k", "v", timeout=0.1)
 
 
-def test_no_node_is_an_error_and_no_thread_stays_behind() -> None:
+def test_a_failed_connect_leaks_no_thread() -> None:
     before = threading.active_count()
     with pytest.raises(paxoskv.NotReached):
         paxoskv.sync.connect("127.0.0.1:1", timeout=0.05)
@@ -135,7 +135,7 @@ def test_after_close_calls_are_refused_and_closing_again_does_nothing(threaded: 
 
 
 def test_close_fails_calls_of_other_threads_with_the_right_outcome(threaded: ThreadedNodes) -> None:
-    """None of them may wait for ever for a loop that runs no more."""
+    """No call may wait forever on a stopped event loop."""
     threaded.do(switch("hang", True))
     kv = connect(threaded)
     calls: list[Callable[[], Any]] = [lambda: kv.put("k", "v"), lambda: kv.get("k"), kv.status] * 5
@@ -148,8 +148,8 @@ def test_close_fails_calls_of_other_threads_with_the_right_outcome(threaded: Thr
         raised = [future.exception(30) for future in futures]
     assert {type(error) for error in raised[0::3]} == {paxoskv.OutcomeUnknown}
     assert {type(error) for error in raised[1::3]} == {paxoskv.ClientClosed}
-    assert not paxoskv.ClientClosed.retryable, "or a loop that asks would never end"
-    assert {type(error) for error in raised[2::3]} == {type(None)}, "status() reports, and does not raise"
+    assert not paxoskv.ClientClosed.retryable, "a retry loop would never end"
+    assert {type(error) for error in raised[2::3]} == {type(None)}, "status() returns errors instead of raising them"
 
 
 def test_close_races_with_calls_and_every_call_ends(threaded: ThreadedNodes) -> None:
@@ -192,7 +192,7 @@ kv.close()
 
 
 @pytest.mark.extended
-def test_ctrl_c_gives_up_the_call_and_the_client_stays_usable(threaded: ThreadedNodes) -> None:
+def test_ctrl_c_cancels_the_call_and_the_client_stays_usable(threaded: ThreadedNodes) -> None:
     threaded.do(switch("hang", True))
     command = [sys.executable, "-c", INTERRUPTED, threaded.nodes[0].address]
     with started(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -210,7 +210,7 @@ def test_ctrl_c_gives_up_the_call_and_the_client_stays_usable(threaded: Threaded
 
 
 @pytest.mark.extended
-def test_a_script_that_forgets_to_close_ends_anyway_and_quietly(threaded: ThreadedNodes) -> None:
+def test_a_script_that_does_not_close_the_client_exits_quietly(threaded: ThreadedNodes) -> None:
     script = "import sys, paxoskv.sync; kv = paxoskv.sync.connect(sys.argv[1]); kv.put('k', 'v')"
     done = subprocess.run(
         [sys.executable, "-c", script, threaded.endpoints], capture_output=True, text=True, timeout=60, check=False
@@ -218,8 +218,8 @@ def test_a_script_that_forgets_to_close_ends_anyway_and_quietly(threaded: Thread
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_scan_that_breaks_off_has_handed_over_all_that_came() -> None:
-    """Items of the same handful were lost with the error."""
+def test_a_failing_scan_first_yields_all_items_it_received() -> None:
+    """Items in the same batch as the error must not be lost."""
 
     def two_pages(node: FakeNode) -> None:
         node.page_keys = 50
@@ -242,9 +242,7 @@ def test_a_scan_that_breaks_off_has_handed_over_all_that_came() -> None:
                 next(items)
 
 
-def test_a_ctrl_c_just_when_it_has_connected_ends_and_leaves_no_thread(
-    threaded: ThreadedNodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_ctrl_c_at_the_end_of_connect_leaks_no_thread(threaded: ThreadedNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = loop_thread._Call.wait
 
     def interrupted(call: loop_thread._Call[None]) -> None:
@@ -259,8 +257,8 @@ def test_a_ctrl_c_just_when_it_has_connected_ends_and_leaves_no_thread(
 
 
 @pytest.mark.parametrize("begun", [False, True])
-def test_a_ctrl_c_while_a_call_is_handed_over_leaves_nothing_that_close_waits_for(begun: bool) -> None:
-    """The coroutine was closed under its task, which then never ended."""
+def test_ctrl_c_during_call_submission_does_not_block_close(begun: bool) -> None:
+    """Closing a coroutine that a task already runs would leave that task pending forever."""
     with threaded_nodes(1) as threaded:
         threaded.do(switch("hang", True))
         kv = connect(threaded)
@@ -287,7 +285,7 @@ def test_a_ctrl_c_while_a_call_is_handed_over_leaves_nothing_that_close_waits_fo
 def test_a_signal_handler_may_close_the_client_in_the_middle_of_a_call(
     threaded: ThreadedNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It waited for a lock that the interrupted call held."""
+    """The handler must not wait for a lock that the interrupted call holds."""
     kv = connect(threaded)
     wait = loop_thread._Call.wait
 
@@ -308,17 +306,17 @@ def test_a_signal_handler_may_close_the_client_in_the_middle_of_a_call(
 
 def test_a_finalizer_on_the_client_thread_fails_without_deadlock(threaded: ThreadedNodes) -> None:
     with connect(threaded) as kv:
-        said: list[BaseException] = []
+        caught: list[BaseException] = []
 
-        def as_the_garbage_collector_does() -> None:
+        def finalizer() -> None:
             try:
                 kv.get("k")
             except BaseException as error:
-                said.append(error)
+                caught.append(error)
 
-        kv._thread._loop.call_soon_threadsafe(as_the_garbage_collector_does)
+        kv._thread._loop.call_soon_threadsafe(finalizer)
         assert kv.get("k").version == 0
-        [error] = said
+        [error] = caught
         assert isinstance(error, paxoskv.BadRequest)
         assert "in its own thread" in str(error)
         kv._thread._loop.call_soon_threadsafe(kv.close)
@@ -328,7 +326,7 @@ def test_a_finalizer_on_the_client_thread_fails_without_deadlock(threaded: Threa
 
 
 @pytest.mark.extended
-def test_a_finalizer_at_the_end_of_the_interpreter_does_not_wait_for_a_thread_that_is_gone(
+def test_a_finalizer_at_interpreter_exit_does_not_wait_for_the_stopped_thread(
     threaded: ThreadedNodes,
 ) -> None:
     script = """

@@ -1,4 +1,4 @@
-"""The asyncio client against nodes that refuse, hang, vanish and babble: what is retried, what is not, what is told."""
+"""The asyncio client against nodes that refuse, hang, disconnect or send garbage: retries and reported errors."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ ENDLESS = 60.0
 
 
 def both(pair: Pair, timeout: float = ENDLESS) -> paxoskv.Client:
-    """A client of both nodes that goes to the first one while it can."""
+    """Return a client of both nodes that prefers the first."""
     first, second = pair
     return paxoskv.connect([first.address, second.address], prefer=0, timeout=timeout)
 
@@ -59,7 +59,7 @@ async def test_connect_can_be_entered_or_awaited(node: FakeNode) -> None:
     await node.until(lambda: not node.connections)
 
 
-async def test_no_node_at_all_is_a_definite_error_that_names_every_node_and_its_reason(pair: Pair) -> None:
+async def test_a_failed_connect_is_a_definite_error_that_names_each_node_and_cause(pair: Pair) -> None:
     first, second = pair
     await first.stop()
     second.silent_at_hello = True
@@ -68,7 +68,7 @@ async def test_no_node_at_all_is_a_definite_error_that_names_every_node_and_its_
     assert failed.value.definite
     assert f"{first.address}: Connection refused" in str(failed.value)
     assert second.address in str(failed.value)
-    await second.until(lambda: not second.connections)  # Nothing is left behind.
+    await second.until(lambda: not second.connections)  # No connection leaks.
 
 
 async def test_one_node_is_enough_to_connect(pair: Pair) -> None:
@@ -109,7 +109,7 @@ async def test_no_endpoints_are_refused() -> None:
         paxoskv.connect([])
 
 
-async def test_a_name_that_leads_nowhere_says_so() -> None:
+async def test_an_unresolvable_host_name_is_reported() -> None:
     with pytest.raises(paxoskv.NotReached, match="cannot be resolved"):
         await paxoskv.connect("no-such-host.invalid:7401", timeout=0.2)
 
@@ -122,7 +122,7 @@ async def test_prefer_names_an_endpoint_or_its_index(pair: Pair) -> None:
     assert (len(first.seen), len(second.seen)) == (0, 40)
 
 
-async def test_writes_go_where_the_nodes_say_and_reads_where_the_keys_hash_does(pair: Pair) -> None:
+async def test_writes_follow_the_leader_hint_and_reads_follow_the_key_hash(pair: Pair) -> None:
     first, second = pair
     first.leader_hint = second.leader_hint = second.node
     async with paxoskv.connect([first.address, second.address]) as kv:
@@ -131,7 +131,7 @@ async def test_writes_go_where_the_nodes_say_and_reads_where_the_keys_hash_does(
         assert (len(first.seen), len(second.seen)) == (0, 20)
         await asyncio.gather(*[kv.get(f"k{number}") for number in range(20)])
         assert first.seen
-        # The leader changes. The client follows the majority of hints, not the latest one.
+        # The leader changes. The client follows the majority of leader hints, not the latest one.
         seen = len(first.seen)
         for node in pair:
             node.say_writes_to(first.node)
@@ -147,7 +147,7 @@ async def test_writes_go_where_the_nodes_say_and_reads_where_the_keys_hash_does(
         assert seen < len(second.seen) < seen + 20
 
 
-async def test_when_the_node_for_writes_is_gone_or_refuses_another_one_takes_them(pair: Pair) -> None:
+async def test_writes_fail_over_when_the_leader_refuses_or_is_down(pair: Pair) -> None:
     first, second = pair
     first.leader_hint = second.leader_hint = second.node
     async with paxoskv.connect([first.address, second.address]) as kv:
@@ -180,28 +180,28 @@ async def test_preferring_an_unknown_endpoint_is_refused(pair: Pair, prefer: int
 
 
 async def test_endpoints_of_two_clusters_are_refused_by_name(pair: Pair) -> None:
-    """Or else each client would write into the cluster that answered it first."""
+    """Otherwise each client would write to whichever cluster answered first."""
     pair[1].cluster = "another"
 
-    async def talk() -> None:
+    async def read_forever() -> None:
         async with both(pair) as kv:
             while True:
                 await kv.get("k")
 
     with pytest.raises(paxoskv.BadRequest) as refused:
-        await talk()
+        await read_forever()
     for name in (pair[0].address, "'fake'", pair[1].address, "'another'"):
         assert name in str(refused.value)
 
 
-async def test_a_node_that_comes_back_as_one_of_another_cluster_is_left_out_and_the_rest_goes_on(pair: Pair) -> None:
+async def test_a_node_that_restarts_in_another_cluster_is_skipped(pair: Pair) -> None:
     first, second = pair
     async with both(pair) as kv:
         await ready(kv, 2)
         await first.stop()
         first.cluster = "another"
         await first.start()
-        await first.until(lambda: first.accepted >= 3)  # It was tried, refused, and tried again.
+        await first.until(lambda: first.accepted >= 3)  # The client has connected, rejected the node and retried.
         for _ in range(10):
             await kv.put("k", "v")
         statuses = await kv.status()
@@ -211,7 +211,7 @@ async def test_a_node_that_comes_back_as_one_of_another_cluster_is_left_out_and_
 
 
 async def test_a_foreign_node_at_a_reused_address_is_skipped(pair: Pair) -> None:
-    """Addresses are given to others, and the client was of no use any more, for good."""
+    """Addresses get reassigned, which must not disable the client permanently."""
     first, second = pair
     async with both(pair) as kv:
         await kv.put("k", "v")
@@ -242,7 +242,7 @@ async def test_a_preference_of_another_type_is_refused(pair: Pair, prefer: Any) 
 
 
 async def test_a_client_belongs_to_the_event_loop_in_which_it_was_first_used(node: FakeNode) -> None:
-    async def strange(call: Call) -> str:
+    async def error_of(call: Call) -> str:
         with pytest.raises(paxoskv.BadRequest) as failed:
             await call(kv)
         return str(failed.value)
@@ -254,7 +254,7 @@ async def test_a_client_belongs_to_the_event_loop_in_which_it_was_first_used(nod
     calls: list[Call] = [*WRITES.values(), lambda kv: kv.get("k"), scan, lambda kv: kv.status(), lambda kv: kv.close()]
     async with paxoskv.connect(node.address) as kv:
         for call in calls:
-            assert "event loop" in await asyncio.to_thread(asyncio.run, strange(call))
+            assert "event loop" in await asyncio.to_thread(asyncio.run, error_of(call))
         await kv.put("k", "v")
 
 
@@ -267,10 +267,10 @@ async def test_an_invalid_timeout_is_refused(node: FakeNode, seconds: float) -> 
             await kv.get("k", timeout=seconds)
 
 
-# What operations give.
+# Results of operations.
 
 
-async def test_every_operation_gives_what_it_promises(node: FakeNode) -> None:
+async def test_every_operation_returns_its_documented_result(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         assert await kv.get("k") == (None, 0)
         version = await kv.put("k", "v")
@@ -295,7 +295,7 @@ SETTERS: dict[str, Callable[..., Awaitable[object]]] = {
 
 @pytest.mark.parametrize("name", SETTERS)
 async def test_writes_clear_the_ttl_by_default(node: FakeNode, name: str) -> None:
-    """A session that was changed by cas lived for ever, and there was no way to say that it should not."""
+    """Each of these writes must also be able to keep or set the TTL, or an updated session would never expire."""
     setter = SETTERS[name]
     async with paxoskv.connect(node.address) as kv:
         await kv.put("k", "v", ttl=5000)
@@ -313,8 +313,8 @@ async def test_writes_clear_the_ttl_by_default(node: FakeNode, name: str) -> Non
             await setter(kv, ttl=0)
 
 
-async def test_a_counter_can_get_its_time_to_live_as_it_is_counted(node: FakeNode) -> None:
-    """A client that ended between incr and expire left a counter behind for ever."""
+async def test_incr_can_set_a_ttl(node: FakeNode) -> None:
+    """With separate incr and expire calls, a crash between them would leave a counter that never expires."""
     async with paxoskv.connect(node.address) as kv:
         for value, ttl in ((1, 900), (2, 5000)):
             assert (await kv.incr("n", ttl=ttl)).value == value
@@ -324,7 +324,7 @@ async def test_a_counter_can_get_its_time_to_live_as_it_is_counted(node: FakeNod
 
 
 async def test_only_the_holder_can_renew_a_lease(node: FakeNode) -> None:
-    """Without a condition, who came too late prolonged the lock of the next one."""
+    """Without the version condition, a former holder could extend the next holder's lock."""
     async with paxoskv.connect(node.address) as kv:
         ours = await kv.put("lock", "us", ttl=30, if_version=0)
         for _ in range(2):
@@ -344,7 +344,7 @@ async def test_only_the_holder_can_renew_a_lease(node: FakeNode) -> None:
             await kv.expire("lock", 30, if_version=theirs)
 
 
-async def test_a_failed_condition_tells_how_the_key_is(node: FakeNode) -> None:
+async def test_a_failed_condition_reports_the_current_value_and_version(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         version = await kv.put("k", "v")
         for call in (
@@ -362,7 +362,7 @@ async def test_a_failed_condition_tells_how_the_key_is(node: FakeNode) -> None:
             await kv.cas("absent", "x", "w")
 
 
-async def test_keys_and_values_are_bytes_whatever_holds_them(node: FakeNode) -> None:
+async def test_keys_and_values_may_be_str_or_any_bytes_like_type(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         values: list[Any] = ["é", b"\xc3\xa9", bytearray(b"\xc3\xa9"), memoryview(b"\xc3\xa9")]
         for value in values:
@@ -387,14 +387,14 @@ async def test_invalid_requests_are_not_sent(node: FakeNode) -> None:
             (kv.delete("k", if_version=2**64), "if_version is a version"),
             (kv.incr("k", 2**63), "signed 64-bit"),
         ]
-        for call, sentence in calls:
-            with pytest.raises(paxoskv.BadRequest, match=sentence):
+        for call, message in calls:
+            with pytest.raises(paxoskv.BadRequest, match=message):
                 await call
     assert node.seen == []
 
 
 async def test_a_scan_that_a_node_would_refuse_is_not_sent(node: FakeNode) -> None:
-    """This node answers no scan, so what is sent is not answered in time, and is told otherwise."""
+    """This node never answers scans, so a scan that is sent raises Unavailable instead of BadRequest."""
     long = b"k" * 1026
     nonsense: Any = 7
     refused: list[tuple[dict[str, Any], str]] = [
@@ -411,14 +411,14 @@ async def test_a_scan_that_a_node_would_refuse_is_not_sent(node: FakeNode) -> No
     ]
     async with paxoskv.connect(node.address) as kv:
         await ready(kv, 1)
-        for bounds, sentence in refused:
-            with pytest.raises(paxoskv.BadRequest, match=sentence):
+        for bounds, message in refused:
+            with pytest.raises(paxoskv.BadRequest, match=message):
                 await anext(kv.scan(**bounds))
         with pytest.raises(paxoskv.Unavailable):
             await anext(kv.scan(start=long[1:], end=long[1:], timeout=0.05))
 
 
-async def test_answers_find_their_calls_in_any_order(node: FakeNode) -> None:
+async def test_out_of_order_replies_reach_the_right_calls(node: FakeNode) -> None:
     node.backwards = True
     async with paxoskv.connect(node.address) as kv:
         await asyncio.gather(*[kv.put(f"k{number}", str(number)) for number in range(50)])
@@ -436,10 +436,10 @@ async def test_ten_thousand_calls_at_once_share_one_connection_for_each_node(pai
     assert min(len(node.seen) for node in pair) > 1000
 
 
-async def test_all_clients_go_through_the_same_node_for_a_key_in_whatever_order_they_were_told_of_them(
+async def test_a_key_is_routed_to_the_same_node_regardless_of_endpoint_order(
     pair: Pair,
 ) -> None:
-    """The node that holds the key needs one round trip for a write instead of two."""
+    """The key's owner needs one round trip for a write instead of two."""
     first, second = pair
     for addresses in ([first.address, second.address], [second.address, first.address]):
         async with paxoskv.connect(addresses) as kv:
@@ -488,7 +488,7 @@ async def test_a_request_refused_until_its_deadline_fails_definitely(pair: Pair)
 
 
 class Clock:
-    """What the event loop takes for the time: it stands still unless the test sets it forward."""
+    """The event loop's time, which advances only when the test changes it."""
 
     def __init__(self, now: float) -> None:
         self.now = now
@@ -503,7 +503,7 @@ async def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 async def refused_late(pair: Pair, clock: Clock, call: Call, timeout: float, left: float) -> object:
-    """What becomes of a call that the first node refuses with so little time left; the second would take it."""
+    """Run a call that the first node refuses `left` seconds before its deadline. The second node would accept it."""
 
     def refuse(identifier: int) -> tuple[Any, ...]:
         clock.now += timeout - left
@@ -516,10 +516,8 @@ async def refused_late(pair: Pair, clock: Clock, call: Call, timeout: float, lef
 
 
 @pytest.mark.parametrize("write", WRITES)
-async def test_a_write_that_was_refused_is_not_begun_again_without_the_time_to_end(
-    pair: Pair, clock: Clock, write: str
-) -> None:
-    """What certainly did not happen would become what may have happened."""
+async def test_a_refused_write_is_not_retried_close_to_its_deadline(pair: Pair, clock: Clock, write: str) -> None:
+    """A retry that times out would turn a definite failure into an unknown outcome."""
     with pytest.raises(paxoskv.Overloaded, match="because the test says so") as failed:
         await refused_late(pair, clock, WRITES[write], 60.0, 0.1)
     assert failed.value.definite
@@ -530,14 +528,14 @@ async def test_a_write_that_was_refused_is_not_begun_again_without_the_time_to_e
     ("call", "timeout", "left"),
     [
         (WRITES["put"], 60.0, 0.3),
-        # A read never is in doubt.
+        # A read has no unknown outcome.
         (lambda kv: kv.get("k"), 60.0, 0.1),
-        # Who waits for so little in all has to be content with it.
+        # The time needed for a retry scales down with a short timeout.
         (WRITES["put"], 0.2, 0.1),
     ],
-    ids=["time enough", "a read", "a short timeout"],
+    ids=["enough time", "a read", "a short timeout"],
 )
-async def test_what_was_refused_is_begun_again_otherwise(
+async def test_a_refused_call_is_retried_if_it_is_a_read_or_has_enough_time(
     pair: Pair, clock: Clock, call: Call, timeout: float, left: float
 ) -> None:
     await refused_late(pair, clock, call, timeout, left)
@@ -553,7 +551,7 @@ async def test_a_bad_request_is_not_retried(pair: Pair) -> None:
     assert pair[1].seen == []
 
 
-async def test_calls_go_to_another_node_while_one_is_down_and_come_back(pair: Pair) -> None:
+async def test_calls_fail_over_while_a_node_is_down_and_return_when_it_recovers(pair: Pair) -> None:
     first, second = pair
     async with both(pair) as kv:
         await ready(kv, 2)
@@ -572,7 +570,7 @@ async def test_calls_go_to_another_node_while_one_is_down_and_come_back(pair: Pa
 async def test_an_unreachable_node_is_logged_with_the_effect_on_calls(
     pair: Pair, caplog: pytest.LogCaptureFixture, count: int, rest: str
 ) -> None:
-    """With a single endpoint there are no others."""
+    """With a single endpoint, the message must not mention other nodes."""
     first = pair[0]
     async with paxoskv.connect([node.address for node in pair[:count]]) as kv:
         await ready(kv, count)
@@ -582,7 +580,7 @@ async def test_an_unreachable_node_is_logged_with_the_effect_on_calls(
     assert [record.getMessage() for record in caplog.records] == [f"{first.address}: Connection refused; {rest}"]
 
 
-async def test_with_every_node_down_a_call_waits_and_goes_to_the_first_that_is_back(pair: Pair) -> None:
+async def test_with_every_node_down_a_call_waits_for_the_first_to_recover(pair: Pair) -> None:
     first, second = pair
     async with both(pair) as kv:
         await first.stop()
@@ -593,7 +591,7 @@ async def test_with_every_node_down_a_call_waits_and_goes_to_the_first_that_is_b
     assert len(second.seen) == 1
 
 
-async def test_with_every_node_down_for_good_a_call_was_certainly_not_sent(pair: Pair) -> None:
+async def test_a_call_raises_not_reached_if_every_node_stays_down(pair: Pair) -> None:
     async with both(pair) as kv:
         await ready(kv, 2)
         for node in pair:
@@ -604,7 +602,7 @@ async def test_with_every_node_down_for_good_a_call_was_certainly_not_sent(pair:
             await kv.put("k", "v", timeout=0.1)
 
 
-# Unknown outcomes are not.
+# Writes with unknown outcomes are not retried.
 
 
 def hang(node: FakeNode) -> None:
@@ -635,11 +633,11 @@ def answer_with_an_unknown_status(node: FakeNode) -> None:
     node.refuse_with = 99
 
 
-def answer_that_it_does_not_know(node: FakeNode) -> None:
+def answer_outcome_unknown(node: FakeNode) -> None:
     node.refuse_with = errors.OutcomeUnknown.status
 
 
-DOUBTFUL = [
+AMBIGUOUS_FAULTS = [
     hang,
     cut_when_asked,
     execute_then_cut,
@@ -647,13 +645,13 @@ DOUBTFUL = [
     answer_garbage,
     answer_half_a_frame,
     answer_with_an_unknown_status,
-    answer_that_it_does_not_know,
+    answer_outcome_unknown,
 ]
 
 
-@pytest.mark.parametrize("misbehave", DOUBTFUL)
+@pytest.mark.parametrize("misbehave", AMBIGUOUS_FAULTS)
 @pytest.mark.parametrize("write", WRITES)
-async def test_a_write_of_unknown_outcome_is_sent_once_and_told(
+async def test_a_write_of_unknown_outcome_is_sent_once_and_reported(
     pair: Pair, write: str, misbehave: Callable[[FakeNode], None]
 ) -> None:
     first, second = pair
@@ -665,10 +663,8 @@ async def test_a_write_of_unknown_outcome_is_sent_once_and_told(
     assert (len(first.seen), len(second.seen)) == (1, 0)
 
 
-@pytest.mark.parametrize("misbehave", DOUBTFUL)
-async def test_a_read_is_asked_of_another_node_whatever_became_of_it(
-    pair: Pair, misbehave: Callable[[FakeNode], None]
-) -> None:
+@pytest.mark.parametrize("misbehave", AMBIGUOUS_FAULTS)
+async def test_a_read_fails_over_after_any_ambiguous_fault(pair: Pair, misbehave: Callable[[FakeNode], None]) -> None:
     first, second = pair
     first.store[b"k"] = (b"v", 5, 0)
     async with both(pair, 1.0) as kv:
@@ -687,7 +683,7 @@ async def test_an_unanswered_read_raises_unavailable(pair: Pair) -> None:
             await kv.get("k")
 
 
-NONSENSE: list[tuple[str, operations.Argument, Any]] = [
+MISTYPED_REPLIES: list[tuple[str, operations.Argument, Any]] = [
     ("get", 7, 1),
     ("put", b"v", 1),
     ("incr", b"1", 1),
@@ -699,8 +695,8 @@ NONSENSE: list[tuple[str, operations.Argument, Any]] = [
 ]
 
 
-@pytest.mark.parametrize(("name", "value", "version"), NONSENSE)
-async def test_an_answer_that_does_not_fit_the_question_leaves_the_outcome_unknown(
+@pytest.mark.parametrize(("name", "value", "version"), MISTYPED_REPLIES)
+async def test_a_reply_of_the_wrong_type_leaves_the_outcome_unknown(
     node: FakeNode, name: str, value: operations.Argument, version: Any
 ) -> None:
     node.answer_as = lambda identifier: (identifier, operations.OK, value, version)
@@ -740,21 +736,21 @@ def _set_fault(node: FakeNode, switch: str) -> None:
 @pytest.mark.extended
 @given(st.lists(st.tuples(st.sampled_from(SWITCHES), st.sampled_from(SWITCHES)), min_size=1, max_size=6))
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_whatever_nodes_do_a_write_happens_at_most_once_and_its_error_tells_the_truth(
+def test_under_any_faults_a_write_applies_at_most_once_and_matches_its_reported_outcome(
     script: list[tuple[str, str]],
 ) -> None:
-    """Acknowledged: it happened, once. Definite error: it did not. Unknown: at most once."""
+    """An acknowledged write applied once, a definite failure never, and an unknown outcome at most once."""
 
-    async def scene() -> None:
+    async def run_script() -> None:
         store: Store = {}
-        told: dict[str, str] = {}
+        reported: dict[str, str] = {}
 
         async def write(kv: paxoskv.Client, key: str) -> None:
             try:
                 await kv.incr(key, timeout=0.06)
-                told[key] = "done"
+                reported[key] = "done"
             except paxoskv.PaxosKVError as error:
-                told[key] = "did not happen" if error.definite else "unknown"
+                reported[key] = "did not happen" if error.definite else "unknown"
 
         async with FakeNode(store, 1) as first, FakeNode(store, 2) as second:
             async with paxoskv.connect([first.address, second.address], timeout=ENDLESS) as kv:
@@ -764,21 +760,19 @@ def test_whatever_nodes_do_a_write_happens_at_most_once_and_its_error_tells_the_
                     await asyncio.gather(*[write(kv, f"{number}/{index}") for index in range(4)])
             for node in (first, second):
                 await node.until(node.is_idle)
-        assert len(told) == 4 * len(script)
-        for key, outcome in told.items():
+        assert len(reported) == 4 * len(script)
+        for key, outcome in reported.items():
             value = store.get(key.encode(), (None, 0))[0]
             assert value in {"done": (b"1",), "did not happen": (None,), "unknown": (None, b"1")}[outcome]
 
-    asyncio.run(scene())
+    asyncio.run(run_script())
 
 
-# Time.
+# Timeouts.
 
 
-async def test_a_call_has_a_timeout_of_its_own_and_the_node_gives_up_before_the_caller(
-    node: FakeNode, clock: Clock
-) -> None:
-    """So that its answer, which knows more than silence does, comes in time."""
+async def test_the_timeout_sent_to_the_node_is_shorter_than_the_calls(node: FakeNode, clock: Clock) -> None:
+    """The node's error then arrives in time, and says more than a client-side timeout could."""
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         await kv.put("k", "v")
         await kv.put("k", "v", timeout=2.0)
@@ -789,8 +783,8 @@ async def test_a_call_has_a_timeout_of_its_own_and_the_node_gives_up_before_the_
     assert 1 <= timeouts_ms[2] < 50
 
 
-async def test_a_write_without_an_answer_names_the_timeout_that_its_caller_gave(pair: Pair, clock: Clock) -> None:
-    """It named what was left of it: "no answer within 0.0498 s"."""
+async def test_a_timed_out_write_reports_the_callers_timeout(pair: Pair, clock: Clock) -> None:
+    """The message must not give the time that remained for the last attempt."""
 
     def refuse(identifier: int) -> tuple[Any, ...]:
         clock.now += 0.3
@@ -808,10 +802,10 @@ async def test_a_write_without_an_answer_names_the_timeout_that_its_caller_gave(
             await write
 
 
-def stop_and_go_on(clock: Clock, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """This process is stopped where its loop waits, and goes on so much later.
+def suspend_process(clock: Clock, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    """Simulate suspending this process for `seconds` while its event loop waits in select.
 
-    The system call then returns with nothing but the time, so that timers come before what lies in the sockets.
+    The system call then returns no events, so timers fire before pending socket data is read.
     """
     selector: Any = cast(Any, asyncio.get_running_loop())._selector
     select = selector.select
@@ -840,11 +834,11 @@ async def test_replies_received_during_suspension_beat_the_timeout(
         in_flight = asyncio.ensure_future(call(kv))
         await node.until(lambda: len(node.seen) + len(node.scans_seen) == 2)
         node.release()
-        stop_and_go_on(clock, monkeypatch, 2 * ENDLESS)
+        suspend_process(clock, monkeypatch, 2 * ENDLESS)
         await in_flight
 
 
-async def test_a_node_that_spoke_while_this_process_was_stopped_keeps_its_connection(
+async def test_a_node_that_replied_during_suspension_keeps_its_connection(
     node: FakeNode, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
@@ -858,7 +852,7 @@ async def test_a_node_that_spoke_while_this_process_was_stopped_keeps_its_connec
         await node.until(lambda: node.statuses_seen > asked)
         node.hang = False
         node.say_writes_to(0)
-        stop_and_go_on(clock, monkeypatch, 3600)
+        suspend_process(clock, monkeypatch, 3600)
         await asyncio.sleep(0)
         following = asyncio.create_task(kv.put("k", "v"))
         await node.until(lambda: len(node.seen) == 2 or node.is_idle())
@@ -867,7 +861,7 @@ async def test_a_node_that_spoke_while_this_process_was_stopped_keeps_its_connec
 
 
 async def test_a_request_that_expires_in_the_queue_is_not_sent(node: FakeNode, clock: Clock) -> None:
-    """Something else had kept this loop busy. All took effect, and all were of unknown outcome."""
+    """When the event loop stalls, sending expired requests would apply writes whose callers get unknown outcomes."""
     async with paxoskv.connect(node.address) as kv:
         calls = [asyncio.create_task(kv.put("k", "v", timeout=1)) for _ in range(20)]
         in_time = asyncio.create_task(kv.put("k", "v", timeout=ENDLESS))
@@ -893,7 +887,7 @@ async def test_a_late_reply_is_not_delivered_to_another_call(node: FakeNode) -> 
     assert node.accepted == 1
 
 
-async def test_a_node_that_went_silent_is_avoided_until_it_speaks(pair: Pair) -> None:
+async def test_an_unresponsive_node_is_avoided_until_it_responds(pair: Pair) -> None:
     first, second = pair
     async with both(pair) as kv:
         await ready(kv, 2)
@@ -904,14 +898,14 @@ async def test_a_node_that_went_silent_is_avoided_until_it_speaks(pair: Pair) ->
             await kv.put("k", "v")
         assert (len(first.seen), len(second.seen)) == (1, 10)
         first.hang = False
-        await ready(kv, 2)  # Asking for its status makes it speak.
+        await ready(kv, 2)  # Its status reply marks it as responsive.
         await kv.put("k", "v")
         assert (len(first.seen), len(second.seen)) == (2, 10)
     assert first.accepted == 1
 
 
 async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The old one may lead to a machine that lost its power."""
+    """The old connection may lead to a machine that has lost power."""
     monkeypatch.setattr(link_module, "_SILENCE_S_MAX", 0.05)
     first, _ = pair
     async with both(pair) as kv:
@@ -922,7 +916,7 @@ async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkey
 
 
 async def test_status_calls_also_trigger_reconnection(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A monitor called a node down for minutes after it was back at another address."""
+    """Otherwise a monitor would report a node as down for minutes after it came back at another address."""
     monkeypatch.setattr(link_module, "_SILENCE_S_MAX", 0.05)
     async with paxoskv.connect(node.address) as kv:
         node.hang = True
@@ -931,7 +925,7 @@ async def test_status_calls_also_trigger_reconnection(node: FakeNode, monkeypatc
 
 
 async def test_no_write_is_sent_to_the_only_node_while_it_is_unresponsive(node: FakeNode) -> None:
-    """While the client's own network was gone, the writes of ten seconds were all in doubt."""
+    """Otherwise every write during an outage of the client's network would have an unknown outcome."""
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         node.hang = True
         with pytest.raises(paxoskv.OutcomeUnknown):
@@ -945,13 +939,13 @@ async def test_no_write_is_sent_to_the_only_node_while_it_is_unresponsive(node: 
         assert len(node.seen) == 1
         node.hang = False
         node.say_writes_to(0)
-        assert [(await call).value for call in patient] == list(range(1, 31)), "in the order in which they came"
+        assert [(await call).value for call in patient] == list(range(1, 31)), "held writes must keep their order"
     assert node.accepted == 1
 
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["the only node", "the other refuses"])
 async def test_calls_with_short_timeouts_notice_a_recovered_node(pair: Pair, refuses: bool) -> None:
-    """Each call failed without ever waiting, so nothing else ran any more, and the node was never heard."""
+    """Calls that fail without yielding would starve the event loop, so the node's reply would never be read."""
     first, second = pair
     second.refuse_with = errors.Unavailable.status
     async with both(pair) if refuses else paxoskv.connect(first.address) as kv:
@@ -967,8 +961,8 @@ async def test_calls_with_short_timeouts_notice_a_recovered_node(pair: Pair, ref
         assert len(first.seen) > 1
 
 
-async def test_all_silent_nodes_are_asked_for_a_sign_of_life_for_as_long_as_a_write_waits(pair: Pair) -> None:
-    """Nothing else finds out that a machine was reset, or that the node which was not picked is well."""
+async def test_all_unresponsive_nodes_are_probed_while_a_write_waits(pair: Pair) -> None:
+    """Only a probe detects that a machine was reset, or that a node other than the chosen one has recovered."""
     first, second = pair
     async with both(pair) as kv:
         await ready(kv, 2)
@@ -984,13 +978,13 @@ async def test_all_silent_nodes_are_asked_for_a_sign_of_life_for_as_long_as_a_wr
 
 
 async def yield_to_loop() -> None:
-    """Enough of them for whatever needs no time to go to a node and back."""
+    """Run enough loop iterations for a round trip to a node that involves no timer."""
     for _ in range(100):
         await asyncio.sleep(0)
 
 
-async def fall_silent(kv: paxoskv.Client, clock: Clock, *nodes: FakeNode) -> None:
-    """Have these nodes say nothing any more, and the client know it."""
+async def make_unresponsive(kv: paxoskv.Client, clock: Clock, *nodes: FakeNode) -> None:
+    """Make these nodes hang, and let the client detect it."""
     for node in nodes:
         node.hang = True
     status = asyncio.create_task(kv.status(timeout=1))
@@ -1000,10 +994,8 @@ async def fall_silent(kv: paxoskv.Client, clock: Clock, *nodes: FakeNode) -> Non
     await yield_to_loop()
 
 
-async def test_a_node_that_is_late_now_and_then_does_not_end_the_pause_after_refusals(
-    node: FakeNode, clock: Clock
-) -> None:
-    """An overloaded cluster is late, too, and was asked five times as often for it."""
+async def test_a_briefly_unresponsive_node_does_not_cut_the_retry_backoff_short(node: FakeNode, clock: Clock) -> None:
+    """An overloaded cluster also responds late, and ending the backoff would multiply its load."""
     node.refuse_with = errors.Overloaded.status
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         refused = asyncio.create_task(kv.put("k", "v"))
@@ -1021,12 +1013,10 @@ async def test_a_node_that_is_late_now_and_then_does_not_end_the_pause_after_ref
         await refused
 
 
-async def test_each_write_that_is_held_has_the_silent_nodes_asked_unless_they_just_were(
-    node: FakeNode, clock: Clock
-) -> None:
-    """One with little time failed beside a healthy node, since another one's next probe was not due."""
+async def test_each_held_write_triggers_a_probe_unless_one_was_just_sent(node: FakeNode, clock: Clock) -> None:
+    """Otherwise a write with a short timeout could fail on a recovered node before an earlier write's next probe."""
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
-        await fall_silent(kv, clock, node)
+        await make_unresponsive(kv, clock, node)
         first = asyncio.create_task(kv.put("k", "v"))
         await yield_to_loop()
         node.hang = False
@@ -1036,10 +1026,9 @@ async def test_each_write_that_is_held_has_the_silent_nodes_asked_unless_they_ju
         assert (first.done(), second.done()) == (True, True)
 
 
-async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_back(
+async def test_a_write_queued_for_an_unresponsive_node_moves_to_a_recovered_one(
     pair: Pair, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It did for a third of its time."""
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
     first, second = pair
     async with both(pair) as kv:
@@ -1049,7 +1038,7 @@ async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_b
         )
         first.hang = True
         in_the_way = asyncio.create_task(kv.put(key, "v"))
-        await fall_silent(kv, clock, first, second)
+        await make_unresponsive(kv, clock, first, second)
         write = asyncio.create_task(kv.put(key, "v"))
         await yield_to_loop()
         second.hang = False
@@ -1059,11 +1048,9 @@ async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_b
         in_the_way.cancel()
 
 
-async def test_a_write_that_was_held_for_a_node_that_then_went_says_that_it_is_gone(
-    node: FakeNode, clock: Clock
-) -> None:
+async def test_a_held_write_raises_not_reached_if_its_node_goes_down(node: FakeNode, clock: Clock) -> None:
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
-        await fall_silent(kv, clock, node)
+        await make_unresponsive(kv, clock, node)
         write = asyncio.create_task(kv.put("k", "v", timeout=5))
         await yield_to_loop()
         await node.stop()
@@ -1073,7 +1060,7 @@ async def test_a_write_that_was_held_for_a_node_that_then_went_says_that_it_is_g
             await write
 
 
-async def test_a_write_that_waits_for_a_silent_node_ends_with_the_client(node: FakeNode) -> None:
+async def test_close_fails_a_write_that_waits_for_an_unresponsive_node(node: FakeNode) -> None:
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         node.hang = True
         with pytest.raises(paxoskv.OutcomeUnknown):
@@ -1085,9 +1072,9 @@ async def test_a_write_that_waits_for_a_silent_node_ends_with_the_client(node: F
             await waiting
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="it takes a kernel that holds half a megabyte for a socket")
-async def test_a_write_that_was_given_up_does_not_arrive_after_the_connection_is_closed(node: FakeNode) -> None:
-    """The kernel went on sending it: a minute later, when the network was back, it undid a newer write."""
+@pytest.mark.skipif(sys.platform != "linux", reason="needs socket buffers that hold 512 KiB")
+async def test_an_abandoned_write_does_not_arrive_after_the_connection_is_closed(node: FakeNode) -> None:
+    """If the kernel kept sending it, it could overwrite a newer write once the network recovers."""
     async with paxoskv.connect(node.address) as kv:
         (session,) = node.connections
         session.pause_reading()
@@ -1098,8 +1085,8 @@ async def test_a_write_that_was_given_up_does_not_arrive_after_the_connection_is
     assert not node.seen
 
 
-async def test_a_client_that_asks_nothing_hears_of_a_machine_that_is_gone(node: FakeNode) -> None:
-    """Else its first write after that machine's reboot would be in doubt."""
+async def test_connections_use_tcp_keepalive(node: FakeNode) -> None:
+    """Otherwise an idle client's first write after the node's machine reboots would have an unknown outcome."""
     async with paxoskv.connect(node.address) as kv:
         connection = kv._router.links[0].connection
         assert connection is not None
@@ -1108,7 +1095,7 @@ async def test_a_client_that_asks_nothing_hears_of_a_machine_that_is_gone(node: 
 
 
 async def test_calls_blocked_by_backpressure_can_time_out(node: FakeNode) -> None:
-    """What never left is a definite failure; what did is not."""
+    """Unsent calls fail definitely, while sent ones have unknown outcomes."""
     outcomes = []
 
     async def put(kv: paxoskv.Client) -> None:
@@ -1127,10 +1114,10 @@ async def test_calls_blocked_by_backpressure_can_time_out(node: FakeNode) -> Non
     assert len(node.seen) == outcomes.count(False) + 1
 
 
-# Cancellation and the end.
+# Cancellation and closing.
 
 
-async def test_a_cancelled_call_leaves_the_connection_as_it_was(node: FakeNode) -> None:
+async def test_a_cancelled_call_leaves_the_connection_usable(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         await kv.put("k", "before")
         node.hold = True
@@ -1147,7 +1134,7 @@ async def test_a_cancelled_call_leaves_the_connection_as_it_was(node: FakeNode) 
     assert node.accepted == 1
 
 
-async def test_a_call_cancelled_before_the_loop_turned_does_not_disturb_the_others(node: FakeNode) -> None:
+async def test_a_call_cancelled_before_it_starts_does_not_affect_the_others(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         calls = [asyncio.create_task(kv.incr("k")) for _ in range(10)]
         calls[0].cancel()
@@ -1163,13 +1150,13 @@ async def test_cancelling_a_queued_call_wakes_the_next_one(node: FakeNode, monke
         node.hold = True
         waiting: list[asyncio.Task[int]] = []
 
-        async def put_and_cancel_who_is_next() -> None:
+        async def put_and_cancel_next() -> None:
             try:
                 await kv.put("k", "1")
             finally:
                 waiting[0].cancel()
 
-        first = asyncio.create_task(put_and_cancel_who_is_next())
+        first = asyncio.create_task(put_and_cancel_next())
         await node.until(lambda: len(node.seen) == 1)
         waiting += [asyncio.create_task(kv.put("k", "2")) for _ in range(3)]
         await asyncio.sleep(0)
@@ -1179,9 +1166,7 @@ async def test_cancelling_a_queued_call_wakes_the_next_one(node: FakeNode, monke
     assert len(node.seen) == 3
 
 
-async def test_a_call_that_was_given_up_takes_no_room_from_others(
-    node: FakeNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_abandoned_call_frees_its_in_flight_slot(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         node.hold = True
@@ -1196,10 +1181,8 @@ async def test_a_call_that_was_given_up_takes_no_room_from_others(
         await third
 
 
-async def test_calls_that_wait_for_room_at_a_node_that_hangs_go_to_another_one(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """One was woken for each that had hung; each went elsewhere, and what was behind it slept until its deadline."""
+async def test_calls_queued_for_a_hung_node_fail_over(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A woken call that fails over must wake the next one, or the rest of the queue sleeps until its deadline."""
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 2)
     first, second = pair
     async with paxoskv.connect([first.address, second.address], prefer=0, timeout=3) as kv:
@@ -1210,7 +1193,7 @@ async def test_calls_that_wait_for_room_at_a_node_that_hangs_go_to_another_one(
     assert len(second.seen) == 20
 
 
-async def test_a_read_behind_a_full_connection_is_asked_elsewhere_and_the_next_one_at_once(
+async def test_a_read_queued_on_a_full_connection_fails_over_and_the_next_read_skips_it(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
@@ -1227,9 +1210,7 @@ async def test_a_read_behind_a_full_connection_is_asked_elsewhere_and_the_next_o
         stuck.cancel()
 
 
-async def test_writes_that_wait_for_room_at_a_leader_follow_the_next_one(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_writes_queued_for_a_leader_move_to_the_new_leader(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 2)
     first, second = pair
     first.leader_hint = second.leader_hint = first.node
@@ -1258,7 +1239,7 @@ async def test_a_scan_waits_only_once_for_an_unresponsive_node(pair: Pair) -> No
 
 
 @pytest.mark.parametrize("keys_only", [0, 1, None, "yes", object()])
-async def test_keys_only_is_checked_here_where_it_harms_no_other_call(node: FakeNode, keys_only: Any) -> None:
+async def test_an_invalid_keys_only_is_refused_before_it_is_sent(node: FakeNode, keys_only: Any) -> None:
     async with paxoskv.connect(node.address) as kv:
         with pytest.raises(paxoskv.BadRequest, match="keys_only is True or False"):
             _ = [found async for found in kv.scan(keys_only=keys_only)]
@@ -1273,7 +1254,7 @@ async def test_a_released_memoryview_is_refused(node: FakeNode) -> None:
             await kv.get(view)
 
 
-async def test_status_of_a_closed_client_is_refused_as_calls_are(node: FakeNode) -> None:
+async def test_status_of_a_closed_client_is_refused(node: FakeNode) -> None:
     kv = await paxoskv.connect(node.address)
     await kv.close()
     with pytest.raises(paxoskv.NotReached, match="the client is closed"):
@@ -1281,7 +1262,7 @@ async def test_status_of_a_closed_client_is_refused_as_calls_are(node: FakeNode)
 
 
 async def test_a_link_survives_unexpected_errors(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Names cannot be looked up while an interpreter ends; the link never tried again, and said nothing."""
+    """For example, name lookups fail during interpreter shutdown. The link must report the error and keep retrying."""
 
     async def broken(*_: object) -> None:
         raise RuntimeError("can't register atexit after shutdown")
@@ -1301,17 +1282,17 @@ async def test_reconnect_backoff_resets_only_after_a_stable_connection(
 ) -> None:
     sleep, slept = asyncio.sleep, []
 
-    async def note(seconds: float) -> None:
+    async def record_sleep(seconds: float) -> None:
         slept.append(seconds)
         await sleep(0)
 
-    monkeypatch.setattr(asyncio, "sleep", note)
+    monkeypatch.setattr(asyncio, "sleep", record_sleep)
     connected = asyncio.Event()
     hooks = link_module.Hooks(
         handshake=lambda *_: connected.set(), heard=lambda: None, route=lambda: None, refused=lambda: None
     )
     link = link_module.Link(Address("127.0.0.1", node.port), hooks, [], ClusterPin(), link_module.Credentials())
-    # Pauses grow while it is not to be had.
+    # The backoff grows while handshakes fail.
     node.instead_of_hello = b"\0\0\0\0"
     link.start()
     await node.until(lambda: node.accepted == 10)
@@ -1356,7 +1337,7 @@ async def test_close_ends_calls_that_wait_for_any_node_or_between_attempts(pair:
     first.refuse_with = second.refuse_with = errors.Overloaded.status
     pausing = asyncio.create_task(kv.put("k", "v"))
     await second.until(lambda: len(second.seen) == 5)
-    await kv.status()  # Behind the refusal, so that the call pauses.
+    await kv.status()  # This reply follows the refusal, so the call is now backing off.
     await kv.close()
     with pytest.raises(paxoskv.NotReached, match="the client is closed"):
         await pausing
@@ -1371,7 +1352,7 @@ async def test_close_ends_calls_that_wait_for_any_node_or_between_attempts(pair:
             await call
 
 
-async def test_close_can_be_called_again_and_by_several(node: FakeNode) -> None:
+async def test_close_can_be_called_repeatedly_and_concurrently(node: FakeNode) -> None:
     kv = await paxoskv.connect(node.address)
     await asyncio.gather(kv.close(), kv.close())
     await kv.close()
@@ -1396,7 +1377,7 @@ async def test_close_can_be_cancelled(node: FakeNode) -> None:
     await kv.close()
 
 
-async def test_connecting_that_is_cancelled_leaves_nothing_behind(node: FakeNode) -> None:
+async def test_a_cancelled_connect_leaks_no_connection_or_task(node: FakeNode) -> None:
     node.silent_at_hello = True
     connecting = asyncio.ensure_future(paxoskv.connect(node.address, timeout=ENDLESS)._open())
     await node.until(lambda: node.accepted == 1)
@@ -1440,8 +1421,8 @@ async def test_a_malformed_status_does_not_hide_the_others(pair: Pair) -> None:
     assert statuses[0]["error"] == f"{pair[0].address}: malformed STATUS"
 
 
-async def test_nothing_more_is_sent_to_a_node_that_stops_though_there_is_no_other(node: FakeNode) -> None:
-    """A busy client never fell silent, so that the node had to break the connection, and left calls in doubt."""
+async def test_no_request_is_sent_to_a_draining_node_even_if_it_is_the_only_one(node: FakeNode) -> None:
+    """If a busy client kept sending, the node would have to drop the connection and leave outcomes unknown."""
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         node.hold = True
         first = asyncio.create_task(kv.put("first", "v"))

@@ -1,4 +1,4 @@
-"""The lowest level: frames, ids, callbacks, and what becomes of them when the connection does not last."""
+"""A single connection: frames, request ids, callbacks and disconnects."""
 
 import asyncio
 import operator
@@ -24,20 +24,20 @@ async def connect(node: FakeNode, seconds: float = 10.0) -> Connection:
 
 
 def submit(connection: Connection, kind: int, key: bytes, argument: Any = None) -> "asyncio.Future[Answered]":
-    """One operation whose callback completes a future; a second call of the callback would raise there."""
+    """Submit an operation whose callback completes a future, so that a second callback would raise."""
     future: asyncio.Future[Answered] = asyncio.get_running_loop().create_future()
     connection.submit(kind, key, argument, None, 60_000, lambda *answer: future.set_result(answer))
     return future
 
 
-async def test_requests_of_one_loop_iteration_leave_as_one_frame(node: FakeNode) -> None:
+async def test_requests_of_one_loop_iteration_are_sent_as_one_frame(node: FakeNode) -> None:
     connection = await connect(node)
     await asyncio.gather(*[submit(connection, operations.INCR, b"n", 1) for _ in range(100)])
     assert node.frames == [100]
     connection.close()
 
 
-async def test_no_frame_exceeds_what_a_node_takes_even_if_only_the_keys_are_long(node: FakeNode) -> None:
+async def test_no_frame_exceeds_the_nodes_limit_even_if_only_the_keys_are_long(node: FakeNode) -> None:
     """An oversized frame would close the connection and leave the whole batch in doubt."""
     connection = await connect(node)
     key = b"k" * 1000
@@ -58,7 +58,7 @@ async def test_the_largest_cas_behind_a_nearly_full_frame_still_fits(node: FakeN
     connection.close()
 
 
-async def test_answers_find_their_operations_in_any_order(node: FakeNode) -> None:
+async def test_out_of_order_replies_reach_the_right_operations(node: FakeNode) -> None:
     node.backwards = True
     connection = await connect(node)
     arrived: list[int] = []
@@ -100,7 +100,7 @@ async def test_an_abandoned_operation_gets_no_callback(node: FakeNode) -> None:
     connection.close()
 
 
-async def test_a_transport_that_is_full_says_so_and_says_when_it_is_not(node: FakeNode) -> None:
+async def test_a_connection_signals_backpressure_and_its_end(node: FakeNode) -> None:
     connection = await connect(node)
     (session,) = node.connections
     session.pause_reading()
@@ -111,7 +111,7 @@ async def test_a_transport_that_is_full_says_so_and_says_when_it_is_not(node: Fa
     while is_writable(connection):
         answers.append(submit(connection, operations.PUT, b"k", b"v" * 1024 * 1024))
         await asyncio.sleep(0)
-        assert len(answers) < 1000, "the kernel takes this much?"
+        assert len(answers) < 1000, "the socket buffer never filled"
     session.resume_reading()
     await room.wait()
     assert is_writable(connection)
@@ -119,7 +119,7 @@ async def test_a_transport_that_is_full_says_so_and_says_when_it_is_not(node: Fa
     connection.close()
 
 
-async def test_a_node_that_never_says_hello_is_given_up(node: FakeNode) -> None:
+async def test_connecting_times_out_if_the_node_sends_no_hello(node: FakeNode) -> None:
     node.silent_at_hello = True
     with pytest.raises(NotReached, match=f"{node.address}: it did not answer within"):
         await connect(node, 0.05)
@@ -144,7 +144,7 @@ async def test_another_service_is_not_mistaken_for_a_node(node: FakeNode) -> Non
         await connect(node)
 
 
-async def test_goodbye_is_the_reason_that_callers_hear(node: FakeNode) -> None:
+async def test_callers_get_the_reason_from_a_goodbye_frame(node: FakeNode) -> None:
     node.goodbye = "you talk too much"
     connection = await connect(node)
     status, reason, _ = await submit(connection, operations.GET, b"k")
@@ -245,13 +245,13 @@ async def test_a_malformed_frame_breaks_the_connection_and_nothing_else(node: Fa
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @pytest.mark.slow
 def test_any_bytes_from_a_node_end_in_an_answer_or_a_lost_connection(garbage: bytes, in_place_of_hello: bool) -> None:
-    """Never an exception in the event loop, nor a callback that is called twice or never."""
+    """The event loop sees no exception, and the callback runs exactly once."""
 
     async def exchange() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
         async with FakeNode() as node:
             if in_place_of_hello:
-                # Behind it a zero length, which no frame has: most connections end there.
+                # The appended zero length is invalid for a frame, so it ends most connections.
                 node.instead_of_hello = garbage + bytes(4)
             else:
                 node.instead_of_answers = garbage + bytes(4)
@@ -269,7 +269,7 @@ def test_any_bytes_from_a_node_end_in_an_answer_or_a_lost_connection(garbage: by
     assert raised == []
 
 
-async def test_garbage_fed_a_byte_at_a_time_is_judged_as_when_fed_whole(node: FakeNode) -> None:
+async def test_a_reply_is_parsed_when_it_arrives_one_byte_at_a_time(node: FakeNode) -> None:
     connection = await connect(node)
     future = submit(connection, operations.GET, b"k")
     for byte in wire.pack_answers([(1, operations.OK, b"v", 5)]):

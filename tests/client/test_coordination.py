@@ -116,7 +116,7 @@ async def test_a_watch_outlives_its_node_and_the_only_endpoint(cluster, kv, faul
 
 
 @one_mode
-async def test_clients_go_straight_to_the_home_unless_discovery_is_off(cluster, kv):
+async def test_clients_route_to_a_keys_home_node_unless_discovery_is_off(cluster, kv):
     await until(lambda: kv._router.is_sharded and all(link.usable for link in kv._router.links))
     topology = kv._router._topology
     for key in (b"%d" % number for number in range(50)):
@@ -208,7 +208,7 @@ with paxoskv.sync.connect(sys.argv[1]) as kv:
 
 
 @pytest.mark.extended
-def test_a_holder_paused_past_its_ttl_is_fenced_and_told(cluster):
+def test_a_holder_paused_past_its_ttl_is_fenced_and_notified(cluster):
     history = ModelRecorder(FencedLock())
     with (
         started([sys.executable, "-c", PAUSED_HOLDER, cluster.endpoints[0]], stdout=subprocess.PIPE) as holder,
@@ -240,7 +240,7 @@ async def test_a_lock_renews_itself_and_its_loss_cancels_the_block(kv):
             assert lock.held
             await kv.put("l", "taken over")
             await asyncio.sleep(WAIT_S)
-            pytest.fail("the block went on")
+            pytest.fail("the block was not cancelled")
 
     with pytest.raises(paxoskv.LockLost):
         await hold()
@@ -501,5 +501,5 @@ def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lo
     program = [sys.executable, "-c", PRELOADED, cluster.endpoints[0]]
     done = subprocess.run(program, capture_output=True, text=True, timeout=WAIT_S)
     (first_id, first_value), (second_id, second_value) = map(str.split, done.stdout.splitlines())
-    assert abs(int(first_id, 16) - int(second_id, 16)) > 2**32, "the serials are not even close"
+    assert abs(int(first_id, 16) - int(second_id, 16)) > 2**32, "the id ranges must be far apart"
     assert first_value != second_value

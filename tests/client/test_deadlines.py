@@ -1,4 +1,4 @@
-"""Calls share timers, and none is given up early, much too late, or not at all."""
+"""Calls share timers, and each unanswered call times out neither early nor much too late."""
 
 from collections.abc import Callable
 from functools import partial
@@ -38,12 +38,12 @@ class Clock:
         self.now = end
 
 
-# The pause before it, its timeout, and whether it is answered at once.
+# For each call: the pause before it, its timeout, and whether it is answered at once.
 CALLS = st.tuples(st.sampled_from((0, 0.001, 0.004, 1)), st.sampled_from((0.001, 1, 0.98, 5)), st.booleans())
 
 
 @given(st.lists(CALLS, max_size=20))
-def test_each_call_without_an_answer_is_given_up_in_its_time(calls: list[tuple[float, float, bool]]) -> None:
+def test_each_unanswered_call_times_out_at_its_deadline(calls: list[tuple[float, float, bool]]) -> None:
     clock, shared = Clock(), deadlines.Deadlines()
     late: list[float] = []
     with pytest.MonkeyPatch.context() as patch:
@@ -59,10 +59,10 @@ def test_each_call_without_an_answer_is_given_up_in_its_time(calls: list[tuple[f
     assert all(0 <= seconds <= 0.01 for seconds in late)
 
 
-def test_calls_of_one_moment_have_one_timer_and_leave_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simultaneous_calls_share_one_timer_and_cancel_it(monkeypatch: pytest.MonkeyPatch) -> None:
     clock, shared = Clock(), deadlines.Deadlines()
     monkeypatch.setattr(deadlines, "after", clock.after)
-    callbacks = [partial(pytest.fail, "it was answered") for _ in range(100)]
+    callbacks = [partial(pytest.fail, "an answered call timed out") for _ in range(100)]
     added = [shared.add(number * 1e-5, 5.0, callback) for number, callback in enumerate(callbacks)]
     for deadline, callback in zip(added, callbacks, strict=True):
         deadline.cancel(callback)

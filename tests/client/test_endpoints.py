@@ -1,4 +1,4 @@
-"""Endpoint lists as people write them."""
+"""Parsing of endpoint lists."""
 
 import pytest
 

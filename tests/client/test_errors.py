@@ -1,4 +1,4 @@
-"""Errors answer one question: did it happen?"""
+"""Error classes, and what each says about whether the operation happened."""
 
 import pickle
 
@@ -32,20 +32,18 @@ def test_users_can_import_every_error_from_the_package() -> None:
 
 
 @pytest.mark.parametrize("cls", [cls for cls in SENT if cls is not paxoskv.ValueUnavailable])
-async def test_a_status_on_the_wire_is_the_error_of_that_status(
-    node: FakeNode, cls: type[paxoskv.PaxosKVError]
-) -> None:
+async def test_each_wire_status_raises_its_error_class(node: FakeNode, cls: type[paxoskv.PaxosKVError]) -> None:
     node.refuse_with = cls.status
     async with paxoskv.connect(node.address) as kv:
         with pytest.raises(paxoskv.PaxosKVError) as failed:
-            await kv.put("k", "v", timeout=1)  # Some are tried again for so long.
+            await kv.put("k", "v", timeout=1)  # Retryable errors take the whole timeout.
     assert type(failed.value) is cls
     assert node.store == {}
 
 
 @pytest.mark.parametrize("cls", errors.all_errors())
-def test_errors_travel_between_processes(cls: type[paxoskv.PaxosKVError]) -> None:
-    """The load generator's workers, and anybody's process pool, send them home."""
+def test_errors_can_be_pickled(cls: type[paxoskv.PaxosKVError]) -> None:
+    """The load generator's workers and users' process pools send errors to their parent process."""
     error = cls("what, where, what to do")
     if isinstance(error, paxoskv.ConditionFailed):
         error = type(error)("what", b"value", 7)

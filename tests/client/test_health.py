@@ -1,4 +1,4 @@
-"""Nodes that are silent or slow, and what clients make of it."""
+"""How clients detect and avoid unresponsive or slow nodes."""
 
 import asyncio
 import gc
@@ -35,8 +35,8 @@ async def connected(pair: Pair) -> Client:
     return kv
 
 
-async def test_a_node_that_hangs_is_found_out_by_callers_with_deadlines_of_their_own(pair: Pair) -> None:
-    """They were cancelled before the client's own deadline, which alone had raised suspicion."""
+async def test_a_hung_node_is_detected_when_callers_cancel_on_their_own_deadlines(pair: Pair) -> None:
+    """These calls are cancelled before the client's deadline, so detection cannot rely on that deadline."""
     kv = await connected(pair)
     pair[0].hang = True
     in_a_row = 0
@@ -56,7 +56,7 @@ async def test_reads_fail_over_well_before_their_deadline(pair: Pair, monkeypatc
     for node in pair:
         await asyncio.gather(*[kv.put(f"k{number}", "v") for number in range(20)])
         node.hang = True
-        # An hour each: only the silence can have sent them on.
+        # With a one-hour timeout, only detecting the hang can cause the failover.
         found = await asyncio.gather(*[kv.get(f"k{number}", timeout=3600) for number in range(20)])
         assert {entry.value for entry in found} == {b"v"}
         node.hang = False
@@ -67,14 +67,13 @@ async def test_reads_fail_over_well_before_their_deadline(pair: Pair, monkeypatc
 
 
 async def test_a_scan_fails_over_from_an_unresponsive_node(pair: Pair) -> None:
-    """It waited for a third of its timeout."""
     for node in pair:
         node.page_keys = 1
     async with paxoskv.connect([node.address for node in pair], prefer=0) as kv:
         await all_up(kv)
         for key in ("a", "b", "c"):
             await kv.put(key, "v")
-        scan = kv.scan(timeout=3600)  # Only the silence can have sent it on.
+        scan = kv.scan(timeout=3600)  # Only detecting the hang can cause the failover.
         assert (await anext(scan)).key == b"a"
         pair[0].hang = True
         async with asyncio.timeout(60):
@@ -83,7 +82,7 @@ async def test_a_scan_fails_over_from_an_unresponsive_node(pair: Pair) -> None:
 
 
 async def test_a_read_takes_the_first_reply_and_asks_each_node_once(pair: Pair) -> None:
-    """Each attempt forgot the one before, so that where all were slow nobody's answer came in time."""
+    """Earlier attempts must stay pending, or no reply would arrive in time when all nodes are slow."""
     kv = await connected(pair)
     await kv.put("k", "v")
     for node in pair:
@@ -100,7 +99,7 @@ async def test_a_read_takes_the_first_reply_and_asks_each_node_once(pair: Pair) 
 
 
 async def test_a_read_fails_over_to_a_node_that_reconnects(pair: Pair) -> None:
-    """It was given up at once, or waited to the end for a node that hung, though another one was there again."""
+    """The read must neither fail at once nor keep waiting for a hung node when another is available again."""
     kv = await connected(pair)
     await kv.put("k", "v")
     first, second = pair
@@ -111,7 +110,7 @@ async def test_a_read_fails_over_to_a_node_that_reconnects(pair: Pair) -> None:
         read = asyncio.create_task(kv.get("k", timeout=3600))
         await hung.until(lambda hung=hung: hung.seen)  # type: ignore[misc]
         if hung is first:
-            # The node that was waited for breaks its connection, and is well after that.
+            # The hung node drops its connection and then recovers.
             hung.hang = False
             for session in list(hung.connections):
                 session.cut()
@@ -126,7 +125,7 @@ async def test_a_read_fails_over_to_a_node_that_reconnects(pair: Pair) -> None:
 
 
 class Group:
-    """Some nodes' health, and a clock."""
+    """Health trackers for several nodes, with a fake clock."""
 
     def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
@@ -137,44 +136,44 @@ class Group:
     def time(self) -> float:
         return self.now
 
-    def take(self, *seconds: float) -> None:
+    def record_latencies(self, *seconds: float) -> None:
         for node, each in zip(self.nodes, seconds, strict=True):
             node.record_latency(False, each)
 
 
-def test_a_node_that_has_become_slow_is_tried_once_a_second_until_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_node_is_tried_once_a_second_until_it_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(3, monkeypatch)
     slow = group.nodes[2]
-    group.take(0.001, 0.002, 0.001)
+    group.record_latencies(0.001, 0.002, 0.001)
     for _ in range(2):
-        group.take(0.001, 0.002, 0.1)
-        assert not slow.should_avoid(False), "it may have been a hiccup"
-    group.take(0.001, 0.002, 0.1)
+        group.record_latencies(0.001, 0.002, 0.1)
+        assert not slow.should_avoid(False), "two slow replies are not enough"
+    group.record_latencies(0.001, 0.002, 0.1)
     assert [slow.should_avoid(False) for _ in range(4)] == [False, True, True, True]
-    assert not slow.should_avoid(True), "reads are another matter"
+    assert not slow.should_avoid(True), "read latency is tracked separately"
     group.now += 1.1
     assert [slow.should_avoid(False) for _ in range(2)] == [False, True]
     slow.record_latency(False, 0.001)
     assert not any(slow.should_avoid(False) for _ in range(4))
 
 
-def test_a_node_that_is_far_away_and_a_time_when_all_are_slow_mean_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_distant_node_or_a_cluster_wide_slowdown_causes_no_avoidance(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(3, monkeypatch)
     for _ in range(5):
-        group.take(0.001, 0.001, 0.08)
+        group.record_latencies(0.001, 0.001, 0.08)
     assert not any(node.should_avoid(False) for node in group.nodes)
     for _ in range(5):
-        group.take(0.3, 0.3, 0.4)
+        group.record_latencies(0.3, 0.3, 0.4)
     assert not any(node.should_avoid(False) for node in group.nodes)
 
 
 async def test_a_request_on_a_closed_idle_connection_fails_over(threaded: ThreadedNodes) -> None:
-    """This loop was busy, so that nobody had looked. It was sent, and nobody knew what had become of it."""
+    """A busy event loop has not seen the close yet. Sending on that connection would leave the outcome unknown."""
     async with paxoskv.connect(threaded.endpoints) as kv:
         for count in range(1, 6):
             await all_up(kv)
             threaded.do(lambda node: [session.cut() for session in list(node.connections)])
-            threaded.until(FakeNode.is_idle)  # Not awaited: the loop stands still.
+            threaded.until(FakeNode.is_idle)  # Blocks the event loop on purpose.
             time.sleep(0.02)  # noqa: ASYNC251
             assert (await kv.incr("n")).value == count
 
@@ -187,7 +186,7 @@ async def test_an_unreferenced_client_closes_its_connections(pair: Pair) -> None
         await node.until(node.is_idle)
 
 
-def test_so_does_a_blocking_one(threaded: Any) -> None:
+def test_an_unreferenced_blocking_client_stops_its_thread(threaded: Any) -> None:
     kv: Any = paxoskv.sync.connect(threaded.endpoints)
     thread = kv._thread._thread
     kv.put("k", "v")
@@ -197,7 +196,7 @@ def test_so_does_a_blocking_one(threaded: Any) -> None:
     assert not thread.is_alive()
 
 
-async def test_an_error_keeps_nothing_alive(pair: Pair) -> None:
+async def test_an_error_is_freed_without_cycle_collection(pair: Pair) -> None:
     kv = await connected(pair)
     await kv.put("k", "v")
     gc.disable()
@@ -212,10 +211,10 @@ async def test_an_error_keeps_nothing_alive(pair: Pair) -> None:
     await kv.close()
 
 
-async def test_a_name_server_that_hangs_takes_no_thread_of_the_application(
+async def test_a_hung_dns_lookup_uses_none_of_the_applications_threads(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each attempt to connect took another one of those that `asyncio.to_thread` has."""
+    """Otherwise each connection attempt would occupy another thread of the pool behind `asyncio.to_thread`."""
     answers, lookups = threading.Event(), []
     genuine = socket.getaddrinfo
 

@@ -23,7 +23,7 @@ async def test_more_writes_than_a_key_keeps_results_for_survive_a_pause(tmp_path
             assert (await kv.get("n")).value == b"2001"
 
 
-async def test_timeouts_and_cancellations_leak_no_places():
+async def test_timeouts_and_cancellations_leak_no_slots():
     window = KeyWindow()
     assert sum(window.try_acquire(b"k") for _ in range(WRITES_MAX + 1)) == WRITES_MAX
     with pytest.raises(paxoskv.Unavailable):

@@ -16,10 +16,10 @@ def recipe(name: str) -> Any:
     return names[name]
 
 
-async def test_a_rate_is_limited_and_no_counter_stays(node: FakeNode) -> None:
+async def test_the_rate_limiter_enforces_its_limit_and_its_counters_expire(node: FakeNode) -> None:
     is_allowed = recipe("is_allowed")
     async with paxoskv.connect(node.address) as kv:
-        window_s = 10**9  # No other one begins meanwhile.
+        window_s = 10**9  # Long enough that no new window starts during the test.
         assert [await is_allowed(kv, "ada", 3, window_s) for _ in range(5)] == [True] * 3 + [False] * 2
         assert await is_allowed(kv, "bob", 3, window_s)
     assert all(expires_at for key, (_, _, expires_at) in node.store.items() if key)

@@ -115,7 +115,7 @@ def test_hedges_add_a_small_fraction_to_a_sustained_overload():
     assert 5000 < hedges < 6000
 
 
-def test_the_hedge_delay_follows_latency_and_shrugs_off_one_outage():
+def test_the_hedge_delay_follows_latency_and_ignores_one_outage():
     policy = hedging.Hedging()
     for latency_s, least_s, most_s in ((0.4, 0.6, 1.0), (0.001, 0.02, 0.03)):
         for _ in range(100):

@@ -1,4 +1,4 @@
-"""What a type checker sees of both clients."""
+"""Static types of both clients, as mypy sees them."""
 
 import subprocess
 import sys
@@ -25,8 +25,8 @@ def scan_blocking(kv: paxoskv.sync.BlockingClient, keys_only: bool) -> None:
 
 
 @pytest.mark.slow
-def test_what_a_scan_finds_has_a_value_unless_keys_alone_were_asked_for(tmp_path: Path) -> None:
-    """It might always have been None, so that nobody could decode it without an assert."""
+def test_scan_values_are_optional_only_with_keys_only(tmp_path: Path) -> None:
+    """Otherwise callers would need an assert before decoding any value."""
     (tmp_path / "scans.py").write_text(SCANS)
     command = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", str(tmp_path / "cache"), "scans.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
