@@ -71,7 +71,7 @@ def test_five_generations_of_day_old_backups_stay_exact_as_doubles():
     assert 5 * versions.MARGIN < floor < 2**53
 
 
-def test_the_floor_rises_with_age_and_stays_within_63_bits():
+def test_the_version_floor_rises_with_age_and_stays_within_63_bits():
     assert versions.choose_version_floor(7, 1) > versions.choose_version_floor(7, -(10**12)) == 7 + versions.MARGIN
     assert versions.choose_version_floor(7, 50 * 365 * 86_400_000) < 2**63
     with pytest.raises(OutOfLimits):
