@@ -1,4 +1,4 @@
-"""Has a release write its fixtures in `data/`: PYTHONPATH=tests python -m compat.generate COMMIT"""
+"""Runs a release to write its fixtures in `data/`: PYTHONPATH=tests python -m compat.generate COMMIT"""
 
 import sys
 import tarfile
