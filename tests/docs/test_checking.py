@@ -55,14 +55,14 @@ class Store:
 
 
 def block(language: str, after: str) -> str:
-    """The first code block in a language after some words."""
+    """Return the first code block in this language that follows the text `after`."""
     found = re.search(rf"```{language}\n(.*?)```", TEXT[TEXT.index(after) :], re.DOTALL)
     assert found is not None
     return found[1]
 
 
 def run(folder: Path, store: str) -> "subprocess.CompletedProcess[str]":
-    """The example in pytest, on a store."""
+    """Run the guide's example test against this store's source."""
     (folder / "store.py").write_text(store)
     return run_pytest(folder, block("python", "<!-- test_store.py -->"))
 
@@ -72,22 +72,22 @@ def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
     (folder / "test_example.py").write_text(source)
     (folder / "pytest.ini").write_text("[pytest]\n")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={folder / 'tmp'}"]
-    # On CI pytest says everything once more in its summary.
+    # On CI, pytest repeats the whole failure message in its summary.
     environment = {name: value for name, value in os.environ.items() if name not in ("CI", "BUILD_NUMBER")}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.extended
-def test_the_example_passes_for_a_store_that_is_right(tmp_path: Path) -> None:
+def test_the_example_passes_for_a_correct_store(tmp_path: Path) -> None:
     done = run(tmp_path, RIGHT)
     assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.extended
-def test_the_example_fails_for_a_store_that_caches_with_a_sentence_and_a_report(tmp_path: Path) -> None:
+def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(tmp_path: Path) -> None:
     done = run(tmp_path, CACHED)
     assert done.returncode == 1
-    assert done.stdout.count("the history is not linearizable\n") == 1, "it is said once"
+    assert done.stdout.count("the history is not linearizable\n") == 1, "the verdict is printed once"
     assert "but before it began put" in done.stdout
     (report,) = re.findall(r"^report: (.*)$", done.stdout, re.MULTILINE)
     assert Path(report).is_relative_to(tmp_path / "tmp")
@@ -115,7 +115,7 @@ def test_the_model_example_passes_with_a_lock(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_the_lines_are_a_history() -> None:
+def test_the_json_example_is_a_valid_history() -> None:
     history = read(io.BytesIO(block("json", "From other languages").encode()))
     assert check(history).verdict is Verdict.OK
     assert (len(history), len(history.faults)) == (3, 1)
