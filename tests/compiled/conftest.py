@@ -1,4 +1,4 @@
-"""What needs the compiled build, of which PAXOSKV_COMPILED names the Python; `make test-compiled` makes it."""
+"""Tests of the compiled build. `make test-compiled` builds it and sets PAXOSKV_COMPILED to its Python."""
 
 import os
 
