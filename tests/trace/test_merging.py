@@ -17,11 +17,11 @@ def frame(time: float, event: str, name: str, source: int = 1, target: int = 2) 
     return {"t": time, "e": event, "frame": name, "source": source, "target": target, **more}
 
 
-def told(events: list[Event]) -> list[tuple[str, int]]:
+def frame_events(events: list[Event]) -> list[tuple[str, int]]:
     return [(event["e"], event["frame"]) for event in events if "frame" in event]
 
 
-def test_events_are_put_in_one_order_that_begins_at_zero() -> None:
+def test_events_are_sorted_by_time_starting_at_zero() -> None:
     one = node_trace(1, {"t": 100.0, "e": "start", "node": 1, "incarnation": 1}, {"t": 100.3, "e": "commit", "node": 1})
     two = node_trace(2, {"t": 100.1, "e": "start", "node": 2, "incarnation": 1})
     merged = merging.merge([one, two])
@@ -33,7 +33,7 @@ def test_events_are_put_in_one_order_that_begins_at_zero() -> None:
 def test_receive_matches_the_oldest_identical_send() -> None:
     sender = node_trace(1, frame(1.0, "send", "x"), frame(1.1, "send", "x"), frame(1.2, "send", "y"))
     receiver = node_trace(2, frame(1.5, "receive", "x"), frame(1.6, "receive", "y"), frame(1.7, "receive", "x"))
-    assert told(merging.merge([sender, receiver])) == [
+    assert frame_events(merging.merge([sender, receiver])) == [
         ("send", 1),
         ("send", 2),
         ("send", 3),
@@ -53,8 +53,8 @@ def test_unmatched_sends_are_lost_and_explicit_drops_are_kept() -> None:
     )
     receiver = node_trace(2, frame(1.5, "receive", "x"))
     merged = merging.merge([sender, receiver])
-    assert told(merged)[:3] == [("send", 1), ("send", 2), ("drop", 2)]
-    assert ("receive", 1) in told(merged)
+    assert frame_events(merged)[:3] == [("send", 1), ("send", 2), ("drop", 2)]
+    assert ("receive", 1) in frame_events(merged)
     (lost,) = [event for event in merged if event["e"] == "drop" and event["frame"] == 3]
     assert lost["reason"] == "lost"
 
@@ -64,11 +64,11 @@ def test_clocks_of_two_machines_are_compared_by_their_wall_clocks() -> None:
     sender = node_trace(1, frame(10.0, "send", "x"), machine="one", offset=1000.0)
     receiver = node_trace(2, frame(500.0, "receive", "x"), machine="two", offset=509.9)
     merged = merging.merge([sender, receiver])
-    assert told(merged) == [("send", 1), ("receive", 1)]
+    assert frame_events(merged) == [("send", 1), ("receive", 1)]
     assert merged[1]["t"] == merged[2]["t"]
 
 
-def test_a_process_that_was_followed_by_another_crashed_unless_it_stopped() -> None:
+def test_a_restart_without_a_stop_event_implies_a_crash() -> None:
     first = node_trace(1, {"t": 1.0, "e": "start", "node": 1, "incarnation": 1})
     stopped = node_trace(1, {"t": 3.0, "e": "stop", "node": 1}, incarnation=2)
     last = node_trace(1, {"t": 5.0, "e": "start", "node": 1, "incarnation": 3}, incarnation=3)

@@ -68,6 +68,6 @@ def test_missing_files_and_directories_are_rejected(tmp_path: Path) -> None:
 
 
 def test_progress_is_reported_for_long_files() -> None:
-    told: list[int] = []
-    list(reading.parse([BEGIN, *[START] * 25_000], "here", told.append))
-    assert told == [10_000, 20_000]
+    progress: list[int] = []
+    list(reading.parse([BEGIN, *[START] * 25_000], "here", progress.append))
+    assert progress == [10_000, 20_000]
