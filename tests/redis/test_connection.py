@@ -1,4 +1,4 @@
-"""A connection over a real socket, to an engine that answers when the test wants it to."""
+"""Redis connections over real sockets, with a fake engine whose replies the test controls."""
 
 import asyncio
 import gc
@@ -123,7 +123,7 @@ async def test_a_failed_command_is_reported_and_counted(server: Server) -> None:
 
 
 def plain(name: bytes, *keys: bytes) -> bytes:
-    """A GET of each key, or a SET of it to "v"."""
+    """Encode a GET of each key, or a SET of each key to "v"."""
     command = GET_K if name == b"GET" else SET_K
     return b"".join([command.replace(b"$1\r\nk", b"$%d\r\n%b" % (len(key), key)) for key in keys])
 
@@ -254,7 +254,7 @@ async def test_draining_delivers_all_replies_despite_unread_input(server: Server
 
 
 async def test_draining_closes_an_idle_connection_immediately(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients keep connections that they do not use, and do not notice that one has ended."""
+    """Pooled clients do not read from idle connections, so they would not notice a half-close."""
     reader, writer = await server.connect()
     writer.write(b"PING\r\n")
     assert await reader.readline() == b"+PONG\r\n"
@@ -514,7 +514,7 @@ async def test_a_scan_over_tombstones_doubles_its_page_size(server: Server) -> N
 
 
 @pytest.mark.interpreted
-async def test_a_scan_looks_for_its_pattern_page_by_page(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_scan_matches_its_pattern_page_by_page(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """Matching all pages at once would block the event loop."""
     host, looked_at = server.host, 0
     host.values |= {b"%05d" % number: (b"v", 1, 0) for number in range(5000)}
@@ -528,11 +528,11 @@ async def test_a_scan_looks_for_its_pattern_page_by_page(server: Server, monkeyp
     asked: list[int] = []
     scan = host.scan
 
-    def note(operation: ScanOperation, session: object) -> None:
+    def record_scan(operation: ScanOperation, session: object) -> None:
         asked.append(looked_at)
         scan(operation, session)
 
-    monkeypatch.setattr(host, "scan", note)
+    monkeypatch.setattr(host, "scan", record_scan)
     async with redis.asyncio.Redis(port=server.port) as client:
         cursor, found = await client.scan(0, match="*7", count=4500)
     assert (cursor > 0, found) == (True, [b"%05d" % number for number in range(7, 4500, 10)])
@@ -709,16 +709,16 @@ async def test_finished_calls_leave_no_reference_cycles(server: Server) -> None:
     """Cycle collection costs CPU time and causes pauses under load."""
     reader, writer = await server.connect()
 
-    def left() -> int:
+    def count_live_objects() -> int:
         return sum(type(each) in (Operation, SingleCall, Plan) for each in gc.get_objects())
 
     gc.collect()
-    before = left()
+    before = count_live_objects()
     gc.disable()
     try:
         writer.write(b"SET a 1\r\nGET a\r\nMGET a b\r\nMSET a 1 b 2\r\nINCR a\r\nSET a 1 NX GET\r\nPING\r\n")
         await reader.readuntil(b"+PONG\r\n")
-        assert left() == before
+        assert count_live_objects() == before
     finally:
         gc.enable()
 
@@ -745,9 +745,7 @@ async def test_buffered_input_of_other_clients_does_not_block_a_connection(serve
 
 @pytest.mark.parametrize("before", [b"SET data 1", b"GET data", b"MSET data 1 more 2"])
 @pytest.mark.parametrize("release", [b"DEL lock", b"UNLINK lock other", b"GETDEL lock", b"DELV lock 1"])
-async def test_a_lock_is_not_released_before_what_it_guards_is_done(
-    server: Server, before: bytes, release: bytes
-) -> None:
+async def test_a_lock_release_waits_for_the_writes_it_guards(server: Server, before: bytes, release: bytes) -> None:
     """Clients pipeline a guarded write together with the release of the lock."""
     host = server.host
     host.values[b"lock"] = b"token", 1, 0
@@ -895,7 +893,7 @@ async def test_replies_match_serial_execution_for_any_completion_order(server: S
                 host.answer([host.held.pop(keys.index(rng.choice(keys)))])
             await asyncio.sleep(0)
     assert answers.result() == expected
-    assert (most == 2) == serial, "one command has two keys at the most"
+    assert (most == 2) == serial, "serial mode runs one command, of at most two keys"
 
 
 async def send_pipelines(server: Server, clients: int) -> list[asyncio.StreamReader]:
@@ -950,10 +948,10 @@ async def test_the_fast_path_for_get_and_set_matches_the_general_path(server: Se
     others = ("INCR a", "DEL b", "MGET a b", "DBSIZE", "MULTI", "DISCARD", "RESET", "CLIENT REPLY SKIP", "HELLO 9")
     others += ("SELECT 1", "SELECT 0", "CLIENT ORDER FULL")
 
-    async def course(spelled: Callable[[bytes], bytes]) -> list[object]:
+    async def transcript(spelled: Callable[[bytes], bytes]) -> list[object]:
         rng = random.Random(seed)
         host.values.clear()
-        host.held_keys |= {b"a", b"b", b"c", b"d", b""}  # The last is where a scan begins.
+        host.held_keys |= {b"a", b"b", b"c", b"d", b""}  # A scan starts at the empty key.
         host.stopping = False
         reader, writer = await server.connect()
         writer.write(b"PING\r\n")
@@ -980,7 +978,7 @@ async def test_the_fast_path_for_get_and_set_matches_the_general_path(server: Se
         writer.write_eof()
         return [*seen, await reader.read()]
 
-    assert await course(bytes.upper) == await course(bytes.title)
+    assert await transcript(bytes.upper) == await transcript(bytes.title)
 
 
 async def test_the_in_flight_limit_applies_to_commands_that_arrive_separately(server: Server) -> None:
@@ -1000,9 +998,7 @@ async def until_quiet() -> None:
 
 
 @pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"GETEX lock PXAT 1", b"SET lock x PXAT 1"])
-async def test_a_lock_that_is_released_by_an_expiry_in_the_past_waits_as_for_a_deletion(
-    server: Server, release: bytes
-) -> None:
+async def test_a_lock_release_by_a_past_expiry_waits_like_a_deletion(server: Server, release: bytes) -> None:
     server.host.held_keys.add(b"data")
     reader, writer = await server.connect()
     writer.write(b"SET quick 1\r\nSET data 1\r\n%b\r\nEXPIRE other 10\r\n" % release)

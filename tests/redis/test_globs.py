@@ -15,17 +15,17 @@ def matches(pattern: bytes, key: bytes) -> bool:
     return key != b"" and pattern[:1] in (b"?", key[:1]) and matches(pattern[1:], key[1:])
 
 
-def some(letters: bytes) -> st.SearchStrategy[bytes]:
+def strings_of(letters: bytes) -> st.SearchStrategy[bytes]:
     return st.lists(st.sampled_from(letters), max_size=10).map(bytes)
 
 
-@given(members=some(b"abc-^"), key=some(b"abcd-^"))
+@given(members=strings_of(b"abc-^"), key=strings_of(b"abcd-^"))
 def test_a_character_class_matches_its_bytes(members: bytes, key: bytes) -> None:
     negated, named = members[:1] == b"^", members.removeprefix(b"^")
     allowed: set[int] = set()
     while named:
         if named[1:2] == b"-":
-            # Where nothing follows, Redis takes the bracket for the end of the range, and closes the class there.
+            # If the range has no end, Redis uses the closing bracket as its end, and closes the class there.
             end = named[2] if len(named) > 2 else ord("]")
             allowed.update(range(min(named[0], end), max(named[0], end) + 1))
             named = named[3:]
@@ -35,7 +35,7 @@ def test_a_character_class_matches_its_bytes(members: bytes, key: bytes) -> None
     assert matcher(b"[" + members + b"]", 10)(key) is (len(key) == 1 and (key[0] in allowed) is not negated)
 
 
-@given(pattern=some(b"ab*?"), key=some(b"ab"))
+@given(pattern=strings_of(b"ab*?"), key=strings_of(b"ab"))
 def test_matching_agrees_with_the_reference(pattern: bytes, key: bytes) -> None:
     assert matcher(pattern, 10)(key) is matches(pattern, key)
 

@@ -18,7 +18,7 @@ def encoded(arguments: Sequence[bytes]) -> bytes:
     return b"*%d\r\n%b" % (len(arguments), b"".join(parts))
 
 
-class Line:
+class RawConnection:
     """A raw connection that preserves the RESP type of each reply."""
 
     def __init__(self, port: int) -> None:
@@ -30,11 +30,11 @@ class Line:
         return self.reply()
 
     def send(self, data: bytes) -> None:
-        """Send bytes as they are."""
+        """Send raw bytes."""
         self._socket.sendall(data)
 
     def reply(self) -> object:
-        """The next answer."""
+        """Read the next reply."""
         line = self._file.readline()
         kind, rest = line[:1], line[1:-2]
         if kind in b"$=" and rest != b"-1":
@@ -50,8 +50,8 @@ class Line:
 
 
 @pytest.fixture
-def both(ports: list[int], port_of_7_0: int) -> Iterator[tuple[Line, Line]]:
-    ours, theirs = Line(ports[0]), Line(port_of_7_0)
+def both(ports: list[int], port_of_7_0: int) -> Iterator[tuple[RawConnection, RawConnection]]:
+    ours, theirs = RawConnection(ports[0]), RawConnection(port_of_7_0)
     ours(b"FLUSHALL")
     theirs(b"FLUSHALL")
     yield ours, theirs
@@ -67,7 +67,7 @@ END = b"that is all"
 
 
 def groups() -> dict[str, list[list[bytes]]]:
-    """The commands of edges.txt."""
+    """Return the commands of edges.txt by group."""
     found: dict[str, list[list[bytes]]] = {}
     for line in EDGES_FILE.read_text().splitlines():
         if line.startswith("["):
@@ -84,7 +84,7 @@ def alike(name: bytes, ours: object, theirs: object) -> bool:
     """Whether two replies match, apart from key order and elapsed time."""
     name = name.lower()
     if name == b"keys" and isinstance(ours, tuple) and isinstance(theirs, tuple):
-        # In no particular order.
+        # KEYS returns keys in any order.
         return bool(ours[0] == theirs[0] and sorted(ours[1]) == sorted(theirs[1]))
     if name in TIMES and isinstance(ours, bytes) and isinstance(theirs, bytes) and ours[:1] == theirs[:1] == b":":
         left = int(ours[1:]), int(theirs[1:])
@@ -92,14 +92,14 @@ def alike(name: bytes, ours: object, theirs: object) -> bool:
     return ours == theirs
 
 
-def compare(both: tuple[Line, Line], commands: list[list[bytes]]) -> None:
+def compare(both: tuple[RawConnection, RawConnection], commands: list[list[bytes]]) -> None:
     for arguments in commands:
         ours, theirs = both[0](*arguments), both[1](*arguments)
         assert alike(arguments[0], ours, theirs), f"{arguments}: {ours!r}, Redis says {theirs!r}"
 
 
-def pipelined(line: Line, commands: list[list[bytes]]) -> list[object]:
-    """All answers to commands that are sent at once."""
+def pipelined(line: RawConnection, commands: list[list[bytes]]) -> list[object]:
+    """Send the commands in one write, and return all replies."""
     line.send(b"".join(map(encoded, [*commands, [b"echo", END]])))
     answers = []
     while (answer := line.reply()) != (b"$", END):
@@ -113,14 +113,14 @@ def is_silent(group: str) -> bool:
 
 @pytest.mark.parametrize("group", [group for group in EDGES if not is_silent(group)])
 @pytest.mark.parametrize("protocol", [b"2", b"3"])
-def test_replies_match_redis(both: tuple[Line, Line], group: str, protocol: bytes) -> None:
+def test_replies_match_redis(both: tuple[RawConnection, RawConnection], group: str, protocol: bytes) -> None:
     for line in both:
         line(b"HELLO", protocol)
     compare(both, EDGES[group])
 
 
 @pytest.mark.parametrize("group", EDGES)
-def test_pipelined_replies_match_redis(both: tuple[Line, Line], group: str) -> None:
+def test_pipelined_replies_match_redis(both: tuple[RawConnection, RawConnection], group: str) -> None:
     ours, theirs = [pipelined(line, EDGES[group]) for line in both]
     assert len(ours) == len(theirs)
     if is_silent(group):
@@ -149,8 +149,10 @@ SECONDS = st.one_of(
 LATER = st.integers(4_000_000_000, 5_000_000_000).map(lambda number: b"%d" % number)
 
 
-def row(*parts: bytes | st.SearchStrategy[bytes] | st.SearchStrategy[list[bytes]]) -> st.SearchStrategy[list[bytes]]:
-    """A command: words, arguments and lists of these."""
+def command_of(
+    *parts: bytes | st.SearchStrategy[bytes] | st.SearchStrategy[list[bytes]],
+) -> st.SearchStrategy[list[bytes]]:
+    """Return a strategy for a command, built from literal words and strategies for one or more arguments."""
     drawn = [st.just([part]) if isinstance(part, bytes) else part for part in parts]
     flat: list[st.SearchStrategy[list[bytes]]] = [
         each.map(lambda found: found if isinstance(found, list) else [found]) for each in drawn
@@ -163,9 +165,9 @@ def words(*choices: str) -> st.SearchStrategy[list[bytes]]:
 
 
 LIFETIME = st.one_of(
-    row(st.sampled_from([b"EX", b"PX", b"ex"]), SECONDS),
-    row(b"EXAT", LATER),
-    row(b"PXAT", LATER.map(lambda seconds: seconds + b"000")),
+    command_of(st.sampled_from([b"EX", b"PX", b"ex"]), SECONDS),
+    command_of(b"EXAT", LATER),
+    command_of(b"PXAT", LATER.map(lambda seconds: seconds + b"000")),
 )
 SET_OPTIONS = st.lists(
     st.one_of(words("NX", "XX", "GET", "KEEPTTL", "get", "nx"), LIFETIME, words("foo")), max_size=3
@@ -174,23 +176,25 @@ CONDITIONS = st.lists(st.sampled_from([b"NX", b"XX", b"GT", b"LT", b"lt", b"foo"
 # Comparing two relative expiries would depend on timing.
 PLAIN_CONDITIONS = st.lists(st.sampled_from([b"NX", b"XX", b"xx", b"foo"]), max_size=2)
 COMMANDS = st.one_of(
-    row(b"SET", KEYS, VALUES, SET_OPTIONS),
-    row(b"SET", KEYS, VALUES, LIFETIME),
-    row(b"GET", KEYS),
-    row(b"GETEX", KEYS, st.one_of(LIFETIME, words("PERSIST", "persist PERSIST", "", "KEEPTTL", "EX"))),
-    row(words("GETDEL", "PERSIST", "STRLEN", "TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "TYPE", "INCR", "DECR"), KEYS),
-    row(words("GETSET", "SETNX", "APPEND"), KEYS, VALUES),
-    row(words("SETEX", "PSETEX"), KEYS, SECONDS, VALUES),
-    row(words("INCRBY", "DECRBY"), KEYS, INTEGERS),
-    row(b"INCRBYFLOAT", KEYS, VALUES),
-    row(words("GETRANGE", "SUBSTR"), KEYS, INTEGERS, INTEGERS),
-    row(b"SETRANGE", KEYS, st.sampled_from([b"0", b"1", b"5", b"-1", b"x", b"1000"]), VALUES),
-    row(words("EXPIRE", "PEXPIRE"), KEYS, SECONDS, PLAIN_CONDITIONS),
-    row(b"EXPIREAT", KEYS, LATER, CONDITIONS),
-    row(b"PEXPIREAT", KEYS, LATER.map(lambda seconds: seconds + b"000"), CONDITIONS),
-    row(words("MGET", "DEL", "UNLINK", "EXISTS", "TOUCH"), st.lists(KEYS, max_size=4)),
-    row(b"MSET", st.lists(st.one_of(KEYS, VALUES), max_size=4)),
-    row(words("KEYS *", "DBSIZE", "SCAN 0 MATCH nope", "PING", "nope", "CLIENT GETNAME", "FLUSHALL")),
+    command_of(b"SET", KEYS, VALUES, SET_OPTIONS),
+    command_of(b"SET", KEYS, VALUES, LIFETIME),
+    command_of(b"GET", KEYS),
+    command_of(b"GETEX", KEYS, st.one_of(LIFETIME, words("PERSIST", "persist PERSIST", "", "KEEPTTL", "EX"))),
+    command_of(
+        words("GETDEL", "PERSIST", "STRLEN", "TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "TYPE", "INCR", "DECR"), KEYS
+    ),
+    command_of(words("GETSET", "SETNX", "APPEND"), KEYS, VALUES),
+    command_of(words("SETEX", "PSETEX"), KEYS, SECONDS, VALUES),
+    command_of(words("INCRBY", "DECRBY"), KEYS, INTEGERS),
+    command_of(b"INCRBYFLOAT", KEYS, VALUES),
+    command_of(words("GETRANGE", "SUBSTR"), KEYS, INTEGERS, INTEGERS),
+    command_of(b"SETRANGE", KEYS, st.sampled_from([b"0", b"1", b"5", b"-1", b"x", b"1000"]), VALUES),
+    command_of(words("EXPIRE", "PEXPIRE"), KEYS, SECONDS, PLAIN_CONDITIONS),
+    command_of(b"EXPIREAT", KEYS, LATER, CONDITIONS),
+    command_of(b"PEXPIREAT", KEYS, LATER.map(lambda seconds: seconds + b"000"), CONDITIONS),
+    command_of(words("MGET", "DEL", "UNLINK", "EXISTS", "TOUCH"), st.lists(KEYS, max_size=4)),
+    command_of(b"MSET", st.lists(st.one_of(KEYS, VALUES), max_size=4)),
+    command_of(words("KEYS *", "DBSIZE", "SCAN 0 MATCH nope", "PING", "nope", "CLIENT GETNAME", "FLUSHALL")),
 )
 
 
@@ -198,12 +202,12 @@ COMMANDS = st.one_of(
 @settings(deadline=None, suppress_health_check=list(HealthCheck))
 @given(commands=st.lists(COMMANDS, max_size=40), protocol=st.sampled_from([b"2", b"3"]), at_once=st.booleans())
 def test_replies_to_random_commands_match_redis(
-    both: tuple[Line, Line], commands: list[list[bytes]], protocol: bytes, at_once: bool
+    both: tuple[RawConnection, RawConnection], commands: list[list[bytes]], protocol: bytes, at_once: bool
 ) -> None:
     for line in both:
         line(b"FLUSHALL")
         line(b"HELLO", protocol)
-    # An empty key is the one thing that is not allowed here.
+    # Unlike Redis, paxoskv refuses empty keys.
     commands = [command for command in commands if b"" not in command[1:] or command[0] in (b"SET", b"APPEND")]
     if not at_once:
         compare(both, commands)
@@ -220,14 +224,14 @@ GLOBS = st.lists(st.sampled_from((b"a", b"b", b"-", b"^", b"]", b"[", b"*", b"?"
 @pytest.mark.extended
 @settings(deadline=None, suppress_health_check=list(HealthCheck))
 @given(keys=st.lists(NAMED, min_size=1, max_size=8), pattern=GLOBS.map(b"".join))
-def test_any_pattern_finds_the_keys_that_it_finds_in_redis(
-    both: tuple[Line, Line], keys: list[bytes], pattern: bytes
+def test_any_pattern_matches_the_same_keys_as_in_redis(
+    both: tuple[RawConnection, RawConnection], keys: list[bytes], pattern: bytes
 ) -> None:
     compare(both, [[b"FLUSHALL"], *[[b"SET", key, b""] for key in keys], [b"KEYS", pattern]])
 
 
 def plain(answer: object) -> object:
-    """An answer as lists and texts."""
+    """Convert a reply to nested lists of strings."""
     if isinstance(answer, tuple):
         answer = answer[1]
     if isinstance(answer, list):
@@ -274,7 +278,7 @@ def arguments_of(documentation: dict[str, Any]) -> list[Any]:
 OURS = {"client|order", "cas", "getv", "setv", "delv", "client|setinfo", "client|no-touch"}
 
 
-def test_commands_are_described_as_redis_describes_them(both: tuple[Line, Line]) -> None:
+def test_commands_are_described_as_redis_describes_them(both: tuple[RawConnection, RawConnection]) -> None:
     names = [name.encode() for name in cast("list[str]", plain(both[0](b"COMMAND", b"LIST")))]
     assert plain(both[0](b"COMMAND", b"COUNT")) == str(len([name for name in names if b"|" not in name]))
     ours, theirs = [
@@ -353,7 +357,7 @@ def test_a_connection_may_begin_with_white_space(ports: list[int], white: bytes)
         "get k\tk",
     ],
 )
-def test_inline_commands_work(both: tuple[Line, Line], line: str) -> None:
+def test_inline_commands_work(both: tuple[RawConnection, RawConnection], line: str) -> None:
     for text in (line, "get k"):
         answers = []
         for each in both:

@@ -149,8 +149,8 @@ def test_a_former_holder_cannot_change_the_lock(ports: list[int], redis_client: 
 
 
 @pytest.mark.extended
-def test_a_lock_excludes_through_all_nodes(ports: list[int], redis_client: redis.Redis) -> None:
-    """Each adds one to a number by reading and writing it."""
+def test_a_lock_is_exclusive_across_nodes(ports: list[int], redis_client: redis.Redis) -> None:
+    """Each client increments a counter with a separate read and write."""
     redis_client.set("n", 0)
 
     def run(port: int) -> None:
@@ -205,7 +205,7 @@ def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(redis_client: re
     assert redis_client.evalsha(script.sha.upper(), 1, "lock", "token") == 0
 
 
-def test_a_lock_is_one_key(redis_client: redis.Redis) -> None:
+def test_a_lock_script_over_several_keys_is_refused(redis_client: redis.Redis) -> None:
     redis_client.mset({"a": "token", "b": "token"})
     with pytest.raises(redis.ResponseError, match="over several keys is not supported"):
         redis_client.eval(SCRIPTS["release of redlock"], 2, "a", "b", "token")

@@ -1,4 +1,4 @@
-"""What commands make of results that are seldom."""
+"""How commands report rare results."""
 
 import random
 from typing import cast
@@ -32,7 +32,7 @@ def test_a_partial_write_is_not_a_definite_failure() -> None:
 
 @pytest.mark.interpreted
 def test_a_sum_that_is_too_long_for_a_value_is_an_error() -> None:
-    """It ended the node, or the old value was given out for the sum."""
+    """The node must neither crash nor return the old value as the sum."""
     answer = incrbyfloat(cast(Session, None), [b"k", b"1e4000"])
     for value in (None, b"5"):
         assert answer.finish(Result(VALUE_TOO_LARGE, value, 0), 2).startswith(
@@ -41,7 +41,7 @@ def test_a_sum_that_is_too_long_for_a_value_is_an_error() -> None:
 
 
 def test_a_cursor_is_a_safe_javascript_integer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """node-redis 4 makes a double of it: the cursor that came back was another one, and was refused."""
+    """node-redis 4 converts the cursor to a double, so a larger one would come back rounded and be refused."""
     monkeypatch.setattr(random, "getrandbits", lambda bits: 2**bits - 1)
     cursors = Cursors()
     for _ in range(10):

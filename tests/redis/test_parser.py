@@ -20,7 +20,7 @@ def encoded(commands: list[list[bytes]]) -> bytes:
     )
 
 
-def test_a_command_may_be_cut_at_every_byte() -> None:
+def test_a_command_may_be_split_at_any_byte() -> None:
     data = encoded([[b"SET", b"k\r\n$3\r\n", b"*1\r\n"], [b"GET", b""]]) + b"PING 'a b'\r\n" + encoded([[b"x" * 2000]])
     whole = Parser(4096).feed(data)
     assert len(whole) == 4
@@ -45,12 +45,12 @@ def test_commands_round_trip(commands: list[list[bytes]], pieces: list[int]) -> 
 @given(st.binary(max_size=300))
 def test_any_input_parses_or_raises_a_protocol_error(data: bytes) -> None:
     parser = Parser(64)
-    said = "Protocol error: "
+    message = "Protocol error: "
     try:
         commands = parser.feed(data)
     except RespError as error:
-        commands, said = error.commands, str(error)
-    assert said.startswith("Protocol error: ")
+        commands, message = error.commands, str(error)
+    assert message.startswith("Protocol error: ")
     assert all(commands)
 
 

@@ -96,7 +96,7 @@ def test_client_list_follows_and_limits_the_requested_ids(redis_client: redis.Re
     )
     text = listed if isinstance(listed, bytes) else str(listed).encode()
     assert text.count(b"id=%d " % own) + text.count(b"'id': '%d'" % own) == 2
-    assert b"client|list" in text, "the command that is under way is the last"
+    assert b"client|list" in text, "the running command is listed as the last command"
     with pytest.raises(redis.ResponseError, match="too many ids: 5000, at most 4096"):
         redis_client.execute_command("CLIENT", "LIST", "ID", *[own] * 5000)
 
@@ -115,13 +115,13 @@ def test_a_scan_skips_tombstones_to_fill_its_page(redis_client: redis.Redis) -> 
     assert (cursor, set(keys)) == (0, left)
 
 
-def test_clients_show_the_fields_that_libraries_look_for(redis_client: redis.Redis) -> None:
+def test_client_list_has_the_fields_that_libraries_expect(redis_client: redis.Redis) -> None:
     [first, *_] = redis_client.client_list()
     assert {"qbuf", "qbuf-free", "omem", "tot-mem", "events", "ssub"} <= first.keys()
     assert first["flags"] == "N"
 
 
-def test_values_and_versions_are_conditions(redis_client: redis.Redis) -> None:
+def test_writes_can_be_conditional_on_a_value_or_version(redis_client: redis.Redis) -> None:
     assert redis_client.execute_command("GETV", "k") == [None, 0]
     version = redis_client.execute_command("SETV", "k", "a", 0)
     assert version > 0
@@ -175,7 +175,7 @@ def test_invalid_sizes_are_refused_without_closing_the_connection(redis_client: 
 
 
 @pytest.mark.parametrize(
-    ("command", "sentence"),
+    ("command", "message"),
     [
         (["KEYS", "a" * 65_537], "a pattern has at most 65536 bytes"),
         (["SCAN", "0", "MATCH", "a*" * 32_769], "a pattern has at most 65536 bytes"),
@@ -188,8 +188,8 @@ def test_invalid_sizes_are_refused_without_closing_the_connection(redis_client: 
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
-def test_expensive_requests_are_refused(redis_client: redis.Redis, command: list[str], sentence: str) -> None:
-    with pytest.raises(redis.ResponseError, match=sentence):
+def test_expensive_requests_are_refused(redis_client: redis.Redis, command: list[str], message: str) -> None:
+    with pytest.raises(redis.ResponseError, match=message):
         redis_client.execute_command(*command)
     assert redis_client.ping()
 
@@ -279,8 +279,8 @@ def test_a_command_may_have_very_many_keys(redis_client: redis.Redis) -> None:
 DEFINITE = redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError
 
 
-class Counting:
-    """A relay in front of a node, that counts how often a word is sent."""
+class CountingRelay:
+    """A relay in front of a node that counts how often a word is sent."""
 
     def __init__(self, port: int, word: bytes) -> None:
         self.sent = 0
@@ -325,7 +325,7 @@ def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
     """redis-py with its default settings, after the quorum is lost."""
     with running_cluster(tmp_path, mode=mode) as cluster:
         one, *others = list(cluster.config.nodes.values())
-        relay = Counting(one.client.port, b"$6\r\nINCRBY\r\n$1\r\nn\r\n")
+        relay = CountingRelay(one.client.port, b"$6\r\nINCRBY\r\n$1\r\nn\r\n")
         with contextlib.closing(relay), redis.Redis(port=relay.port) as client:
             assert client.incr("n") == 1
             assert relay.sent == 1
@@ -344,7 +344,7 @@ def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
 
 @pytest.fixture
 def few_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes may have 200 files open."""
+    """Limit nodes to 200 open files."""
     limited = tmp_path / "python"
     limited.write_text(f'#!/bin/sh\nulimit -n 200\nexec {shlex.quote(sys.executable)} "$@"\n')
     limited.chmod(0o755)

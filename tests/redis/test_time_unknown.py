@@ -28,7 +28,7 @@ async def test_a_transaction_does_not_commit_without_its_ttl(server):
 
 
 @pytest.mark.parametrize("commands", [b"SET k v EX 5", b"MULTI\r\nSET k v EX 5\r\nEXEC"])
-async def test_a_command_waits_for_readings_that_are_on_their_way(server, monkeypatch, commands):
+async def test_a_command_waits_for_pending_clock_readings(server, monkeypatch, commands):
     host, asked = server.host, asyncio.Event()
 
     def awaits_time():
