@@ -355,7 +355,7 @@ def test_the_load_timeout_is_extended_while_the_disk_makes_progress() -> None:
 
 
 def test_a_write_whose_deadline_passes_while_its_record_loads_is_refused() -> None:
-    engine = alone()
+    engine = engine_with_one_peer()
     late = Operation(operations.PUT, KEY, b"late", deadline=0.005)
     engine.submit([late], 0.0)
     engine.take_effects()
