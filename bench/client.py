@@ -1,20 +1,27 @@
-"""Throughput of the asyncio client with 256 tasks: the cost of retryable writes, and the gap to `paxoskv bench`."""
+"""Throughput of the asyncio client with 256 tasks: the cost of retryable writes, and the gap to `paxoskv bench`.
 
-import asyncio
-import random
+These are the `clients` and `throughput` scenarios of `paxoskv compare`. The client runs on asyncio's own event loop.
+"""
+
 import statistics
-import time
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
-import paxoskv
+from bench.clusters import scenario_runner
 from bench.measuring import Figures, command, interleave, median_ratio, show
-from bench.scale_out import local_cluster, result_of, write_load
-from paxoskv.tools.local.launcher import LocalCluster
-from paxoskv.wire.net import loops
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.modes import Leaderless
+from paxoskv.tools.compare.scenario import Pace
+from paxoskv.tools.compare.scenarios.throughput import PublicClient, ServerCapacity
 
-_TASKS: Final = 256
-_VALUE: Final = bytes(64)
+_LOAD: Final = Load(256, timeout_s=30.0, fill=True)
+# Operation ids enlarge a key's register, so each client has its own keys.
+_CLIENTS: Final = {
+    "default": (PublicClient(smaller_counts=()), replace(_LOAD, prefix="default/")),
+    "retry_writes=False": (PublicClient(smaller_counts=()), replace(_LOAD, prefix="no-retry/", retry_writes=False)),
+    "paxoskv bench": (ServerCapacity(), _LOAD),
+}
 _RATIOS: Final = (
     ("default", "retry_writes=False"),
     ("default", "paxoskv bench"),
@@ -22,40 +29,20 @@ _RATIOS: Final = (
 )
 
 
-async def _put(cluster: LocalCluster, keys: int, seconds: float, retry_writes: bool) -> float:
-    names = [b"%d/%d/%d" % (retry_writes, keys, number) for number in range(keys)]
-    rng = random.Random(0)
-    async with paxoskv.connect(cluster.endpoints, retry_writes=retry_writes, timeout=30) as kv:
-        await kv.put_many(dict.fromkeys(names, _VALUE))  # The load generator also writes its keys first.
-        began = time.monotonic()
-
-        async def write() -> int:
-            count = 0
-            while time.monotonic() < began + seconds:
-                await kv.put(rng.choice(names), _VALUE)
-                count += 1
-            return count
-
-        return sum(await asyncio.gather(*[write() for _ in range(_TASKS)])) / (time.monotonic() - began)
-
-
-def _generate(cluster: LocalCluster, keys: int, seconds: float) -> float:
-    with write_load(cluster, keys, seconds, "--clients", str(_TASKS)) as load:
-        return result_of(load)["ops_per_s"]
-
-
 def measure(quick: bool) -> Figures:
-    """Measure the three clients in turns on one cluster. All use the same event loop implementation."""
+    """Measure the three clients alternately on one cluster."""
     many, seconds, rounds = (1000, 0.5, 1) if quick else (10_000, 2.0, 4)
+    pace = Pace(seconds, quick=True)  # Only the workload itself, without its read-only and other variants.
     figures: Figures = {}
-    with local_cluster(3, "paxos", None) as cluster:
+    with scenario_runner() as run:
         for workload, keys in {"random keys": many, "hot key": 1}.items():
             clients = {
-                "default": partial(loops.run, partial(_put, cluster, keys, seconds, True)),
-                "retry_writes=False": partial(loops.run, partial(_put, cluster, keys, seconds, False)),
-                "paxoskv bench": partial(_generate, cluster, keys, seconds),
+                name: partial(run, scenario, Leaderless(), pace, replace(load, keys=keys))
+                for name, (scenario, load) in _CLIENTS.items()
             }
-            runs = interleave(clients, rounds)
+            runs = {
+                name: [sample["ops_per_s"] for [sample] in found] for name, found in interleave(clients, rounds).items()
+            }
             for name, rates in runs.items():
                 figures.setdefault(name, {})[workload] = {"value": statistics.median(rates)}
             for top, bottom in _RATIOS:

@@ -1,186 +1,94 @@
 """What an application sees when one of three nodes fails: errors, the slowest call, and miscounted increments.
 
-64 tasks increment counters through one client with default settings. The fault hits the Raft leader, or the node that
-coordinates the most operations. Partitions use proxies in this process, which add latency.
+This is the `failure` scenario of `paxoskv compare` under full load, with more faults and a recovery. 64 tasks increment
+counters through one client with default settings. The fault hits the Raft leader, or the coordinator of the hot key.
+Partitions use proxies in this process, which add latency.
 """
 
 import asyncio
 import contextlib
-import random
-import signal
-import tempfile
-import time
-import uuid
-from collections import Counter
-from collections.abc import AsyncIterator
-from dataclasses import dataclass, field
-from pathlib import Path
+from dataclasses import replace
+from functools import partial
 from typing import Final
 
-import paxoskv
+import paxoskv.sync
+from bench.clusters import MODES, scenario_runner
+from bench.faulty_cluster import faulty_cluster as faulty_cluster
 from bench.measuring import Figures, command, show
 from paxoskv.client.connection import Connection
-from paxoskv.server.monitoring.health import assess
-from paxoskv.tools.local import proxy
-from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
-from paxoskv.wire.net import collector
+from paxoskv.core.address import Address
+from paxoskv.core.cluster.placement import home_index
+from paxoskv.tools.compare.load import Load, Measurement
+from paxoskv.tools.compare.modes import Mode
+from paxoskv.tools.compare.scenario import Pace, Trial
+from paxoskv.tools.compare.scenarios.failure import Failure
 
 FAULTS: Final = ("SIGKILL", "SIGSTOP", "hung disk", "partition")
 WORKLOADS: Final = {"random keys": 1000, "hot key": 1}
-_TASKS: Final = 64
-_CALLS_PER_PHASE: Final = 3
-_SETUP_S_MAX: Final = 60.0
+_LOAD: Final = Load(64, op="incr", driver="client", timeline=True)
+_TIMEOUT_S: Final = 60.0
 
 
-@dataclass
-class Outcome:
-    """The application's view of one run."""
+class _Failover(Failure):
+    """Records one sample per workload, in each of which a fault begins and ends."""
 
-    errors: list[str] = field(default_factory=list)
-    slowest_s: float = 0.0
-    """From the start of the fault until after the recovery."""
-    results: dict[str, list[int]] = field(default_factory=dict)
-    """By key, the value that each acknowledged increment returned."""
-    final: dict[str, int] = field(default_factory=dict)
+    def __init__(self, fault: str) -> None:
+        self.fault = fault
+        self.faults = {fault: fault}
 
-
-class FaultyCluster:
-    """Three nodes, and the means to fail one of them."""
-
-    def __init__(self, cluster: LocalCluster, links: proxy.Links) -> None:
-        self._cluster = cluster
-        self._links = links
-
-    async def run(self, fault: str, keys: int, phase_s: float, timeout: float = 5.0) -> Outcome:
-        """Increment fresh counters before, during and after a fault, then read them."""
-        async with paxoskv.connect(self._cluster.endpoints, timeout=timeout) as kv:
-            async with asyncio.timeout(_SETUP_S_MAX):
-                while assess(before := await kv.status()).tolerated_failures < 1:  # noqa: ASYNC110
-                    await asyncio.sleep(0.05)
-            await kv.put("ready", "", timeout=_SETUP_S_MAX)
-            load = _Increments(kv, keys)
-            async with asyncio.TaskGroup() as group:
-                for task in range(_TASKS):
-                    group.create_task(load.run(task))
-                await load.advance(phase_s)
-                victim = _choose_victim(before, await kv.status())
-                load.outcome.slowest_s = 0.0
-                await self._set_fault(fault, victim, True)
-                try:
-                    await load.advance(phase_s)
-                finally:
-                    await self._set_fault(fault, victim, False)
-                await load.advance(phase_s)
-                load.stopping = True
-        # Reading through the recovered node also flushes out any copies that it still holds.
-        async with paxoskv.connect(self._cluster.endpoints[victim - 1], discover=False, timeout=_SETUP_S_MAX) as kv:
-            entries = await asyncio.gather(*map(kv.get, load.outcome.results))
-        load.outcome.final = {
-            key: int(each.value or 0) for key, each in zip(load.outcome.results, entries, strict=True)
-        }
-        return load.outcome
-
-    async def _set_fault(self, fault: str, node: int, active: bool) -> None:
-        cluster = self._cluster
-        if fault == "SIGKILL" and active:
-            await asyncio.to_thread(cluster.kill, node)
-        elif fault == "SIGKILL":
-            await asyncio.to_thread(cluster.start, node)
-            await asyncio.to_thread(cluster.wait_ready, node)
-        elif fault == "SIGSTOP":
-            cluster.signal(node, signal.SIGSTOP if active else signal.SIGCONT)
-        elif fault == "hung disk":
-            connection = await Connection.open(*cluster.config.node(node).client, _SETUP_S_MAX, lambda *_: None)
-            with contextlib.closing(connection):
-                await connection.inject_fault("disk-stall", active)
-        elif fault == "partition":
-            # The hardest kind to detect: no connection breaks, and the node still answers the client's pings.
-            assert self._links
-            for pair, link in self._links.items():
-                if node in pair:
-                    (link.stall if active else link.resume)()
+    def run(self, trial: Trial) -> None:
+        system = trial.system
+        if self.fault == "partition":
+            trial.start_linked({}, 0.0)
         else:
-            assert fault == "none"
+            trial.start()
+        for keys in WORKLOADS.values():
+            load = replace(trial.workload, keys=keys, prefix=f"{keys}/")
+            home = 1 + home_index(f"{load.prefix}0".encode(), len(system.nodes))
+            inject, heal = (partial(_set_fault, system, self.fault, active) for active in (True, False))
+            sample = self.measure(trial, self.fault, inject, heal, load, home)
+            # Reading through the recovered node also flushes out any copies of writes that it still holds.
+            with paxoskv.sync.connect(system.endpoints([sample["victim"]]), discover=False, timeout=_TIMEOUT_S) as kv:
+                sample["total"] = sum(int(found.value) for found in kv.scan(load.prefix))
 
 
-def _choose_victim(before: list[dict], after: list[dict]) -> int:
-    ranks = {
-        new["node"]: (
-            new.get("raft", {}).get("role") == "leader",
-            new["engine"]["operations"] - old["engine"]["operations"],
-        )
-        for old, new in zip(before, after, strict=True)
+def _set_fault(system: Mode, fault: str, active: bool, node: int) -> None:
+    if fault == "SIGKILL" and active:
+        system.kill(node)
+    elif fault == "SIGKILL":
+        system.start_node(node)
+        system.wait_ready(node)
+    elif fault == "SIGSTOP":
+        (system.pause if active else system.resume)(node)
+    elif fault == "hung disk":
+        asyncio.run(_stall_disk(Address.parse(system.endpoints([node])), active))
+    elif fault == "partition":
+        # The hardest kind to detect: no connection breaks, and the node still answers the client's pings.
+        system.layout.links.set_stalled(node, active)
+
+
+async def _stall_disk(address: Address, active: bool) -> None:
+    with contextlib.closing(await Connection.open(*address, _TIMEOUT_S, lambda *_: None)) as connection:
+        await connection.inject_fault("disk-stall", active)
+
+
+def _summarize(sample: Measurement) -> dict[str, float]:
+    return {
+        "ms": max(sample["max_ms"] or 0, sample["slowest_failure_ms"]),
+        "errors": sum(sample["errors"].values()),
+        "miscounted": abs(sample["total"] - sample.get("acknowledged_increments", 0)),
     }
-    return max(ranks, key=ranks.__getitem__)
-
-
-class _Increments:
-    """Closed-loop tasks that share a client."""
-
-    def __init__(self, kv: paxoskv.Client, keys: int) -> None:
-        self.outcome = Outcome()
-        self.stopping = False
-        self._kv = kv
-        self._keys = [uuid.uuid4().hex for _ in range(keys)]
-        self._calls: Counter[int] = Counter()
-
-    async def run(self, task: int) -> None:
-        rng, outcome = random.Random(task), self.outcome
-        while not self.stopping:
-            key, began = rng.choice(self._keys), time.monotonic()
-            try:
-                outcome.results.setdefault(key, []).append((await self._kv.incr(key)).value)
-            except paxoskv.PaxosKVError as error:
-                outcome.errors.append(f"{error.code}: {error}")
-                await asyncio.sleep(0)
-            outcome.slowest_s = max(outcome.slowest_s, time.monotonic() - began)
-            self._calls[task] += 1
-
-    async def advance(self, seconds: float) -> None:
-        """Wait at least this long, and until every task has finished more calls. None can just sit out a fault."""
-        self._calls.clear()
-        await asyncio.sleep(seconds)
-        while any(self._calls[task] < _CALLS_PER_PHASE for task in range(_TASKS)):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
-@contextlib.asynccontextmanager
-async def faulty_cluster(folder: Path, mode: str, proxied: bool) -> AsyncIterator[FaultyCluster]:
-    """Run three nodes. Only a proxied cluster can be partitioned."""
-    config = prepare(folder, 3, free_base_port(3), mode)
-    links = await proxy.between({number: node.peer for number, node in config.nodes.items()}, 0) if proxied else {}
-    cluster = LocalCluster(
-        config, ["--fault-injection"], {pair: f"127.0.0.1:{link.port}" for pair, link in links.items()}
-    )
-    try:
-        await asyncio.to_thread(cluster.start_all)
-        yield FaultyCluster(cluster, links)
-    finally:
-        await asyncio.to_thread(cluster.stop_all)
-        for link in links.values():
-            await link.stop()
-
-
-async def _measure_fault(mode: str, fault: str, phase_s: float) -> dict[str, dict[str, float]]:
-    row = {}
-    with tempfile.TemporaryDirectory() as folder:
-        async with faulty_cluster(Path(folder), mode, fault == "partition") as cluster:
-            for workload, keys in WORKLOADS.items():
-                with collector.suspended():
-                    seen = await cluster.run(fault, keys, phase_s)
-                miscounted = sum(abs(seen.final[key] - len(values)) for key, values in seen.results.items())
-                row[workload] = {"ms": 1000 * seen.slowest_s, "errors": len(seen.errors), "miscounted": miscounted}
-    return row
 
 
 def measure(quick: bool) -> Figures:
     """Measure each fault. The row without a fault shows the machine's own noise."""
-    modes, phase_s = (("paxos",), 0.3) if quick else (("paxos", "raft"), 0.8)
-    return {
-        f"{mode}, {fault}": asyncio.run(_measure_fault(mode, fault, phase_s))
-        for mode in modes
-        for fault in ("none", *FAULTS)
-    }
+    figures: Figures = {}
+    with scenario_runner() as run:
+        for mode in ("paxos",) if quick else MODES:
+            for fault in ("none", *FAULTS):
+                samples = run(_Failover(fault), MODES[mode]("--fault-injection"), Pace(quick=quick), _LOAD)
+                figures[f"{mode}, {fault}"] = dict(zip(WORKLOADS, map(_summarize, samples), strict=True))
+    return figures
 
 
 def present(figures: Figures) -> None:

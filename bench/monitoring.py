@@ -2,20 +2,22 @@
 
 from functools import partial
 
+from bench.clusters import measure_writes, running
 from bench.measuring import Figures, command, interleave, median_ratio, show
-from bench.scale_out import _throughput, local_cluster
-from paxoskv.tools.local.launcher import free_base_port
+from paxoskv.tools.compare.modes import Leaderless
+from paxoskv.tools.local.launcher import free_ports
 
 
 def measure(quick: bool) -> Figures:
-    """Measure two single nodes in turns. Without replication, the metrics' share of the work is largest."""
+    """Measure two single nodes alternately. Without replication, the metrics' share of the work is largest."""
     keys, seconds, rounds = (2000, 0.5, 1) if quick else (10_000, 3.0, 5)
     with (
-        local_cluster(1, "paxos", None, "--listen-http", f"127.0.0.1:{free_base_port(1) + 1}") as on,
-        local_cluster(1, "paxos", None) as off,
+        running(Leaderless("--listen-http", f"127.0.0.1:{free_ports(1)[0]}"), 1) as on,
+        running(Leaderless(), 1) as off,
     ):
         runs = interleave(
-            {"on": partial(_throughput, on, keys, seconds), "off": partial(_throughput, off, keys, seconds)}, rounds
+            {"on": partial(measure_writes, on, keys, seconds), "off": partial(measure_writes, off, keys, seconds)},
+            rounds,
         )
     ratios = {
         unit: {"ratio": median_ratio([run[unit] for run in runs["on"]], [run[unit] for run in runs["off"]])}

@@ -1,14 +1,20 @@
 """The speed of a move, and its cost to clients: one of three nodes is replaced, once idle and once under load."""
 
 import asyncio
+import contextlib
 import signal
+import tempfile
 import time
+from dataclasses import replace
+from pathlib import Path
 
 import paxoskv
+from bench.clusters import write_load
 from bench.measuring import Figures, command, show
-from bench.scale_out import local_cluster, result_of, write_load
 from paxoskv.client import members
-from paxoskv.tools.local.launcher import LocalCluster
+from paxoskv.tools.compare.load import LoadProcess
+from paxoskv.tools.compare.modes import Mode
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
 def _replace(cluster: LocalCluster, old: int, new: int) -> tuple[float, float]:
@@ -29,12 +35,19 @@ def _replace(cluster: LocalCluster, old: int, new: int) -> tuple[float, float]:
 def measure(quick: bool) -> Figures:
     """Compare client throughput during a move with that before it, over long enough to include checkpoints."""
     keys, baseline_s = (10_000, 1.0) if quick else (150_000, 15.0)
-    with local_cluster(3, "paxos", 3) as cluster:
-        with write_load(cluster, keys, 300) as load:
-            time.sleep(baseline_s)
-            began, ended = _replace(cluster, 3, 4)
-            load.send_signal(signal.SIGINT)
-            result = result_of(load)
+    load = replace(write_load(3, keys, 300), timeline=True)
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        cluster = LocalCluster(prepare(Path(folder), 3, free_base_port(5), "paxos", 3))
+        cluster.start_all()
+        stack.callback(cluster.stop_all)
+        bench = [*Mode.program, "bench", "--json", "--endpoints", ",".join(cluster.endpoints), *load.options()]
+        running = LoadProcess(bench, load)
+        stack.callback(running.stop)
+        running.wait_measuring()
+        time.sleep(baseline_s)
+        began, ended = _replace(cluster, 3, 4)
+        running.process.send_signal(signal.SIGINT)
+        result = running.result()
         idle_began, idle_ended = _replace(cluster, 2, 5)
 
     def rate(start: float, end: float) -> float:

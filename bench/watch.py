@@ -7,15 +7,15 @@ import time
 from functools import partial
 
 import paxoskv
+from bench.clusters import MODES, measure_writes, running
 from bench.measuring import Figures, command, interleave, median_ratio, show
-from bench.scale_out import _throughput, local_cluster
-from paxoskv.tools.local.launcher import LocalCluster
+from paxoskv.tools.compare.modes import Mode
 
 
-async def _relative_delay(cluster: LocalCluster, writes: int) -> float:
+async def _relative_delay(cluster: Mode, writes: int) -> float:
     """Return the median time from the start of a write to its event, in write latencies."""
-    latencies, delays = [], []
-    async with paxoskv.connect(cluster.endpoints) as writer, paxoskv.connect(cluster.endpoints) as watcher:
+    latencies, delays, endpoints = [], [], cluster.endpoints(cluster.numbers())
+    async with paxoskv.connect(endpoints) as writer, paxoskv.connect(endpoints) as watcher:
         await writer.put("watched/first", "v")
         async with contextlib.aclosing(watcher.watch(prefix="watched/")) as events:
             await anext(events)
@@ -28,21 +28,21 @@ async def _relative_delay(cluster: LocalCluster, writes: int) -> float:
     return statistics.median(delays) / statistics.median(latencies)
 
 
-async def _throughput_with(cluster: LocalCluster, watches: int, seconds: float) -> dict[str, float]:
-    async with paxoskv.connect(cluster.endpoints) as kv:
+async def _throughput_with(cluster: Mode, watches: int, seconds: float) -> dict[str, float]:
+    async with paxoskv.connect(cluster.endpoints(cluster.numbers())) as kv:
         streams = [kv.watch(f"idle/{number}") for number in range(watches)]
         await asyncio.gather(*map(anext, streams))
         waiting = [asyncio.ensure_future(anext(stream)) for stream in streams]
         try:
             await asyncio.sleep(seconds / 3)
-            return await asyncio.to_thread(_throughput, cluster, 10_000, seconds)
+            return await asyncio.to_thread(measure_writes, cluster, 10_000, seconds)
         finally:
             for task in waiting:
                 task.cancel()
             await asyncio.gather(*waiting, return_exceptions=True)
 
 
-def _run(cluster: LocalCluster, watches: int, seconds: float) -> dict[str, float]:
+def _run(cluster: Mode, watches: int, seconds: float) -> dict[str, float]:
     return asyncio.run(_throughput_with(cluster, watches, seconds))
 
 
@@ -50,8 +50,8 @@ def measure(quick: bool) -> Figures:
     """Measure three nodes in each mode."""
     watches, seconds, rounds = (100, 0.5, 1) if quick else (10_000, 2.0, 3)
     figures: Figures = {}
-    for mode in ("paxos", "raft"):
-        with local_cluster(3, mode, None) as cluster:
+    for mode, kind in MODES.items():
+        with running(kind()) as cluster:
             delay = asyncio.run(_relative_delay(cluster, 100 * rounds))
             runs = interleave({str(count): partial(_run, cluster, count, seconds) for count in (watches, 0)}, rounds)
         watched, plain = ([run["writes per s"] for run in runs[str(count)]] for count in (watches, 0))

@@ -44,6 +44,11 @@ from paxoskv.tools.load.processes import run as run_load
     help="generator pipelines raw requests to measure server capacity. client runs tasks that share one Python client "
     "with default settings, like an application. client-each gives each task its own client and connections.",
 )
+@click.option(
+    "--retry-writes/--no-retry-writes",
+    default=True,
+    help="The Python client's retry_writes option. The generator never retries.  [default: retry-writes]",
+)
 @workload_options
 @click.option(
     "--timeline",
@@ -52,7 +57,9 @@ from paxoskv.tools.load.processes import run as run_load
     "standard error when the load starts.",
 )
 @json_option("Print the result or error as JSON.")
-def bench(endpoints: str, duration: float, driver: str, timeline: bool, as_json: bool, **options: Any) -> None:
+def bench(
+    endpoints: str, duration: float, driver: str, retry_writes: bool, timeline: bool, as_json: bool, **options: Any
+) -> None:
     """Measure the throughput, latency and errors of a running cluster. Ctrl-C stops early.
 
     The benchmark overwrites keys that start with --prefix. The generator connects only to --endpoints, so list
@@ -78,7 +85,11 @@ def bench(endpoints: str, duration: float, driver: str, timeline: bool, as_json:
         raise click.UsageError("--route applies only to --driver generator; the client chooses its own nodes")
     plan = plan_of(list(map(str, parse_endpoints(endpoints))), duration, **options)
     plan = dataclasses.replace(
-        plan, driver=driver, timeline=timeline, route=plan.route if driver == "generator" else "key"
+        plan,
+        driver=driver,
+        retry_writes=retry_writes,
+        timeline=timeline,
+        route=plan.route if driver == "generator" else "key",
     )
     processes = plan.parts
     counted = plan.op == "incr" and plan.distribution == "one-key"

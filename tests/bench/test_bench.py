@@ -179,3 +179,34 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
         server.shutdown()
     assert len(found) == figures
     assert found["errors"] == _FakeRedis.errors >= min(failing, 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "rows", "row", "cells"),
+    [
+        ("client", 6, "retry_writes=False", {"random keys": ["value"], "hot key": ["value"]}),
+        (
+            "scale_out",
+            7,
+            "9 nodes / 3 nodes",
+            {key: ["ratio"] for key in ("writes per CPU s", "writes per s", "database size")},
+        ),
+        (
+            "failover",
+            5,
+            "paxos, partition",
+            {key: ["ms", "errors", "miscounted"] for key in ("random keys", "hot key")},
+        ),
+    ],
+)
+def test_a_benchmark_that_runs_a_scenario_keeps_its_json_keys(
+    name: str, rows: int, row: str, cells: dict[str, list[str]], tmp_path: Path
+) -> None:
+    run(f"bench.{name}", "--quick", "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert len(figures) == rows
+    assert {column: list(cell) for column, cell in figures[row].items()} == cells
+    for cell in (cell for columns in figures.values() for cell in columns.values()):
+        assert next(iter(cell.values())) > 0
+        assert cell.get("errors") or not cell.get("miscounted")

@@ -1,15 +1,18 @@
 """The load generator: every operation is counted once, for what it was, from the moment that it was due."""
 
 import asyncio
+import json
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from client.fake_node import FakeNode, ThreadedNodes
 
 import paxoskv
+from paxoskv.cli.bench import bench
 from paxoskv.client.connection import LOST, UNSENT
 from paxoskv.core import errors, features, operations
 from paxoskv.core.address import Address
@@ -498,6 +501,17 @@ def test_a_worker_failure_stops_all_workers_and_is_reported(closed_port: int) ->
     plan = Plan([f"127.0.0.1:{closed_port}"], clients=5, load=False)
     with pytest.raises(paxoskv.NotReached, match="Connection refused"):
         run(plan, 2, lambda operations: None)
+
+
+@pytest.mark.parametrize("retry_writes", [False, True])
+@pytest.mark.extended
+def test_the_client_driver_sends_operation_ids_only_with_retries(threaded: ThreadedNodes, retry_writes: bool) -> None:
+    threaded.do(lambda node: setattr(node, "capabilities", (features.RETRYABLE_WRITES,)))
+    options = ["--endpoints", threaded.endpoints, "--driver", "client", "--op", "incr", "--no-load", "--json"]
+    options += ["--clients", "1", "--keys", "5", "--duration", "0.1", *([] if retry_writes else ["--no-retry-writes"])]
+    result = json.loads(CliRunner().invoke(bench, options, catch_exceptions=False).stdout)
+    assert {bool(request.retry) for node in threaded.nodes for request in node.seen} == {retry_writes}
+    assert result["acknowledged_increments"] == executed(threaded.nodes)
 
 
 def test_outcomes_of_processes_add_up() -> None:

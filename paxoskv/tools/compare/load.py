@@ -45,6 +45,7 @@ class Load:
     # Other systems may ignore these.
     route: str = ""
     linger: bool = True
+    retry_writes: bool = True
     seed: int = 0
     processes: int = 1
 

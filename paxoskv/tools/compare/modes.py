@@ -23,6 +23,15 @@ class Mode(System):
     durability = "on a majority of disks"
     client = "`paxoskv.connect` (Python, asyncio's loop)"
 
+    def __init__(self, *options: str) -> None:
+        """`options` are passed to `paxoskv serve`."""
+        super().__init__()
+        self._options = options
+
+    def replicas(self, nodes: int) -> int | None:
+        """Return the replication factor for a cluster size, or None to store every key on every node."""
+        return 3 if self.shards and nodes > 3 else None
+
     def install(self) -> dict[str, str]:
         return {"paxoskv": processes.output([*self.program, "--version"]).partition("version ")[2]}
 
@@ -38,11 +47,11 @@ class Mode(System):
             (index + 1, f"127.0.0.1:{self._clients[index]}", f"127.0.0.1:{self._peers[index]}", f"{folder.name}/data")
             for index, folder in enumerate(layout.folders)
         ]
-        replicas = 3 if self.shards and count > 3 else None
+        replicas = self.replicas(count)
         self._config.write_text(config.render(f"compare-{self.name}", self.mode, nodes, replicas), encoding="utf-8")
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
-        command = [*self.program, "serve", "--config", str(self._config), "--node", str(number)]
+        command = [*self.program, "serve", "--config", str(self._config), "--node", str(number), *self._options]
         for peer, port in enumerate(self._peers, 1):
             if self.layout.links is not None and peer != number:
                 relay = self.layout.links.between(number, peer, port)
@@ -61,6 +70,8 @@ class Mode(System):
         command += ["--seed", str(load.seed), "--processes", str(load.processes)]
         if not load.linger:
             command.append("--no-linger")
+        if not load.retry_writes:
+            command.append("--no-retry-writes")
         return [*command, "--route", load.route] if load.route and load.driver == "generator" else command
 
 

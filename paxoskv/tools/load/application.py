@@ -48,7 +48,9 @@ class Application:
         self._value = self._rng.randbytes(plan.value_size)
         async with contextlib.AsyncExitStack() as stack:
             clients = [
-                await stack.enter_async_context(connect(plan.endpoints, timeout=plan.timeout_s, linger=plan.linger))
+                await stack.enter_async_context(
+                    connect(plan.endpoints, timeout=plan.timeout_s, linger=plan.linger, retry_writes=plan.retry_writes)
+                )
                 for _ in range(plan.clients if plan.driver == "client-each" else 1)
             ]
             await ready()

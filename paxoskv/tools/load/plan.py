@@ -29,6 +29,8 @@ class Plan:
     route: str = "key"
     linger: bool = True
     """Batch writes adaptively, like the client library."""
+    retry_writes: bool = True
+    """The public client's option of that name. The generator never retries."""
     rate: float = 0.0
     seed: int = 0
     prefix: str = "bench/"
@@ -114,6 +116,8 @@ class Outcome:
             "longest_gap_ms": round(self.longest_gap_s * 1000, 3),
             "coordinators": dict(sorted(self.coordinators.items())),
         }
+        if self.acknowledged_increments:
+            result["acknowledged_increments"] = self.acknowledged_increments
         if self.scans:
             result["keys_per_scan"] = round(self.scanned_keys / self.scans, 2)
         if self.timeline is not None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
-from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
 from paxoskv.tools.compare.tables import Column, Table
@@ -38,16 +38,27 @@ class Failure(Scenario):
             trial.start()
             self.measure(trial, fault, inject)
 
-    def measure(self, trial: Trial, fault: str, inject: Callable[[int], None]) -> None:
-        """Load the running cluster, inject the fault into a node and record the effect."""
+    def measure(
+        self,
+        trial: Trial,
+        fault: str,
+        inject: Callable[[int], None],
+        heal: Callable[[int], None] | None = None,
+        load: Load = _LOAD,
+        victim: int = 1,
+    ) -> Measurement:
+        """Load the running cluster, inject the fault into the leader or else `victim`, and record the effect.
+
+        `heal` ends the fault halfway through the remaining load.
+        """
         system = trial.system
         trial.show(self.faults[fault])
-        victim = system.require_leader() or 1
+        victim = system.require_leader() or victim
         before_s = trial.pace.pick(1.0, 0.5)
         # Only a killed node closes its connections. Otherwise an election waits for its timeout.
         election_s = system.election_s[1] if system.election_s and fault != "kill" else 0.0
         after_s = max(trial.pace.pick(4.0, 2.0), 1.5 * election_s)
-        load = replace(_LOAD, seconds=before_s + after_s, fill=True)
+        load = replace(load, seconds=before_s + after_s, fill=True)
         if "open-loop" in system.lacks:
             load = replace(load, rate=0.0, timeout_s=CLOSED_LOOP_TIMEOUT_S)
         running = system.start_load(load)
@@ -56,7 +67,10 @@ class Failure(Scenario):
         time.sleep(before_s)
         injected_at = time.time()
         inject(victim)
-        found = running.result()
+        if heal is not None:
+            time.sleep(after_s / 2)
+            heal(victim)
+        found = running.result() | {"victim": victim}
         found["fault_s"] = injected_at - found["began_unix"]
         found |= measure_outage(found["timeline"]["ok"], found["fault_s"], load.seconds)
         if load.rate:
@@ -65,6 +79,7 @@ class Failure(Scenario):
                 "slowest_ms": max(found["max_ms"] or 0, found["slowest_failure_ms"]),
             }
         trial.record({"fault": fault}, found)
+        return found
 
     def tables(self, results: Results) -> list[Table]:
         def columns(figure: str) -> list[Column]:

@@ -22,10 +22,15 @@ class PublicClient(Scenario):
     )
     samples, other_s = (5, 3), (5.0, 2.0)
 
+    def __init__(self, smaller_counts: tuple[int, ...] = (1, 16)) -> None:
+        """`smaller_counts` are numbers of clients to measure besides the workload's own."""
+        self._smaller_counts = smaller_counts
+
     def run(self, trial: Trial) -> None:
         trial.start_warm(trial.workload)
         load = replace(trial.workload, driver="client")
-        for each in _sweep(load, (1, min(16, load.clients)), trial.pace.quick):
+        counts = tuple(min(count, load.clients) for count in self._smaller_counts)
+        for each in _sweep(load, counts, trial.pace.quick):
             trial.sample(_point(each) | {"connections": "shared"}, each)
         if not trial.pace.quick and "client-each" not in trial.system.lacks:
             load = replace(load, driver="client-each", clients=min(load.clients, _CLIENT_OBJECTS_MAX))

@@ -1,0 +1,71 @@
+"""Runs clusters and scenarios of `paxoskv compare` for the benchmarks that need real nodes."""
+
+import contextlib
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+from paxoskv.tools.compare.load import Load, Measurement
+from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
+from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
+from paxoskv.tools.compare.scenarios.more_nodes import CLIENTS_PER_NODE
+from paxoskv.tools.compare.system import Layout, node_folders
+
+MODES: Final = {"paxos": Leaderless, "raft": Raft}
+
+RunScenario = Callable[[Scenario, Mode, Pace, Load], list[Measurement]]
+"""Runs one trial with a workload, and returns its samples."""
+
+
+@contextlib.contextmanager
+def scenario_runner() -> Iterator[RunScenario]:
+    """Provide a function that runs scenarios. Those that do not disturb their cluster share one."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as shared:
+        warm = WarmClusters(Path(folder), shared, keeps_all=True, running={})
+
+        def run(scenario: Scenario, system: Mode, pace: Pace, workload: Load) -> list[Measurement]:
+            samples: list[Measurement] = []
+            with tempfile.TemporaryDirectory() as own, contextlib.ExitStack() as stack:
+                stack.callback(system.stop)
+                scenario.run(
+                    Trial(
+                        system,
+                        Path(own),
+                        pace,
+                        workload,
+                        lambda _: None,
+                        lambda _, data: samples.append(data),
+                        stack,
+                        warm,
+                    )
+                )
+            return samples
+
+        yield run
+
+
+@contextlib.contextmanager
+def running(system: Mode, nodes: int = 3) -> Iterator[Mode]:
+    """Run a cluster in a temporary directory."""
+    with tempfile.TemporaryDirectory() as folder:
+        system.start(Layout(node_folders(Path(folder), nodes)))
+        try:
+            yield system
+        finally:
+            system.stop()
+
+
+def write_load(nodes: int, keys: int, seconds: float) -> Load:
+    """Return a load that saturates a cluster with overwrites."""
+    return Load(CLIENTS_PER_NODE * nodes, seconds, keys=keys, timeout_s=30.0, fill=True)
+
+
+def write_rates(sample: Measurement) -> dict[str, float]:
+    """Return a sample's throughput per CPU second of the busiest node, and per second."""
+    return {"writes per CPU s": sample["ops_per_busiest_cpu_s"], "writes per s": sample["ops_per_s"]}
+
+
+def measure_writes(system: Mode, keys: int, seconds: float) -> dict[str, float]:
+    """Saturate a running cluster, and return its `write_rates`."""
+    return write_rates(system.drive(write_load(len(system.nodes), keys, seconds)))
