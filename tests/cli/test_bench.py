@@ -36,6 +36,7 @@ def test_the_timeout_is_that_of_the_environment_as_for_other_commands(paxoskv: C
     assert "--timeout" in result.stderr
 
 
+@pytest.mark.extended
 def test_people_get_a_table_in_80_columns_and_no_bar_in_a_file(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--rate", "500", "--processes", "2")
     assert (result.exit_code, result.stderr) == (0, "")
@@ -59,6 +60,7 @@ def test_no_process_is_without_a_client(paxoskv: Call) -> None:
     assert json.loads(result.stdout)["processes"] == 1
 
 
+@pytest.mark.extended
 def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
     command = [*SHORT, "--op", "scan", "--prefix", "scanned/", "--scan-length", "20", "--processes", "2"]
     result = paxoskv(*command, "--json")
