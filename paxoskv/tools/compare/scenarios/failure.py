@@ -70,7 +70,8 @@ class Failure(Scenario):
         if heal is not None:
             time.sleep(after_s / 2)
             heal(victim)
-        found = running.result() | {"victim": victim}
+        found = running.result()
+        found["victim"] = victim
         found["fault_s"] = injected_at - found["began_unix"]
         found |= measure_outage(found["timeline"]["ok"], found["fault_s"], load.seconds)
         if load.rate:
