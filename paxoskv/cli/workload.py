@@ -99,8 +99,8 @@ _OPTIONS: Final = (
     click.option(
         "--linger/--no-linger",
         default=True,
-        help="Batch writes for up to 5 ms when that lowers latency, like the client library. The delay counts as "
-        "latency.  [default: linger]",
+        expose_value=False,
+        help="Accepted for compatibility. Has no effect.",
     ),
     click.option(
         "--rate",
@@ -150,7 +150,6 @@ def plan_of(
     op: str,
     scan_length: int | None,
     route: str | None,
-    linger: bool,
     rate: float,
     seed: int,
     prefix: str,
@@ -179,7 +178,6 @@ def plan_of(
         op=op,
         scan_length=scan_length or _SCAN_LENGTH,
         route=route or ("any" if distribution == "one-key" else "key"),
-        linger=linger,
         rate=rate,
         seed=seed,
         prefix=prefix,

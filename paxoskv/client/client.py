@@ -61,9 +61,7 @@ class Client:
         user: str | None = None,
         password: str | None = None,
     ) -> None:
-        self._router = Router(
-            endpoints, prefer, linger, discover, Credentials.resolve(tls, user, password), retry_writes
-        )
+        self._router = Router(endpoints, prefer, discover, Credentials.resolve(tls, user, password), retry_writes)
         self._timeout = seconds_of(timeout)
         # The event loop and process that own the connections, set on first use.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -394,9 +392,9 @@ def connect(
     Use ``async with connect(...) as kv``, or ``kv = await connect(...)`` followed by ``await kv.close()``.
 
     `timeout` is the default, in seconds, for connecting and for each call. `prefer` is an endpoint, or its index, that
-    gets all operations while it is reachable. `linger` batches concurrent writes for up to 5 ms when that measurably
-    lowers their latency. `retry_writes` resends writes through other nodes, to take effect at most once. `discover`
-    also connects to the members that are not among the endpoints.
+    gets all operations while it is reachable. `retry_writes` resends writes through other nodes, to take effect at most
+    once. `discover` also connects to the members that are not among the endpoints. `linger` is accepted for
+    compatibility and has no effect.
 
     `tls` is a CA file, an `ssl.SSLContext`, True for the system's CAs, or False. It defaults to PAXOSKV_TLS_CA, and
     `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD.

@@ -19,7 +19,7 @@ from paxoskv.client.credentials import Credentials
 from paxoskv.client.receiving import ReceivingProtocol
 from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, ProtocolError
-from paxoskv.core.operations import GET, Argument, Expiry
+from paxoskv.core.operations import Argument, Expiry
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.sockets import discard_unsent, keep_alive
@@ -38,7 +38,6 @@ _FRAME_BYTES: Final = 256 * 1024
 _REQUEST_BYTES: Final = 69
 _BUFFER_BYTES: Final = 1024 * 1024
 _PAUSE_S: Final = 0.01
-_URGENT_MS: Final = 100
 # A node hashes passwords one at a time, so a login may have to queue.
 _LOGIN_S: Final = 10.0
 
@@ -89,12 +88,6 @@ class Connection(ReceivingProtocol):
         """Called when `suspect` ends."""
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
-        self.on_submitted: Callable[[Connection], object] | None = None
-        """If set, called instead of scheduling a flush. The callee must call `flush` or `hold` soon."""
-        self.on_answered: Callable[[Connection], object] | None = None
-        """Called when operations were answered."""
-        self.is_urgent = False
-        """Whether the unsent requests include a read or one with a short timeout."""
         self.leaving = False
         """Whether the node is draining. Further requests would delay it and risk an unknown outcome."""
         self._on_lost = on_lost
@@ -224,8 +217,6 @@ class Connection(ReceivingProtocol):
         if type(condition) is bytes:
             size += len(condition)
         self._requests_bytes = size
-        if kind == GET or timeout_ms < _URGENT_MS:
-            self.is_urgent = True
         if not self._flushing:
             self._flushing = True
             now = self.loop.time()
@@ -235,8 +226,6 @@ class Connection(ReceivingProtocol):
                 # After an idle period, poll the socket once before writing. If the connection has closed meanwhile, the
                 # request fails definitely instead of having an unknown outcome.
                 self.loop.call_soon(self.loop.call_soon, self.flush)
-            elif self.on_submitted is not None:
-                self.on_submitted(self)
             else:
                 self.loop.call_soon(self.flush)
         if size > _FRAME_BYTES:
@@ -266,11 +255,6 @@ class Connection(ReceivingProtocol):
         """Whether any request awaits a reply."""
         return bool(self.in_flight or self._scans or self._asked)
 
-    @property
-    def unsent(self) -> int:
-        """How many operations are still to be written."""
-        return len(self._requests)
-
     def forget(self, identifier: int) -> None:
         """Drop the callback of an abandoned request."""
         if self.in_flight.pop(identifier, None) is None:
@@ -278,13 +262,9 @@ class Connection(ReceivingProtocol):
         else:
             self._has_given_up = True
 
-    def hold(self) -> None:
-        """Write nothing yet, and call `on_submitted` again when there is more."""
-        self._flushing = False
-
     def flush(self) -> None:
         """Send the queued requests, except those that expired while this process was busy or suspended."""
-        self._flushing = self.is_urgent = False
+        self._flushing = False
         requests = self._requests
         if requests and self._transport is not None and not self._transport.is_closing():
             self._requests = []
@@ -427,8 +407,6 @@ class Connection(ReceivingProtocol):
                 callback(answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
             else:
                 callback(answer.status, answer.value, answer.version)
-        if self.on_answered is not None:
-            self.on_answered(self)
 
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]

@@ -11,9 +11,9 @@ from paxoskv.wire import members as wire
 from paxoskv.wire.net.machine import current_machine
 
 _POLL_S: Final = 0.2
-# Longer than a node takes to give up on a probe and a proposal.
 # After a move or a restart, a node answers "busy" until the next heartbeats. A dry run waits that out, but not a move.
 _DRY_RUN_WAIT_S: Final = 2.0
+# Longer than a node takes to give up on a probe and a proposal.
 _CHANGE_TIMEOUT_S: Final = 15.0
 _OUTAGE_S_MAX: Final = 60.0
 

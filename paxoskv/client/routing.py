@@ -19,7 +19,6 @@ from paxoskv.client.health import Health
 from paxoskv.client.hedging import Hedging
 from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.key_window import KeyWindow
-from paxoskv.client.linger import Linger
 from paxoskv.client.link import Hooks, Link, WaitQueue
 from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
@@ -42,7 +41,6 @@ class Router:
         self,
         endpoints: str | Iterable[str],
         prefer: str | int | None = None,
-        linger: bool = False,
         discover: bool = False,
         credentials: Credentials | None = None,
         retry_writes: bool = False,
@@ -80,7 +78,6 @@ class Router:
         """The endpoints, then the discovered nodes. The topology changes this list in place."""
         self._preferred = _find_preferred(self.links, prefer)
         self._leader: Link | None = None
-        self._linger = Linger() if linger else None
         self._conflict = ""
         """Set permanently if the endpoints turn out to span clusters before the first request."""
 
@@ -247,8 +244,6 @@ class Router:
         self._changed.set()
         if connection.verified and not self.closed:
             self._topology.update()
-            if self._linger is not None:
-                self._linger.add(connection)
             self._update_leader()
             self._backing_off.release()
             self._stalled.release()

@@ -39,7 +39,7 @@ class Clock:
 
 
 def plan_for(nodes: list[FakeNode], **rest: Any) -> Plan:
-    defaults: dict[str, Any] = {"clients": 8, "duration_s": ENDLESS, "keys": 20, "load": False, "linger": False}
+    defaults: dict[str, Any] = {"clients": 8, "duration_s": ENDLESS, "keys": 20, "load": False}
     return Plan([node.address for node in nodes], **(defaults | rest))
 
 

@@ -25,7 +25,6 @@ def draw_client(rng: random.Random, endpoints: list[str]) -> Client:
     return new_client(
         endpoints,
         prefer=rng.choice((None, rng.randrange(len(endpoints)))),
-        linger=rng.random() < 0.7,
         retry_writes=rng.random() < 0.8,
         discover=rng.random() < 0.8,
     )

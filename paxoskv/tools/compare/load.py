@@ -45,6 +45,7 @@ class Load:
     # Other systems may ignore these.
     route: str = ""
     linger: bool = True
+    """Has no effect. It is a key of the JSON output and of saved results."""
     retry_writes: bool = True
     seed: int = 0
     processes: int = 1
@@ -70,7 +71,6 @@ class Load:
             f"at a fixed {self.rate:,.0f} per second, which shows latency and not capacity": self.rate,
             "without preloading, so reads may find no key": not self.fill,
             f"from {self.processes} processes instead of one": self.processes > 1,
-            "with linger turned off": not self.linger,
         }
         return ", ".join([f"{mix} on {keys} with {self.value_size:,}-byte values", *filter(changes.get, changes)])
 

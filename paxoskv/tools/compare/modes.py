@@ -68,8 +68,6 @@ class Mode(System):
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         command = [*self.program, "bench", "--json", "--endpoints", self.endpoints(numbers), *load.options()]
         command += ["--seed", str(load.seed), "--processes", str(load.processes)]
-        if not load.linger:
-            command.append("--no-linger")
         if not load.retry_writes:
             command.append("--no-retry-writes")
         return [*command, "--route", load.route] if load.route and load.driver == "generator" else command

@@ -49,7 +49,7 @@ class Application:
         async with contextlib.AsyncExitStack() as stack:
             clients = [
                 await stack.enter_async_context(
-                    connect(plan.endpoints, timeout=plan.timeout_s, linger=plan.linger, retry_writes=plan.retry_writes)
+                    connect(plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes)
                 )
                 for _ in range(plan.clients if plan.driver == "client-each" else 1)
             ]

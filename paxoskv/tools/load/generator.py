@@ -37,7 +37,7 @@ class Generator:
         self.plan = plan
         self.clock = clock
         # Sorted, so that the order of the endpoints does not affect which node a lane stays on.
-        self.router = Router(map(str, sorted(parse_endpoints(plan.endpoints))), linger=plan.linger)
+        self.router = Router(map(str, sorted(parse_endpoints(plan.endpoints))))
         self.sender = Sender(plan, self.router, clock)
         self.outcome = self.sender.outcome
         self._stop = asyncio.Event()

@@ -27,8 +27,6 @@ class Plan:
     driver: str = "generator"
     """generator, client (one shared public client) or client-each (one for each task)."""
     route: str = "key"
-    linger: bool = True
-    """Batch writes adaptively, like the client library."""
     retry_writes: bool = True
     """The public client's option of that name. The generator never retries."""
     rate: float = 0.0
