@@ -9,6 +9,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError, Unavailable
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Timing
+from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.records import Record
@@ -211,3 +212,27 @@ def test_a_home_detects_that_its_disk_has_lost_a_key(before: int, after: int) ->
     with pytest.raises(StorageError, match=f"lost writes to key {key!r}"):
         cluster.settle(1)
     assert cluster.answers == []
+
+
+def test_a_home_detects_a_lost_key_from_a_readers_write_back() -> None:
+    key = names(1)[0]
+    cluster = Cluster()
+    for value in (b"1", b"2", b"3"):
+        cluster.run(1, Operation(operations.PUT, key, value, deadline=1e6))
+    cluster.crash(1)
+    cluster.nodes[1].disk.rows.clear()
+    cluster.nodes[1].disk.records.clear()
+    cluster.restart(1)
+    cluster.submit(2, Operation(operations.GET, key, deadline=1e6))
+    cluster.deliver(cluster.of(2, 1)[-1])
+    for packet in cluster.of(1, 2):
+        cluster.deliver(packet)
+    for _ in range(20):
+        if write_backs := cluster.of(2, 1, Proposals):
+            break
+        cluster.tick(0.005, 2)
+    for value in (b"a", b"b"):
+        cluster.submit(1, Operation(operations.PUT, key, value, deadline=1e6))
+    cluster.deliver(write_backs[0])
+    with pytest.raises(StorageError, match=f"lost writes to key {key!r}"):
+        cluster.commit(1)

@@ -98,8 +98,9 @@ class ForwardSender:
         """Send the key's unanswered writes, in order (B1), to the owner of `ballot`."""
         context = self._context
         peer = ballots.node_of(ballot)
-        for operation in state.take_gets():
-            self._read(operation)
+        while gets := state.take_gets():  # A read that finds an expired value at once queues its get again.
+            for operation in gets:
+                self._read(operation)
         state.drop_answered()
         if not state.waiting and not state.in_doubt:
             self._host.close(state)

@@ -3,6 +3,7 @@
 from typing import Final
 
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally
+from paxoskv.core.errors import StorageError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
@@ -24,6 +25,14 @@ _NEVER: Final = float("inf")
 
 Asked = dict[int, tuple[KeyState, int]]
 """The key state and ballot of each general-path Prepare, by index in its batch."""
+
+
+def lost_writes(key: bytes) -> StorageError:
+    """Build the error for a node that finds steps of its own ballot of which it has no record."""
+    return StorageError(
+        f"this node's disk has lost writes to key {key[:64]!r} that other replicas have. "
+        "Keep the node stopped and replace it (docs/guides/replace-a-node.md)."
+    )
 
 
 class FastAccepts:
@@ -111,7 +120,10 @@ class Outbox:
         """Add an Accept by proposer `node`, from either path, and return its size."""
         ballot = version >> STEP_BITS
         assert ballot & NODE_MAX == node, "(A3) a node proposes only at its own ballots"
-        assert record is None or (record.promised <= ballot and record.accepted < version), "(A3) the version is new"
+        if record is not None:
+            assert record.promised <= ballot, "(A3) the ballot is not preempted"
+            if record.accepted >= version:  # A reader has written back a step that this node had forgotten.
+                raise lost_writes(key)
         self.keys.append(key)
         self.versions.append(version)
         self.registers.append(register)

@@ -8,7 +8,6 @@ constant time. A batch is kept until every replica has answered or hinted handof
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from paxoskv.core import errors
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.probes import Probe
 from paxoskv.paxos import ballot as ballots
@@ -24,6 +23,7 @@ from paxoskv.paxos.propose.batch import (
     UNLOADED,
     Batch,
     Outbox,
+    lost_writes,
 )
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
@@ -240,11 +240,7 @@ class Rounds:
             if refusal.promised > holding.ballot or refusal.by_floor:
                 self._host.on_preempted(holding, refusal.promised, refusal.by_floor)
             elif refusal.promised == holding.ballot:
-                # A replica holds steps of this node's ballot that this node has no record of.
-                raise errors.StorageError(
-                    f"this node's disk has lost writes to key {holding.key[:64]!r} that other replicas have. "
-                    "Keep the node stopped and replace it (docs/guides/replace-a-node.md)."
-                )
+                raise lost_writes(holding.key)
         elif (asked := batch.prepared(refusal.key)) is not None:
             state, ballot = asked
             if not state.is_preparing(ballot):
