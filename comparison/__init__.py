@@ -1,1 +1,1 @@
-"""paxoskv beside other systems, in one run on one machine."""
+"""Benchmarks paxoskv and other systems in one run on one machine."""

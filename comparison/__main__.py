@@ -35,7 +35,7 @@ class Names(click.ParamType[tuple[str, ...]]):
         names = tuple(part.strip() for part in str(value).split(",") if part.strip())
         for name in names:
             if name not in self.known:
-                self.fail(f"{name!r} is none of {', '.join(self.known)}", param, ctx)
+                self.fail(f"{name!r} is not one of {', '.join(self.known)}", param, ctx)
         return names
 
 
@@ -113,7 +113,7 @@ def main(
         _write(found, out)
         return
     if again and (not resume or not scenarios or only):
-        raise click.UsageError("--again goes with --resume and --scenario, and is for all systems, so not with --only")
+        raise click.UsageError("--again needs --resume and --scenario, and cannot be combined with --only")
     try:
         before = saved_defaults(out) if resume and out.exists() else new_defaults(quick)
         names = scenarios or before.scenarios
@@ -133,7 +133,7 @@ def main(
         raise click.UsageError(str(error)) from None
     except KeyboardInterrupt:
         interrupted = True
-        click.echo(f"interrupted; what was measured is in {out}", err=True)
+        click.echo(f"interrupted; the results so far are in {out}", err=True)
         if not out.exists():
             raise SystemExit(INTERRUPTED) from None
         found = Results.load(out)

@@ -17,10 +17,10 @@ _BYTES: Final = 3 << 30
 
 
 class Disks:
-    """One file system for each node. `stop` gives everything back."""
+    """One file system for each node. `stop` unmounts them."""
 
     def __init__(self, folder: Path, count: int) -> None:
-        """Raises Missing where there are no loop devices, or one may not mount them."""
+        """Raises Missing if loop devices are unavailable or cannot be mounted."""
         self.folders: list[Path] = []
         self._frozen: set[int] = set()
         if os.geteuid() or not shutil.which("fsfreeze"):
@@ -34,14 +34,14 @@ class Disks:
                 _run("mkfs.ext4", "-q", "-F", str(image))
                 _run("mount", "-o", "loop", str(image), str(place))
                 self.folders.append(place)
-                # Not to be mistaken for a node's data.
+                # A node could mistake this directory for existing data.
                 (place / "lost+found").rmdir()
         except BaseException:
             self.stop()
             raise
 
     def freeze(self, number: int) -> None:
-        """Have every writer wait."""
+        """Block all writes to a node's file system."""
         _run("fsfreeze", "--freeze", str(self.folders[number - 1]))
         self._frozen.add(number)
 
@@ -51,16 +51,16 @@ class Disks:
         _run("fsfreeze", "--unfreeze", str(self.folders[number - 1]))
 
     def thaw_all(self) -> None:
-        """Before processes are stopped: who waits for a disk cannot be killed."""
+        """Call this before stopping the nodes: a process that is blocked on a frozen disk cannot be killed."""
         for number in list(self._frozen):
             self.thaw(number)
 
     def stop(self) -> None:
-        """Unmount everything, when no process uses it any more."""
+        """Unmount all file systems. Call this after the nodes have stopped."""
         self.thaw_all()
         for place in self.folders:
             with contextlib.suppress(Missing):
-                # Lazily: the io_uring of a killed node outlives it, and has a file open.
+                # Unmount lazily, because the io_uring of a killed node outlives it and keeps a file open.
                 _run("umount", "-l", str(place))
         self.folders = []
 
@@ -72,14 +72,14 @@ def _run(*command: str) -> None:
 
 
 def slowed(milliseconds: float) -> list[str]:
-    """What to run a node by, so that its disk takes so much longer. Raises Missing."""
+    """Return a command prefix that delays each of a node's syncs by `milliseconds`. Raises Missing."""
     if not shutil.which("strace"):
         raise Missing("a slow disk needs strace; on Debian: apt-get install strace")
     rules = (
         "trace=fsync,fdatasync,io_uring_setup",
         f"inject=fsync,fdatasync:delay_enter={int(milliseconds * 1000)}",
-        # What goes by an io_uring cannot be delayed. Refused one, paxoskv calls fdatasync as the others do.
+        # strace cannot delay io_uring operations. Without io_uring, paxoskv calls fdatasync like the other systems.
         "inject=io_uring_setup:error=ENOSYS",
     )
-    # -D: the node is our child, not strace's.
+    # -D makes the node a child of this process instead of strace.
     return ["strace", "-D", "-f", "-q", "--seccomp-bpf", "-o", "/dev/null", *[f"--{rule}" for rule in rules]]

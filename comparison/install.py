@@ -17,7 +17,7 @@ _DRIVERS: Final = REPOSITORY / "comparison" / "drivers"
 
 
 def apt(program: str, *packages: str) -> None:
-    """Install Debian packages unless the program, or the file, is there. Raises Missing."""
+    """Install Debian packages unless the program or file already exists. Raises Missing."""
     if shutil.which(program) or Path(program).exists():
         return
     if os.geteuid() or not shutil.which("apt-get"):
@@ -63,10 +63,10 @@ def go_driver() -> str:
 
 
 def go_load_command(system: str, load: Load, endpoints: Sequence[str]) -> list[str]:
-    """The Go load generator's command line."""
+    """Return the Go load generator's command line."""
     return [str(BUILD / "load"), "--system", system, "--endpoints", ",".join(endpoints), *load.options()]
 
 
 def driver(name: str) -> Path:
-    """A load generator's source."""
+    """Return the path of a load generator's source."""
     return _DRIVERS / name

@@ -1,7 +1,7 @@
-"""`python -m comparison.side_by_side`: systems that all run at once, loaded in turns of a second or so.
+"""`python -m comparison.side_by_side`: runs several systems at once, and loads each in turn for about a second.
 
-`python -m comparison` gives each system minutes of its own. On a machine whose speed changes within seconds, two of
-them can only be compared by what was measured a moment apart: by each round's ratio, and the median of those.
+`python -m comparison` measures one system at a time. On a machine whose speed changes within seconds, only samples
+taken moments apart are comparable, so this program reports the median of the ratios within each round.
 """
 
 import dataclasses
@@ -31,11 +31,11 @@ _FRESH_KEYS: Final = 1_000_000
 
 
 class Question(NamedTuple):
-    """What is asked of each system in each round."""
+    """A load, and the figure that is recorded for each system in each round."""
 
     load: Load
     figure: str
-    """Of the load generator's; one that ends in _ms is the better the smaller it is."""
+    """A key of the load generator's result. For keys that end in _ms, lower is better."""
     title: str
 
 
@@ -50,13 +50,13 @@ QUESTIONS: Final[dict[str, Question]] = {
     "reads": Question(Load(256, read_ratio=1.0), "ops_per_s", "256 clients, reads/s"),
 }
 Figures = dict[str, dict[str, list[float]]]
-"""By question, then by system, one for each round."""
+"""One value per round, by question and then by system."""
 
 
 def measure(
     systems: Mapping[str, System], names: Sequence[str], seconds: float, rounds: int, say: Callable[[str], None]
 ) -> Figures:
-    """Ask all of them everything, each round another one first. Raises LoadFailed."""
+    """Run every load on every system, rotating the order of the systems each round. Raises LoadFailed."""
     found: Figures = {name: {system: [] for system in systems} for name in names}
     order = list(systems)
     for number in range(rounds):
@@ -73,7 +73,7 @@ def measure(
 
 
 def table(found: Figures) -> Table:
-    """Medians, and in brackets how many times the first system's: the median of the rounds' ratios."""
+    """Tabulate the medians, with the median ratio to the first system in parentheses."""
     shown = Table(box=box.SIMPLE_HEAD)
     shown.add_column("")
     for name in found:
@@ -93,10 +93,10 @@ def table(found: Figures) -> Table:
 
 
 def built(program: str) -> dict[str, type[System]]:
-    """Both modes of another build of ours, by its Python."""
+    """Return both modes of another paxoskv build, given as NAME=PYTHON."""
     name, _, python = program.partition("=")
     if not name or not shutil.which(python):
-        raise click.BadParameter(f"{program!r} is no NAME=PYTHON; PYTHON is the program in whose environment it lies")
+        raise click.BadParameter(f"{program!r} is not NAME=PYTHON, where PYTHON is the interpreter of that build")
     command = (python, "-P", "-m", "paxoskv")
     return {
         f"{name}:{kind.name}": type(kind.__name__, (kind,), {"program": command, "name": f"{name}-{kind.name}"})
@@ -105,25 +105,31 @@ def built(program: str) -> dict[str, type[System]]:
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--only", default="etcd,leaderless,raft", show_default=True, metavar="SYSTEM,...", help="The first is 1.")
+@click.option(
+    "--only",
+    default="etcd,leaderless,raft",
+    show_default=True,
+    metavar="SYSTEM,...",
+    help="Systems to measure. Ratios are relative to the first.",
+)
 @click.option(
     "--ask",
     type=Names(list(QUESTIONS)),
     default=",".join(QUESTIONS),
     metavar="NAME,...",
-    help=f"Of {', '.join(QUESTIONS)}.",
+    help=f"Loads to run: {', '.join(QUESTIONS)}.",
 )
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
-@click.option("--seconds", type=click.FloatRange(0.1), default=1.0, show_default=True, help="Of one turn.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=1.0, show_default=True, help="Length of one sample.")
 @click.option(
     "--build",
     "builds",
     multiple=True,
     metavar="NAME=PYTHON",
-    help="Another build of paxoskv, as NAME:leaderless and NAME:raft, installed where this Python finds it.",
+    help="Add the paxoskv build that is installed for PYTHON, as the systems NAME:leaderless and NAME:raft.",
 )
 def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: tuple[str, ...]) -> None:
-    """Measure systems in turns while all of them run, and print how many times the first one's each figure is.
+    """Measure running systems alternately, and print each figure with its ratio to the first system's.
 
     \b
     Examples:
@@ -136,7 +142,7 @@ def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: t
         known |= built(program)
     names = dict.fromkeys(Names(list(known)).convert(only, None, None))
     if not names or not ask:
-        raise click.UsageError("--only names one system at least, and --ask one question")
+        raise click.UsageError("--only needs at least one system, and --ask at least one load")
     BUILD.mkdir(parents=True, exist_ok=True)
     with ExitStack() as stack:
         systems: dict[str, System] = {}

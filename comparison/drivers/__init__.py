@@ -1,1 +1,1 @@
-"""Load generators that are not `paxoskv bench`, each with its system's own client."""
+"""Load generators for the other systems. Each uses its system's own client."""

@@ -1,4 +1,4 @@
-"""Has PySyncObj's nodes load themselves, and puts together what they measured, as `paxoskv bench --json` prints it."""
+"""Runs a load inside PySyncObj's nodes, and prints their merged results in the format of `paxoskv bench --json`."""
 
 import argparse
 import json
@@ -17,7 +17,7 @@ _RESULT_S: Final = 3.0
 
 
 def main() -> None:
-    """Read the same options as the other load generators."""
+    """Divide the load among the nodes, run it and print the result."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--controls", required=True)
     parser.add_argument("--load", required=True, help="A Load as JSON.")

@@ -1,6 +1,6 @@
-"""One PySyncObj node, with its share of the load inside: the library has no clients, it lives in its user's process.
+"""One PySyncObj node that generates its own share of the load, because the library is embedded and has no clients.
 
-It takes requests on a control port: ("ready",), ("leader",) and ("load", Share).
+It takes requests on a control port: ("ready",), ("leader",), ("fill", Share) and ("load", Share).
 """
 
 import argparse
@@ -36,7 +36,7 @@ class Share:
 
 
 class Store(SyncObj):  # type: ignore[misc]
-    """A dictionary of values and versions. Its reads go through the log too, or they would be old."""
+    """A dictionary of values and versions. Reads also go through the log, because local reads could be stale."""
 
     def __init__(self, own: str, others: list[str], configuration: SyncObjConf) -> None:
         self.data: dict[str, tuple[str, int]] = {}
@@ -66,7 +66,7 @@ class Store(SyncObj):  # type: ignore[misc]
 
 
 class Client:
-    """Has one operation in flight. Its callbacks come in PySyncObj's thread."""
+    """A closed-loop client with one operation in flight. Its callbacks run on PySyncObj's thread."""
 
     def __init__(self, work: "Work", number: int) -> None:
         self.work = work
@@ -77,7 +77,7 @@ class Client:
         self.gap_s = 0.0
 
     def send(self) -> None:
-        """The next operation."""
+        """Send the next operation."""
         self.turn += 1
         self.sent = time.monotonic()
         work, load, turn = self.work, self.work.share.load, self.turn
@@ -109,7 +109,7 @@ class Client:
             work.store.put(key, work.value, callback=done)
 
     def finish(self, succeeded: bool) -> None:
-        """Count it, and go on."""
+        """Record the result, then send the next operation, after a delay if this one failed."""
         now = time.monotonic()
         self.turn += 1
         self.work.count(self, succeeded, now)
@@ -121,7 +121,7 @@ class Client:
 
 
 class Work:
-    """A node's share of a load, from its beginning to its end."""
+    """Runs and measures one node's share of a load."""
 
     def __init__(self, store: Store, share: Share) -> None:
         self.store = store
@@ -139,7 +139,7 @@ class Work:
         self._turn = 0
 
     def key(self, source: random.Random) -> str:
-        """Draw one."""
+        """Draw a key from the load's distribution."""
         load = self.share.load
         if load.distribution == "one-key":
             return f"{load.prefix}0"
@@ -149,7 +149,7 @@ class Work:
         return f"{load.prefix}{int(source.random() * load.keys)}"
 
     def fill(self) -> None:
-        """Write this part of the keys, so many at a time."""
+        """Preload this node's share of the keys, with a bounded number of writes in flight."""
         numbers = iter(range(self.share.part, self.share.load.keys, self.share.parts))
         left = threading.Semaphore(0)
         lanes = 0
@@ -166,11 +166,11 @@ class Work:
             write()
         limit = time.monotonic() + _FILL_S_MAX
         for _ in range(lanes):
-            # A callback is lost when the leader changes; an absent key is as good as any here.
+            # A leader change can lose a callback. The keys that then stay absent do not affect the load.
             left.acquire(timeout=max(0.0, limit - time.monotonic()))
 
     def run(self) -> Outcome:
-        """All of it."""
+        """Run the clients for the load's duration, and return the results."""
         load = self.share.load
         clients = [Client(self, self.share.part * 100_000 + number) for number in range(self.share.clients)]
         time.sleep(max(0.0, self.share.start_unix - time.time()))
@@ -202,7 +202,7 @@ class Work:
         return outcome
 
     def count(self, client: Client, succeeded: bool, now: float) -> None:
-        """One operation has ended."""
+        """Record a finished operation."""
         if not self._measuring:
             return
         assert self.outcome.timeline is not None
@@ -216,7 +216,7 @@ class Work:
 
 
 def serve(store: Store, connection: Connection) -> None:
-    """One control connection."""
+    """Answer the requests of one control connection."""
     try:
         while True:
             request = connection.recv()
@@ -234,7 +234,7 @@ def serve(store: Store, connection: Connection) -> None:
 
 
 def main() -> None:
-    """Run until a signal comes."""
+    """Run the node until a signal ends it."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--own", required=True)
     parser.add_argument("--bind", required=True)

@@ -1,4 +1,4 @@
-"""Gryadka, the CASPaxos paper's own: proposers in JavaScript over redis-servers that sync every write."""
+"""Gryadka, the CASPaxos paper's implementation: JavaScript proposers, and Redis acceptors that sync every write."""
 
 import dataclasses
 import json
@@ -54,7 +54,7 @@ class Gryadka(System):
         return redis.serves(self._ports[number - 1])
 
     def _acceptors(self, region: int | None) -> list[int]:
-        """As seen by a proposer that stands where that node is."""
+        """Return the ports through which a proposer in `region` reaches the acceptors."""
         links = self.layout.links
         if links is None or region is None:
             return self._ports

@@ -1,4 +1,4 @@
-"""PySyncObj from PyPI: Raft as a library inside its user's processes, which is where its clients are too."""
+"""PySyncObj from PyPI: a Raft library embedded in the application, so its clients run inside its nodes."""
 
 import dataclasses
 import importlib.util

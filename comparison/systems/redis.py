@@ -15,18 +15,18 @@ _OPTIONS: Final = ("--appendonly", "yes", "--appendfsync", "always", "--save", "
 
 
 def version() -> str:
-    """Of the installed server. Raises Missing."""
+    """Return the installed server's version. Raises Missing."""
     apt("redis-server", "redis-server")
     return output(["redis-server", "--version"]).split("v=")[1].split()[0]
 
 
 def server_command(port: int, folder: Path) -> list[str]:
-    """One server, every write of which is on disk when it is answered."""
+    """Return the command for a server that syncs every write before it replies."""
     return ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(folder), *_OPTIONS]
 
 
 def serves(port: int) -> bool:
-    """Whether it has loaded its data."""
+    """Whether the server has loaded its data."""
     return processes.answers_redis(port)
 
 

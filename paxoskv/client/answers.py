@@ -37,7 +37,7 @@ TYPES: Final = {
 """The valid types of a reply's value, by operation kind."""
 MALFORMED: Final = {
     operations.INCR: "incr adds a signed 64-bit integer",
-    operations.EXPIRE: "expire takes a time to live, a number of seconds; persist takes it away",
+    operations.EXPIRE: "expire takes a time to live in seconds; use persist to remove one",
 }
 """The error message for invalid arguments, by operation kind."""
 _FAILURES: Final = {

@@ -41,7 +41,7 @@ def bytes_of(data: Data, what: str) -> bytes:
 
 
 def lifetime_ms_of(ttl: float | None) -> int | None:
-    """A time to live, in milliseconds."""
+    """Validate a time to live, and convert it to milliseconds."""
     # Negated, so that NaN is refused too.
     if ttl is not None and (type(ttl) is bool or not isinstance(ttl, int | float) or not 0 < ttl <= TTL_S_MAX):
         raise BadRequest(
@@ -60,7 +60,7 @@ def expiry_of(ttl: float | None, keep_ttl: bool) -> tuple[Expiry, int | None]:
 
 
 def version_of(if_version: int | None) -> int | None:
-    """A condition on the version."""
+    """Validate an `if_version` argument."""
     if if_version is None or (type(if_version) is int and 0 <= if_version <= operations.CONDITION_MAX):
         return if_version
     raise BadRequest(f"if_version is a version returned by an earlier call, or 0 for an absent key, not {if_version!r}")

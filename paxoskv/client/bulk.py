@@ -16,7 +16,7 @@ Pairs = Mapping[Any, Data] | Iterable[tuple[Data, Data]]
 
 
 def keys_of(keys: Iterable[Data]) -> Iterator[Data]:
-    """Iterate over keys. A single key is refused, since it would be taken letter by letter."""
+    """Iterate over keys. A single key is refused, since it would be iterated character by character."""
     if isinstance(keys, str | bytes | bytearray | memoryview):
         raise BadRequest("give an iterable of keys, such as a list, not a single key")
     return iter(keys)

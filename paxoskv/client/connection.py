@@ -57,7 +57,7 @@ PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]
 
 
 class Connection(ReceivingProtocol):
-    """A connection in use. Make one with `open`.
+    """An open connection, created by `open`.
 
     `submit` and `submit_scan` call their callback exactly once, from the loop, unless `forget` came first.
     """
@@ -77,7 +77,7 @@ class Connection(ReceivingProtocol):
         self.heard = True
         """Set when data arrives; cleared by the health check."""
         self.writable = True
-        """False while the transport holds more than it should; submitting then only grows its buffer."""
+        """False while the transport is above its high-water mark; submitting then only grows its buffer."""
         self.on_room: Callable[[], object] | None = None
         """Called when `writable` becomes true again."""
         self.leader_hint = 0
@@ -163,8 +163,8 @@ class Connection(ReceivingProtocol):
             raise NotReached(f"{address}: {reason}") from None
         except ProtocolError as error:
             has_remedy = wire.FULL in str(error) or "TLS" in str(error)
-            hint = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
-            raise NotReached(f"{address}: {error}{hint}") from None
+            advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
+            raise NotReached(f"{address}: {error}{advice}") from None
         except OSError as error:
             is_tls = tls is not None and isinstance(error, ssl.SSLError | ConnectionResetError)
             raise NotReached(f"{address}: {explain_failure(error) if is_tls else explain(error)}") from None
@@ -296,7 +296,7 @@ class Connection(ReceivingProtocol):
         return found
 
     async def inject_fault(self, name: str, argument: bool | float) -> None:
-        """Inject a fault into the node: "disk-stall" on or off, or "clock-jump" by so many seconds.
+        """Inject a fault into the node: "disk-stall" on or off, or "clock-jump" by a number of seconds.
 
         Raises ProtocolError when the node refuses.
         """
@@ -353,7 +353,7 @@ class Connection(ReceivingProtocol):
         self._write((wire.STATUS if self._is_legacy else wire.PING, self._last_id))
 
     def close(self, reason: str = "this client closed the connection") -> None:
-        """Close the connection; callbacks that are left get LOST or UNSENT, and the reason."""
+        """Close the connection; pending callbacks get LOST or UNSENT, with the reason."""
         if self._transport is not None:
             self._reason = reason
             if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
@@ -490,7 +490,7 @@ def explain(error: OSError) -> str:
     if isinstance(error, socket.gaierror):
         return f"the host's name cannot be resolved ({error.strerror})"
     if error.errno:
-        # asyncio puts its own words in strerror.
+        # asyncio replaces strerror with its own message.
         return os.strerror(error.errno)
     # For a host with several addresses, asyncio reports the error numbers only in the message.
     numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))

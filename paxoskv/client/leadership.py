@@ -14,10 +14,10 @@ _POLL_S: Final = 0.05
 # Maximum wait for one node's status. The other nodes also know the leader.
 _STATUS_S_MAX: Final = 1.0
 # Interval between requests. A leader abandons a transfer after its election timeout.
-_AGAIN_S: Final = 1.0
+_REPEAT_S: Final = 1.0
 
 
-_NOBODY: Final = "no node reports being the leader"
+_NO_LEADER: Final = "no node reports being the leader"
 
 
 async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
@@ -29,7 +29,7 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
     router.start()
     end = time.monotonic() + timeout
     asked_at = float("-inf")
-    why = _NOBODY
+    why = _NO_LEADER
     silence = ""
     try:
         while (left := end - time.monotonic()) > 0:
@@ -38,10 +38,10 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
             leader = _leader(nodes)
             if any([node["up"] for node in nodes]):
                 silence = ""
-            elif not silence and (left > _STATUS_S_MAX or why == _NOBODY):
+            elif not silence and (left > _STATUS_S_MAX or why == _NO_LEADER):
                 # Keep the first error: later polls may fail only because they have less time.
                 silence = "no node answers: " + "; ".join([node["error"] for node in nodes])
-            if leader is None and (elsewhere := _led_from_elsewhere(nodes)):
+            if leader is None and (elsewhere := _unlisted_leader(nodes)):
                 raise BadRequest(f"node {elsewhere} leads, and is not among the endpoints; give its address, too")
             if leader is not None and leader["node"] == target:
                 return int(leader["raft"]["term"])
@@ -49,7 +49,7 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
                 others = ", ".join(leader["peers"])
                 rest = f"the others are {others}" if others else "and there is no other"
                 raise BadRequest(f"there is no node {target}; node {leader['node']} leads, {rest}")
-            if leader is not None and asked_at + _AGAIN_S <= time.monotonic():
+            if leader is not None and asked_at + _REPEAT_S <= time.monotonic():
                 asked_at = time.monotonic()
                 why = f"node {leader['node']} leads and was asked to hand over; node {target} may be too far behind"
                 try:
@@ -75,7 +75,7 @@ def _leader(nodes: Sequence[dict[str, Any]]) -> dict[str, Any] | None:
     return max(leading, key=lambda node: node["raft"]["term"], default=None)
 
 
-def _led_from_elsewhere(nodes: Sequence[dict[str, Any]]) -> int:
+def _unlisted_leader(nodes: Sequence[dict[str, Any]]) -> int:
     """Return the leader's id if all nodes agree on one outside the endpoints, otherwise 0."""
     if not all([node["up"] for node in nodes]):
         return 0  # The unreachable node may be the leader.

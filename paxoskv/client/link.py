@@ -330,7 +330,7 @@ class Link:
             woken = await future
         except asyncio.CancelledError:
             if future.done() and not future.cancelled():
-                self._pass_on()  # Do not lose the wakeup.
+                self._wake_next_if_room()  # Do not lose the wakeup.
             raise
         finally:
             timer.cancel()
@@ -342,7 +342,7 @@ class Link:
             raise Unavailable(
                 f"{self.address}: too many calls of this client wait for this node, so this one was never sent"
             )
-        self._pass_on()
+        self._wake_next_if_room()
 
     def wake_all(self) -> None:
         """Wake all calls that wait for capacity, so that they are routed again."""
@@ -358,7 +358,7 @@ class Link:
                 future.set_result(True)
                 return
 
-    def _pass_on(self) -> None:
+    def _wake_next_if_room(self) -> None:
         """Wake the next waiter if capacity allows, since the previous one may be routed elsewhere."""
         connection = self.connection
         if connection is not None and self.has_room and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:

@@ -230,7 +230,7 @@ class Call:
         result = Result(Unavailable.status if status == UNSENT else status, *attempt.reply[1:4])
         verdict = copies.on_lost() if status == LOST else copies.on_result(result)
         if status == retry.REFUSED:
-            attempt.connection.probe()  # The reply corrects this client's idea of the time.
+            attempt.connection.probe()  # The reply corrects this client's estimate of the time.
         if verdict is Verdict.FAILED:
             self._abandon_attempts()
             self._first, self._copies, self._doubt, self._timestamp = b"", None, None, copies.reissue_timestamp

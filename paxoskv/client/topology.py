@@ -46,7 +46,7 @@ class Topology:
         return orders[home_index(key, len(orders))]
 
     def update(self) -> None:
-        """Take account of a new handshake."""
+        """Update the topology after a handshake."""
         self._arrange()
         if (self.fetch is None or self.fetch.done()) and self._informed_links():
             self.fetch = asyncio.get_running_loop().create_task(self._fetch_map(), name="paxoskv map")

@@ -192,11 +192,11 @@ def test_resume_remembers_the_options_and_writes_the_report(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("--only mysql", "'mysql' is none of"),
-        ("--scenario weather", "'weather' is none of"),
+        ("--only mysql", "'mysql' is not one of"),
+        ("--scenario weather", "'weather' is not one of"),
         ("--render", "holds no results"),
-        ("--again --scenario ycsb", "--again goes with --resume and --scenario"),
-        ("--again --resume --scenario ycsb --only etcd", "not with --only"),
+        ("--again --scenario ycsb", "--again needs --resume and --scenario"),
+        ("--again --resume --scenario ycsb --only etcd", "cannot be combined with --only"),
     ],
 )
 def test_invalid_options_are_refused(tmp_path, arguments, error):

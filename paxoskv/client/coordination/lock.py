@@ -123,7 +123,7 @@ class Lock:
             raise LockTimeout(f"lock {self._shown} is still taken after {self._timeout:g} s") from None
 
     async def _write(self) -> None:
-        """Start or extend the lease. Raises ConditionFailed if the key is not in the expected hands."""
+        """Start or extend the lease. Raises ConditionFailed if the key has another holder or was removed."""
         while True:
             sent_at = self._machine.monotonic()
             try:

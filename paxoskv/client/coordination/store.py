@@ -37,5 +37,5 @@ class Store(Protocol):
 
 
 def is_transient(error: PaxosKVError) -> bool:
-    """Whether the error comes from a failure that may pass."""
+    """Whether the error comes from a temporary failure."""
     return error.retryable or not error.definite

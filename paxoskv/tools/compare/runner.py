@@ -32,7 +32,7 @@ class Plan:
     repeats: int
     pace: Pace
     folder: Path
-    """The nodes' data goes into a temporary directory in here."""
+    """The nodes' data goes into a temporary subdirectory of this one."""
     workload: Load = _WORKLOAD
     minutes: float | None = None
     """No trial starts after this time."""

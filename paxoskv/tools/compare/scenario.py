@@ -22,7 +22,7 @@ _LONG_WARMUP_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How thorough a run is."""
+    """The sample length and the extent of a run."""
 
     seconds: float = 3.0
     """Length of one sample."""

@@ -25,12 +25,12 @@ class Lane(Call):
         self.begin(sender.clock())
 
     def begin(self, now: float) -> None:
-        """Measure gaps from here on."""
+        """Start measuring gaps."""
         self._last_success = now
         self._longest_gap_s = 0.0
 
     def gap_s(self, now: float) -> float:
-        """The longest time without a success until now."""
+        """Return the longest time without a success so far."""
         return max(self._longest_gap_s, now - self._last_success)
 
     def send(self) -> None:

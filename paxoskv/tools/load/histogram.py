@@ -1,4 +1,4 @@
-"""Latencies in log-linear buckets, as HdrHistogram has them: bounded, mergeable, quantiles at most 1/64 too high."""
+"""A bounded, mergeable latency histogram with HdrHistogram's log-linear buckets. Quantiles err by at most +1/64."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 _SUB_BITS: Final = 7
 _SUB: Final = 1 << _SUB_BITS
 _HALF: Final = _SUB >> 1
-# 2^37 us are 38 hours.
+# 2^37 us is 38 hours.
 _BUCKETS: Final = (37 - _SUB_BITS + 2) * _HALF
 
 

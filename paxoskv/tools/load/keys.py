@@ -23,7 +23,7 @@ class Keys:
             self._prefix + b"%d" % number for number in range(1 if plan.distribution == "one-key" else plan.keys)
         ]
         self._inserts = itertools.count(plan.keys + plan.part, plan.parts)
-        self.draw = self._drawer(plan, rng)
+        self.draw = self._new_sampler(plan, rng)
         """Draws a key index from the plan's distribution."""
 
     def insert(self) -> int:
@@ -31,7 +31,7 @@ class Keys:
         self.names.append(self._prefix + b"%d" % next(self._inserts))
         return len(self.names) - 1
 
-    def _drawer(self, plan: Plan, rng: random.Random) -> Callable[[], int]:
+    def _new_sampler(self, plan: Plan, rng: random.Random) -> Callable[[], int]:
         names = self.names
         count = len(names)
         uniform = rng.random

@@ -77,7 +77,7 @@ class Outcome:
         return self.histogram.total - self.late
 
     def merge(self, other: "Outcome") -> None:
-        """Add what another process measured in the same time."""
+        """Add another process's results for the same interval."""
         self.histogram.merge(other.histogram.counts, other.histogram.max_us)
         self.late += other.late
         self.seconds = max(self.seconds, other.seconds)

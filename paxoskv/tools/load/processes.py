@@ -112,7 +112,7 @@ def _divide(plan: Plan, processes: int) -> list[Plan]:
 
 
 def _run_in_processes(plans: list[Plan], show: Show) -> Outcome:
-    # A fresh interpreter for each: a fork would take threads and event loops along.
+    # Spawn, because a forked worker would inherit the state of threads and event loops.
     context = multiprocessing.get_context("spawn")
     started = context.Barrier(len(plans))
     stop = context.Event()
@@ -122,7 +122,7 @@ def _run_in_processes(plans: list[Plan], show: Show) -> Outcome:
     merged = Outcome()
     failure: PaxosKVError | None = None
     with _stopping_on_interrupt(stop.set):
-        with _undisturbed_children():
+        with _signals_blocked():
             for plan in plans:
                 ours, theirs = context.Pipe(duplex=False)
                 arguments = (plan, started, begun, stop, progress, theirs, os.getpid())
@@ -167,7 +167,7 @@ def _stopping_on_interrupt(stop: Callable[[], None]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _undisturbed_children() -> Iterator[None]:
+def _signals_blocked() -> Iterator[None]:
     """Block both signals while spawning, so that a signal to the process group cannot interrupt a child's imports."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING)
     try:

@@ -6,7 +6,7 @@ BIN_S: Final = 0.01
 
 
 class Timeline:
-    """Counts of successes and errors by when they were answered, since the measurement began."""
+    """Counts of successes and errors by reply time, relative to the start of the measurement."""
 
     __slots__ = ("errors", "ok")
 
@@ -26,12 +26,12 @@ class Timeline:
         bins[index] += 1
 
     def merge(self, other: "Timeline") -> None:
-        """Add what another process saw in the same time."""
+        """Add another process's counts for the same interval."""
         self.ok = _sum(self.ok, other.ok)
         self.errors = _sum(self.errors, other.errors)
 
     def to_json(self) -> dict[str, Any]:
-        """As in ``paxoskv bench --timeline --json``."""
+        """Return the timeline of ``paxoskv bench --timeline --json``."""
         return {"bin_ms": BIN_S * 1000, "ok": self.ok, "errors": self.errors}
 
 

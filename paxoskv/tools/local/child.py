@@ -30,7 +30,7 @@ class Child:
 
     @property
     def log_tail(self) -> str:
-        """The last line that it logged."""
+        """The last line that the process logged."""
         return last_line(self.log_path, self.log_begin)
 
     def wait_until(self, is_ready: Callable[[], bool], timeout_s: float) -> str:

@@ -31,7 +31,7 @@ _connect = partial(paxoskv.connect, tls=False, user="")
 
 @dataclass(slots=True)
 class ClientLog:
-    """What one client saw."""
+    """One client's observations."""
 
     coordinator: int
     last_success: float
@@ -40,7 +40,7 @@ class ClientLog:
     longest_gap_s: float = 0.0
 
     def succeeded(self, now: float) -> None:
-        """Note a success, and with it the gap since the one before."""
+        """Record a success and the gap since the previous one."""
         self.longest_gap_s = max(self.longest_gap_s, now - self.last_success)
         self.last_success = now
 
@@ -60,7 +60,7 @@ class Ledger:
     acknowledged: defaultdict[bytes, set[bytes]] = field(default_factory=lambda: defaultdict(set))
     """By counter or list: a token for each write that was acknowledged."""
     unknown: defaultdict[bytes, set[bytes]] = field(default_factory=lambda: defaultdict(set))
-    """By any key: tokens of writes that may or may not have happened."""
+    """By key: tokens of writes that may or may not have happened."""
     history: Recorder = field(default_factory=Recorder)
 
 
@@ -81,7 +81,7 @@ class Verdict:
 
 @dataclass(slots=True)
 class Report:
-    """Everything that the table shows."""
+    """The figures for the summary table."""
 
     nodes: int
     clients: int

@@ -129,20 +129,20 @@ def _without_departed(found: ClusterConfig) -> ClusterConfig:
 
 
 def _named(numbers: Collection[int]) -> str:
-    """As in "node 3" and "nodes 1, 2 and 3"."""
+    """Return text such as "node 3" or "nodes 1, 2 and 3"."""
     *others, last = map(str, numbers)
     return f"nodes {', '.join(others)} and {last}" if others else f"node {last}"
 
 
 def _remedy(found: ClusterConfig, lost: Collection[int]) -> str:
     """Return the remedy for the permanent loss of these nodes' data."""
-    if _majority_stays(found, lost):
+    if _majority_remains(found, lost):
         options = " ".join(f"--replace {number}" for number in lost)
         return f"give {options}, which puts a new node in {'its' if len(lost) == 1 else 'each'} place"
     return f"create a new cluster in another --dir: no majority of its {len(found.nodes)} nodes is left to copy from"
 
 
-def _majority_stays(found: ClusterConfig, lost: Collection[int]) -> bool:
+def _majority_remains(found: ClusterConfig, lost: Collection[int]) -> bool:
     return 2 * len(lost) < len(found.nodes)
 
 
@@ -195,7 +195,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
             datafile.check(data / datafile.FILE, identity)
             raise ConfigurationError(f"the data of node {number} is intact; to replace it anyway, remove {data}")
     named = _named(lost)
-    if not _majority_stays(found, lost):
+    if not _majority_remains(found, lost):
         raise ConfigurationError(
             f"{named} cannot be replaced; put back the original directory (never a copy), or {_remedy(found, lost)}"
         )
@@ -220,7 +220,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
             "data directory (docs/guides/replace-a-node.md)"
         )
     written.rename(path)
-    # The file must be durable before any node stores the new epoch and starts rejecting the old one.
+    # The file must be durable before any node stores the new file epoch and starts rejecting the old one.
     datafile.sync(folder)
     return new
 
@@ -237,7 +237,7 @@ def _check_survivors(found: ClusterConfig, lost: Collection[int]) -> str:
         except StorageError as error:
             return str(error)
     # If no survivor has voted, the cluster has not formed yet.
-    if len(joining) < len(survivors) and not _majority_stays(found, [*lost, *joining]):
+    if len(joining) < len(survivors) and not _majority_remains(found, [*lost, *joining]):
         return f"no majority is left without {_named(joining)}, which never finished joining"
     return ""
 
@@ -421,7 +421,7 @@ class LocalCluster:
 
         if failure := node.wait_until(is_ready, timeout_s):
             raise ConfigurationError(f"node {number} {failure}")
-        with contextlib.suppress(OSError):  # A full disk is no reason not to serve.
+        with contextlib.suppress(OSError):  # A full disk must not stop the cluster from serving.
             self.config.path.with_name(BEGUN_NAME).touch(mode=0o600)
         return time.monotonic() - began
 

@@ -1,4 +1,4 @@
-"""What `paxoskv cluster --secure` adds to a local cluster: certificates, an admin and client.env."""
+"""Sets up certificates, an admin and client.env for `paxoskv cluster --secure`."""
 
 import contextlib
 import re
@@ -64,7 +64,7 @@ class SecureSetup:
     def update_endpoints(self, endpoints: Sequence[str]) -> None:
         """Put the current nodes into client.env, and keep its other lines."""
         self._endpoints = ",".join(endpoints)
-        with contextlib.suppress(OSError, ConfigurationError):  # A full disk is no reason not to serve.
+        with contextlib.suppress(OSError, ConfigurationError):  # A full disk must not stop the cluster from serving.
             old = self._environment_path.read_bytes()
             new = re.sub(rb"(?m)(?<=^export PAXOSKV_ENDPOINTS=).*", shlex.quote(self._endpoints).encode(), old)
             if new != old:

@@ -29,7 +29,7 @@ WITHOUT_PROCESSES: Final = (DISK_STALL, CLOCK)
 
 _PAUSE_S: Final = (0.2, 1.2)
 _DURATION_S: Final = (0.3, 2.5)
-# Probability that the next fault begins while the last one still lasts.
+# Probability that the next fault begins before the previous one ends.
 _OVERLAP: Final = 0.35
 # Probabilities that a disk stall affects all nodes, and that it ends by killing the node.
 _POWER_FAILS: Final = 0.3
@@ -99,7 +99,7 @@ class Nemesis:
             except ProtocolError as error:
                 raise ConfigurationError(f"{error}; start all nodes with it, or give --faults none") from None
             except (NotReached, TimeoutError):
-                continue  # It is down, and may come back.
+                continue  # The node is down and may restart later.
 
     async def run(self, until: float) -> None:
         """Inject faults until the given monotonic time, then wait for all to heal."""
@@ -274,7 +274,7 @@ class Nemesis:
             if dies:
                 await self._restart([number for number in numbers if number not in self._down])
             for number in numbers:
-                # It may be down or paused just now. (A new process begins with a disk that works.)
+                # Retry, because the node may be down or paused. A restarted node has no disk stall.
                 for _ in range(_UNDO_ATTEMPTS):
                     with contextlib.suppress(NotReached, ProtocolError, TimeoutError):
                         await self._inject(number, "disk-stall", False)

@@ -84,12 +84,12 @@ class Recording:
 
 @dataclass(slots=True)
 class Report:
-    """Everything that the summary shows."""
+    """The results for the summary."""
 
     recording: Recording
     result: check.Result
     outcomes: dict[str, Counter[str]]
-    """How many operations, by kind and outcome."""
+    """Operation counts by kind and outcome."""
     seconds: float
 
     @property
