@@ -87,7 +87,7 @@ LIST_FROM_FILE = Case(
     "a voter takes its node list from cluster.toml",
     {
         "core.cluster.membership:Membership.with_file": lambda self, file: replace(
-            self, epoch=file.epoch, nodes=file.nodes
+            self, file_epoch=file.file_epoch, nodes=file.nodes
         )
     },
     ("liveness",),
