@@ -13,7 +13,6 @@ from typing import Final
 
 import paxoskv.sync
 from bench.clusters import MODES, scenario_runner
-from bench.faulty_cluster import faulty_cluster as faulty_cluster
 from bench.measuring import Figures, command, show
 from paxoskv.client.connection import Connection
 from paxoskv.core.address import Address

@@ -3,7 +3,8 @@
 import pytest
 import pytest_asyncio
 
-from bench.failover import FAULTS, WORKLOADS, faulty_cluster
+from bench.failover import FAULTS, WORKLOADS
+from bench.faulty_cluster import faulty_cluster
 
 
 @pytest_asyncio.fixture(
