@@ -11,7 +11,7 @@ from comparison import extrapolation, report, saved_run
 from comparison.install import BUILD
 from comparison.scenarios import ALL as SCENARIOS
 from comparison.systems import ALL as SYSTEMS
-from paxoskv.cli.ending import ended_by_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.tools.compare.report import content
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Plan
@@ -127,7 +127,7 @@ def main(
             exhaustive=bool(only) or before.exhaustive,
         )
         interrupted = False
-        with ended_by_sigterm():
+        with interrupt_on_sigterm():
             found = saved_run.run(plan, out, _say, resume=resume, again=again)
     except ValueError as error:
         raise click.UsageError(str(error)) from None

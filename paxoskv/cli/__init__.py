@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 # Exit codes; 0 is success.
-NOT_THERE = 1
+ABSENT_OR_CONFLICT = 1
 BAD_USAGE = 2
 DEFINITE_ERROR = 3
 OUTCOME_UNKNOWN = 4
@@ -172,7 +172,7 @@ def is_given(name: str) -> bool:
     return source is not None and source.name not in ("DEFAULT", "DEFAULT_MAP")
 
 
-def to_write(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
+def check_writable(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
     """Option callback that rejects an unwritable output path before any work is done."""
     if path is not None:
         if str(path) == "-":
@@ -241,7 +241,7 @@ def exit_code(error: PaxosKVError) -> int:
         return OUTCOME_UNKNOWN
     # Exclude subclasses such as NotAnInteger: a script that retries on 1 would loop forever.
     if type(error) is ConditionFailed:
-        return NOT_THERE
+        return ABSENT_OR_CONFLICT
     if type(error) is BadRequest or isinstance(error, ConfigurationError):
         return BAD_USAGE
     return DEFINITE_ERROR
@@ -261,7 +261,7 @@ def report(error: PaxosKVError, as_json: bool) -> None:
     say(f"{error.code}: {message}", err=True)
 
 
-def how_to_call(*arguments: str) -> str:
+def format_command(*arguments: str) -> str:
     """Return a paxoskv command line that can be pasted into another shell."""
     program = sys.argv[0]
     if os.path.basename(program) == "__main__.py":

@@ -10,9 +10,9 @@ import click
 import msgspec
 
 from paxoskv import Client, connect
-from paxoskv.cli import DEFINITE_ERROR, json_option, to_write
+from paxoskv.cli import DEFINITE_ERROR, check_writable, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
-from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap
@@ -50,7 +50,7 @@ def _regular_file(context: click.Context, parameter: click.Parameter, path: Path
 
 
 def _output_file(context: click.Context, parameter: click.Parameter, path: Path) -> Path:
-    to_write(context, parameter, path)
+    check_writable(context, parameter, path)
     return _regular_file(context, parameter, path)
 
 
@@ -125,7 +125,7 @@ def restore(file: Path, dry_run: bool, version_floor: int, endpoints: str, timeo
         async with connect(endpoints, timeout=timeout) as kv:
             return await verified.run(kv, version_floor)
 
-    with file.open("rb") as stream, ended_by_sigterm():
+    with file.open("rb") as stream, interrupt_on_sigterm():
         verified = Restore(stream, name, _Progress())
         header, trailer = verified.contents.header, verified.contents.trailer
         _warn_if_salvaged(header)

@@ -13,7 +13,7 @@ from types import FrameType
 
 import click
 
-from paxoskv.cli import how_to_call, json_option
+from paxoskv.cli import format_command, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import discard_blocked_output, warn
 from paxoskv.core.engine import MODE_NAMES
@@ -232,7 +232,7 @@ def _start_joined_nodes(
         else:
             state = (
                 f"is down, and its data is not in {local.config.path.parent / f'node-{number}'}. "
-                f"To start it, in another shell:\n  {how_to_call('serve', '--data', 'ITS_DATA_DIRECTORY')}"
+                f"To start it, in another shell:\n  {format_command('serve', '--data', 'ITS_DATA_DIRECTORY')}"
             )
         text = f"node {number} ({address}) {state}"
         _report(as_json, text, event="not-started", node=number, client=str(address), up=number in running)
@@ -260,7 +260,7 @@ def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: 
     export = f". {shlex.quote(str(environment.absolute()))}" if environment else f"export PAXOSKV_ENDPOINTS={endpoints}"
     if not any(node.tls_dir for node in local.config.nodes.values()):
         export = f"{_UNSET_CREDENTIALS}; {export}"  # The shell may have sourced a secure cluster's client.env.
-    put, get = how_to_call("put", "greeting", "hello"), how_to_call("get", "greeting")
+    put, get = format_command("put", "greeting", "hello"), format_command("get", "greeting")
     _report(
         as_json,
         f"all {len(local.nodes)} nodes ready. Next, in another shell:\n  {export}; {put}; {get}",
@@ -288,7 +288,7 @@ def _report_exit(
     # Do not resolve symlinks: data paths are relative to the link.
     from_file = ["--config", str(local.config.path.absolute()), "--node", str(number)]
     identity = from_file if number in local.config.nodes else ["--data", str(node.data.absolute())]
-    again = how_to_call("serve", *identity, *local.options_for(number, node))
+    again = format_command("serve", *identity, *local.options_for(number, node))
     _report(
         as_json,
         f"node {number} {how}; {rest}. To start it again, in another shell:\n  {again}",

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import click
 
-from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Number, json_option, make_console, make_folder, to_write
-from paxoskv.cli.ending import ended_by_sigterm
+from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Number, check_writable, json_option, make_console, make_folder
+from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.cli.params import Keyword
 from paxoskv.cli.streams import say
 from paxoskv.cli.workload import plan_of, workload_options
@@ -28,7 +28,7 @@ _PARTIAL: Final = 1
 @click.option(
     "--html",
     type=click.Path(dir_okay=False, path_type=Path),
-    callback=to_write,
+    callback=check_writable,
     help="Also write a self-contained report with plots.",
 )
 @click.option(
@@ -89,7 +89,7 @@ def compare(
     )
     results = runner.new_results(plan)
     try:
-        with ended_by_sigterm():
+        with interrupt_on_sigterm():
             runner.run(plan, results, lambda text: say(text, err=True))
         code = 0 if results.complete else _PARTIAL if results.records else DEFINITE_ERROR
     except KeyboardInterrupt:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import click
 
 from paxoskv import sync
-from paxoskv.cli import NOT_THERE, Number, json_option, value_fields
+from paxoskv.cli import ABSENT_OR_CONFLICT, Number, json_option, value_fields
 from paxoskv.cli.streams import printing_result
 from paxoskv.client.arguments import TTL_S_MAX
 from paxoskv.client.blocking import BlockingClient
@@ -152,7 +152,7 @@ def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str,
 def _exit_absent(name: bytes, options: dict[str, Any]) -> None:
     if not options["as_json"]:
         click.echo(f"{escaped(name)} is absent", err=True)
-    raise SystemExit(NOT_THERE)
+    raise SystemExit(ABSENT_OR_CONFLICT)
 
 
 class _Duration(click.ParamType[float]):
@@ -303,7 +303,7 @@ def ttl(key: str, **options: Any) -> None:
         _exit_absent(name, options)
     if not options["as_json"]:
         click.echo(f"{escaped(name)} does not expire", err=True)
-    raise SystemExit(NOT_THERE)
+    raise SystemExit(ABSENT_OR_CONFLICT)
 
 
 @click.command(short_help="List keys in order.")
@@ -337,7 +337,7 @@ def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> Non
     if not count:
         if not options["as_json"]:
             click.echo(f"no key begins with {prefix!r}" if prefix else "there are no keys", err=True)
-        raise SystemExit(NOT_THERE)
+        raise SystemExit(ABSENT_OR_CONFLICT)
 
 
 def escaped(data: bytes) -> str:

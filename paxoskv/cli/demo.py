@@ -14,7 +14,7 @@ from rich.text import Text
 from paxoskv.check import Result, Verdict, check, write_html, write_jsonl
 from paxoskv.check.sentences import quote
 from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console, make_folder
-from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
@@ -102,7 +102,7 @@ def demo(
 
     out = out or folder or Path(_OUT)
     make_folder(out, "--out", 0o700 if out == folder else 0o777)
-    with ended_by_sigterm(), _folder(folder) as place:
+    with interrupt_on_sigterm(), _folder(folder) as place:
         cluster = launcher.LocalCluster(
             launcher.prepare(place, nodes, base_port or launcher.free_base_port(nodes), mode)
         )

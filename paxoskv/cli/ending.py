@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 @contextlib.contextmanager
-def ended_by_sigterm() -> Iterator[None]:
+def interrupt_on_sigterm() -> Iterator[None]:
     """Raise KeyboardInterrupt within this block on SIGTERM, and on SIGHUP unless it is ignored."""
 
     def on_terminate(number: int, frame: object) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from paxoskv.cli import BAD_USAGE, Number, check_not_input, is_given, json_option, to_write
+from paxoskv.cli import BAD_USAGE, Number, check_not_input, check_writable, is_given, json_option
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 
@@ -25,7 +25,7 @@ _MODES = (*MODE_NAMES, _BOTH)
 @click.option(
     "--html",
     type=UserPath(dir_okay=False),
-    callback=to_write,
+    callback=check_writable,
     help="Output file.  [default: film.html]",
 )
 @click.option("--scenario", metavar="NAME", help="Animate a built-in scenario instead of a trace; see --list.")

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import click
 
 from paxoskv import __version__
-from paxoskv.cli import INTERRUPTED, check_asserts, json_option, make_console, to_write
-from paxoskv.cli.ending import ended_by_sigterm
+from paxoskv.cli import INTERRUPTED, check_asserts, check_writable, json_option, make_console
+from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 
@@ -77,13 +77,13 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
 @click.option(
     "--trace",
     type=UserPath(dir_okay=False),
-    callback=to_write,
+    callback=check_writable,
     help="Write an event trace to this file. Requires a single seed.",
 )
 @click.option(
     "--log",
     type=UserPath(dir_okay=False),
-    callback=to_write,
+    callback=check_writable,
     help="Write every fault, call and node event to this text file. Requires --system and a single seed.",
 )
 @click.option("--shrink/--no-shrink", default=True, help="Minimize the first failing run.  [default: shrink]")
@@ -158,7 +158,7 @@ def simulate(
     smaller: list[str] = []
     interrupted = False
     try:
-        with ended_by_sigterm():
+        with interrupt_on_sigterm():
             with _Progress(len(seeds), not as_json) as progress:
                 for report in _reports(simulations, seeds, jobs, record):
                     totals.add(report)

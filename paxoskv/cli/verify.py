@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from paxoskv.cli import Number, is_given, json_option, make_console, make_folder
-from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
+from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.client.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.endpoints import parse_endpoints
@@ -173,7 +173,7 @@ def verify(
     try:
         recording = run_until_sigterm(record(plan, say))
         # Outside the loop, in which a signal only cancels a task at its next await.
-        with ended_by_sigterm():
+        with interrupt_on_sigterm():
             report = judge(recording, say)
     except BaseException as error:
         if isinstance(error, KeyboardInterrupt) and history.exists():

@@ -19,7 +19,7 @@ from harness.processes import started
 
 from paxoskv.tools.local.launcher import LocalCluster
 
-DONE, NOT_THERE, BAD_USAGE, DEFINITE, UNKNOWN, IO_ERROR, INTERRUPTED = 0, 1, 2, 3, 4, 74, 130
+DONE, ABSENT_OR_CONFLICT, BAD_USAGE, DEFINITE, UNKNOWN, IO_ERROR, INTERRUPTED = 0, 1, 2, 3, 4, 74, 130
 UNREACHABLE = "127.0.0.1:1"
 
 
@@ -70,8 +70,8 @@ def test_with_json_each_command_prints_one_object(paxoskv: Call) -> None:
 
 def test_conditions_on_versions(paxoskv: Call) -> None:
     version = paxoskv("put", "lock", "mine", "--if-version", "0").stdout.strip()
-    assert paxoskv("put", "lock", "yours", "--if-version", "0").exit_code == NOT_THERE
-    assert paxoskv("delete", "lock", "--if-version", "1").exit_code == NOT_THERE
+    assert paxoskv("put", "lock", "yours", "--if-version", "0").exit_code == ABSENT_OR_CONFLICT
+    assert paxoskv("delete", "lock", "--if-version", "1").exit_code == ABSENT_OR_CONFLICT
     assert paxoskv("delete", "lock", "--if-version", version).exit_code == DONE
 
 
@@ -81,11 +81,11 @@ def test_conditions_on_versions(paxoskv: Call) -> None:
 @pytest.mark.parametrize("command", ["get", "delete"])
 def test_an_absent_key_is_reported_on_stderr_and_exits_with_1(paxoskv: Call, command: str) -> None:
     result = paxoskv(command, "nowhere")
-    assert (result.exit_code, result.stdout, result.stderr) == (NOT_THERE, "", "nowhere is absent\n")
+    assert (result.exit_code, result.stdout, result.stderr) == (ABSENT_OR_CONFLICT, "", "nowhere is absent\n")
     assert paxoskv(command, "-", stdin=b"nowhere").stderr == "nowhere is absent\n"
     assert paxoskv(command, "no\udcffwhere").stderr == "no\\xffwhere is absent\n"
     result = paxoskv(command, "nowhere", "--json")
-    assert result.exit_code == NOT_THERE
+    assert result.exit_code == ABSENT_OR_CONFLICT
     assert printed(result.stdout)["found"] is False
 
 
@@ -102,7 +102,7 @@ def test_a_failed_condition_exits_with_1_and_reports_the_current_state(paxoskv: 
     arguments, code = REFUSED[what]
     version = int(paxoskv("put", "held", "value").stdout)
     text = paxoskv(*arguments)
-    assert (text.exit_code, text.stdout) == (NOT_THERE, "")
+    assert (text.exit_code, text.stdout) == (ABSENT_OR_CONFLICT, "")
     assert text.stderr.startswith(f"{code}: ")
     assert text.stderr.endswith(f"; the key has version {version} and was not changed; its value is 'value'\n")
     error = printed(paxoskv(*arguments, "--json").stdout)

@@ -7,7 +7,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from paxoskv.cli import how_to_call, main
+from paxoskv.cli import format_command, main
 
 COMMANDS = main.list_commands(click.Context(main))
 # Full command names, with each group replaced by its subcommands.
@@ -90,7 +90,7 @@ def test_data_commands_do_not_import_the_server_or_heavy_libraries() -> None:
 @pytest.mark.extended
 def test_suggested_commands_can_be_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["/site-packages/paxoskv/__main__.py"])
-    line = how_to_call("--version")
+    line = format_command("--version")
     assert subprocess.check_output(line, shell=True, text=True).startswith("paxoskv, version ")
     monkeypatch.setattr(sys, "argv", ["some where/paxoskv"])
-    assert how_to_call("get", "a key").endswith("/some where/paxoskv' get 'a key'")
+    assert format_command("get", "a key").endswith("/some where/paxoskv' get 'a key'")

@@ -265,7 +265,7 @@ async def test_the_ipv6_wildcard_also_accepts_ipv4() -> None:
 
 
 @pytest.mark.parametrize(
-    ("hosts", "bound", "is_hidden"),
+    ("hosts", "bound", "is_loopback_only"),
     [
         (("n1", "n2"), "127.0.1.1", True),
         (("n1", "n2"), "10.0.0.1", False),
@@ -275,12 +275,12 @@ async def test_the_ipv6_wildcard_also_accepts_ipv4() -> None:
     ],
 )
 def test_a_name_that_binds_loopback_alone_is_noticed(
-    tmp_path: Path, hosts: tuple[str, str], bound: str, is_hidden: bool
+    tmp_path: Path, hosts: tuple[str, str], bound: str, is_loopback_only: bool
 ) -> None:
     entries = [(number, f"{host}:{number}", f"{host}:1{number}", f"{number}") for number, host in enumerate(hosts, 1)]
     path = tmp_path / "cluster.toml"
     path.write_text(config.render("c", "paxos", entries))
-    assert listening.is_hidden(config.load(path), 1, [Address(bound, 11)]) is is_hidden
+    assert listening.is_loopback_only(config.load(path), 1, [Address(bound, 11)]) is is_loopback_only
 
 
 def test_a_lagging_checkpoint_writes_larger_slices() -> None:

@@ -13,7 +13,7 @@ from paxoskv.check.formats import FORMATS, MODELS
 from paxoskv.check.model import ModelError
 from paxoskv.check.models import BUILT_IN, load_model
 from paxoskv.check.sentences import printable
-from paxoskv.cli import Number, check_not_input, json_option, to_write
+from paxoskv.cli import Number, check_not_input, check_writable, json_option
 from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
 from paxoskv.cli.check.run import Options, check_file
@@ -68,9 +68,12 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     help="Number of processes. They share the files, or the keys of a single file.",
 )
 @click.option("--exhaustive", is_flag=True, help="Keep searching hard keys after another key has shown a violation.")
-@click.option("--html", type=_OUTPUT_FILE, callback=to_write, help="Write a self-contained HTML report.")
+@click.option("--html", type=_OUTPUT_FILE, callback=check_writable, help="Write a self-contained HTML report.")
 @click.option(
-    "--linearization", type=_OUTPUT_FILE, callback=to_write, help="Write the order found for each linearizable key."
+    "--linearization",
+    type=_OUTPUT_FILE,
+    callback=check_writable,
+    help="Write the order found for each linearizable key.",
 )
 @json_option("Print one JSON object per file.")
 def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:

@@ -15,7 +15,7 @@ from paxoskv.server.config import ClusterConfig
 _BACKLOG: Final = 1024
 
 
-def is_hidden(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
+def is_loopback_only(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
     """Whether this node's host name resolves only to loopback, as on Debian, while its peers are on other hosts."""
     name = config.node(number).listen_peer.host
     return (

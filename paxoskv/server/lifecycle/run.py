@@ -12,7 +12,7 @@ from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.exits import Admitted, Exit, Relisted, Removed, Superseded
-from paxoskv.server.lifecycle.listening import is_hidden, listen
+from paxoskv.server.lifecycle.listening import is_loopback_only, listen
 from paxoskv.server.lifecycle.settings_file import SettingsFile
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership import join
@@ -195,7 +195,7 @@ async def _serve_from(
     ]
     bound = [[Address(*each.getsockname()[:2]) for each in server.sockets] for server in servers]
     tls.warn_if_exposed(bound[0] + bound[1], "login" in node.cluster.features)
-    if is_hidden(config, number, bound[1]):
+    if is_loopback_only(config, number, bound[1]):
         log.warning(
             "listens on loopback alone",
             name=own.listen_peer.host,
