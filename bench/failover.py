@@ -94,7 +94,7 @@ def present(figures: Figures) -> None:
     """Print one table for each quantity."""
     show(figures, "Slowest call (ms)", "ms", 0)
     show(figures, "Errors", "errors", 0)
-    show(figures, "Difference between counters and acknowledged increments", "miscounted", 0)
+    show(figures, "Difference between the counters' total and the acknowledged increments", "miscounted", 0)
 
 
 if __name__ == "__main__":

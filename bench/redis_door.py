@@ -153,7 +153,7 @@ def _commands(target: Target, index: int, test: str) -> list[str]:
 def _attempt(
     target: Target, test: str, clients: int, pipeline: int, requests: int
 ) -> tuple[list[list[str]], list[str]]:
-    """The rows of the redis-benchmarks at all ports, fewer if one of them gave up, and all that they printed."""
+    """Run one redis-benchmark per port. Return a result row for each that finished, and the output of all."""
     runs = [
         subprocess.Popen(
             [

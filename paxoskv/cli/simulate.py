@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 _FAILURES_MAX = 10
 _OPERATIONS = 300
 _SEEDS_MAX = 10**9
+_REFERENCE = "reference: "
+"""Prefix of the refinement check's counters."""
 _OUTCOMES = ("ok", "failed", "unknown")
 _SEEDS_HELP = "One seed, or FIRST:LAST with LAST not included."
 
@@ -107,7 +109,8 @@ def simulate(
     """Run the engine, or with --system the whole product, in a deterministic simulator that injects faults.
 
     Each seed determines a cluster, a workload and a fault schedule. Every run checks invariants, linearizability, and
-    progress after the faults end. The command stops after ten failures.
+    progress after the faults end. Without --system, the Paxos engine is also checked against its specification,
+    paxoskv/paxos/reference.py. The command stops after ten failures.
 
     Exits with 0 if all runs pass. Otherwise it prints a replay command for each failure and exits with 1.
 
@@ -291,7 +294,9 @@ def _show(
             f"{calls:,} operations: "
             + ", ".join(f"{outcomes[name]:,} {name} ({outcomes[name] / calls:.1%})" for name in _OUTCOMES)
         )
-    click.echo(f"{totals.frames:,} frames, {totals.crashes:,} crashes, {totals.undecided} keys undecided")
+    click.echo(
+        f"{totals.frames:,} frames, {totals.crashes:,} crashes, {totals.undecided} keys too hard for the checker"
+    )
     if totals.runs and system:
         from paxoskv.sim.system.branches import EXEMPTIONS, RARE_BRANCHES
 
@@ -299,9 +304,11 @@ def _show(
         click.echo(f"{sum(rare)} of {len(rare)} rare branches reached; --json has all counters")
         click.echo("runs with " + ", with ".join(f"{name}: {totals.marks[name]:,}" for name in EXEMPTIONS))
     elif totals.runs:
-        reached = ", ".join(f"{name} {count:,}" for name, count in sorted(totals.marks.items()) if count)
-        click.echo(f"branches reached: {reached}")
+        counts = [f"{name} {count:,}" for name, count in sorted(totals.marks.items()) if count]
+        click.echo("branches reached: " + ", ".join(each for each in counts if not each.startswith(_REFERENCE)))
         click.echo("not reached: " + (", ".join(totals.unreached) or "none"))
+        if checks := [each.removeprefix(_REFERENCE) for each in counts if each.startswith(_REFERENCE)]:
+            click.echo("checked against the reference: " + ", ".join(checks))
     for failure in failures:
         click.echo(f"\nseed {failure['seed']}: {failure['kind']}: {failure['message']}")
         click.echo(f"  replay:  {failure['replay']}")

@@ -303,7 +303,7 @@ class PaxosEngine:
     def _expire(self, operation: Operation) -> None:
         """Start an internal get of an expired key. The key's owner skips the quorum read."""
         record = self.records.resident.get(operation.key)
-        if record is not None and record.held and self.context.is_local(operation.key):
+        if record is not None and record.owned and self.context.is_local(operation.key):
             self.context.begin_internal_read()
             self.proposer.submit(operation, record)
         else:

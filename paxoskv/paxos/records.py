@@ -26,7 +26,7 @@ _PINNED: Final = Probe("eviction waits for a commit", "paxos")
 class Record:
     """The acceptor's state for one key (protocol.md section 1).
 
-    `sequence` identifies the journal row of the last change. `held` means that this node still owns the key: this
+    `sequence` identifies the journal row of the last change. `owned` means that this node still owns the key: this
     incarnation proposed `accepted`, it was chosen, and no later promise was made.
     """
 
@@ -35,8 +35,8 @@ class Record:
         "busy",
         "fast_batch",
         "fast_write",
-        "held",
         "key",
+        "owned",
         "prior",
         "promised",
         "register",
@@ -53,7 +53,7 @@ class Record:
         self.sequence = 0
         self.prior: PriorState | None = None
         """None if `accepted` and `register` are durable."""
-        self.held = False
+        self.owned = False
         self.state = NEGATIVE
         self.used = True
         self.busy = False
@@ -76,11 +76,11 @@ class Record:
     def promise(self, ballot: int) -> None:
         """Raise the promise, which ends any ownership at a lower ballot."""
         self.promised = ballot
-        self.held = False
+        self.owned = False
 
     def disown(self) -> None:
         """Stop continuing from this record: the next write needs phase 1, or the proposer's own state."""
-        self.held = False
+        self.owned = False
 
     def release(self, version: int) -> None:
         """End the proposer's use of the record. `version` is its last step if it still owns the key, or else 0.
@@ -88,7 +88,7 @@ class Record:
         Ownership passes to the record only if the local acceptor voted for that step and has promised nothing since.
         """
         self.busy = False
-        self.held = version != 0 and self.accepted == version and self.promised == version >> STEP_BITS
+        self.owned = version != 0 and self.accepted == version and self.promised == version >> STEP_BITS
 
     def to_blob(self) -> bytes:
         """Encode the record for storage."""

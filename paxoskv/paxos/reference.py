@@ -1,9 +1,9 @@
 """The per-key protocol, written plainly. Read this before the rest of the engine.
 
 This module is the specification. It replicates one key, sends one message at a time, and is never run by a server. The
-engine adds batching, storage, forwarding, tombstone collection and moves, and the simulator checks every Paxos run of
-the engine against this code (`paxoskv.sim.engine.refinement`). Labels such as A1 and B3 refer to the rules and
-counterexamples in docs/internals/protocol.md.
+engine simulator checks the engine's votes, proposals and answers against the `Acceptor` and the rules below
+(`paxoskv.sim.engine.refinement`). Labels such as A1 and B3 refer to the rules and counterexamples in
+docs/internals/protocol.md.
 
 Theory of operation
 -------------------
@@ -43,8 +43,9 @@ on p's version:
 - If p is a later step of a higher ballot, its parent is also above v, and descends from v by induction.
 - Otherwise p is step 1 of a higher ballot, which a quorum promised. One acceptor of that quorum is also in the quorum
   that chooses v. It voted before it promised, because afterwards it would have refused (A1). An acceptor's vote never
-  goes back, so its promise reported v or higher. The parent of p is the highest vote reported, so it is at least v. It
-  is also below p (A2). So it is v, or descends from v by induction.
+  goes back: it refuses lower ballots, and ignores earlier steps. So its promise reported v or higher. The parent of p
+  is the highest vote reported, so it is at least v. It is also below p (A2). So it is v, or descends from v by
+  induction.
 
 Of any two chosen versions, then, the higher descends from the lower. They and their ancestors form one *chain*, which
 is the key's history. A proposal that reached only a minority is undecided: it joins the chain if a later owner builds
@@ -66,16 +67,27 @@ a failed compare-and-swap, takes a step like any other. Otherwise its retry coul
 Why operations are linearizable
 -------------------------------
 
-Order the writes by their place in the chain, and put each read right after the version that it returns. Every result is
-then that of a sequential execution. It remains to show that this order respects real time. An operation returns only
-when its version, or a descendant, is chosen. So suppose that some version v was chosen before an operation began.
+Order the writes by their place in the chain. Put each read right after the version that it returns, and reads of one
+version in the order in which they began. Every result is then that of a sequential execution. It remains to show that
+this order respects real time. An operation returns only when its version, or a descendant, is chosen. So suppose that
+some version v was chosen before an operation began.
 
 - A write comes after v, because v and its ancestors were computed before the write existed.
 - A read asks a quorum for its votes. One of them is at least v, so the highest is v or descends from it. But that vote
   may be undecided, and a later read could miss it. The reader therefore *writes it back*: it repeats the owner's
   Accept, and returns only when the vote is chosen. To the acceptors this is just a duplicated message, so it is safe.
+  If a higher promise blocks it, the reader proposes an unchanged register, and the argument for writes applies.
 
 An owner cannot answer a read from memory: it would not know that a higher ballot had replaced it.
+
+What the engine adds
+--------------------
+
+The engine adds batching, storage, forwarding, tombstone collection and moves; `paxoskv.paxos` maps them to modules. Two
+additions matter on a first put. One node per key has an *initial ballot*, the lowest that the key can have. It may skip
+phase 1 there, which could find nothing, if its own vote is durable before it sends the Accept (B16). And the lineage
+covers only a node's retries: a client that resends through another node is recognised by a *result table* in the
+register (docs/internals/retryable-writes.md).
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
@@ -247,8 +259,8 @@ def apply(register: Register, write: Write, version: Version) -> tuple[Register,
     return Register(value, {**register.lineage, write.origin: Applied(write.number, version)}), result
 
 
-def descends(later: Register, earlier: Register) -> bool:
-    """Whether `later` covers every write that `earlier` does, as each register does for its ancestors."""
+def covers(later: Register, earlier: Register) -> bool:
+    """Whether `later` covers every write that `earlier` does. A descendant always does, but so may a sibling."""
     return all(has_applied(later, origin, applied.number) for origin, applied in earlier.lineage.items())
 
 

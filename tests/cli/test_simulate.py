@@ -144,3 +144,10 @@ def test_sigterm_reports_completed_runs(jobs: str) -> None:
         process.send_signal(signal.SIGTERM)
         seen += expect_interrupted_summary(process, ours)
     assert b"Traceback" not in seen
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_the_summary_shows_the_reference_check_in_paxos_mode(mode: str) -> None:
+    output = simulate("--mode", mode, "--seeds", "0", "--change", "operations=20", "--jobs", "1").stdout
+    checked = re.search(r"^checked against the reference: .*votes checked \d+", output, re.M)
+    assert bool(checked) is (mode == "paxos"), output

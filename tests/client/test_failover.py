@@ -2,9 +2,9 @@
 
 import pytest
 import pytest_asyncio
+from harness.faulty_cluster import faulty_cluster
 
 from bench.failover import FAULTS, WORKLOADS
-from bench.faulty_cluster import faulty_cluster
 
 
 @pytest_asyncio.fixture(

@@ -204,7 +204,7 @@ PAXOS = (
         "section 4",
         "paxoskv.paxos.admission.intake:Intake.submit",
         "if record is not None and not record.busy:",
-        "if record is not None and record.held:\n"
+        "if record is not None and record.owned:\n"
         "                from paxoskv.core.results import Result\n"
         "                from paxoskv.paxos.register import user_view\n"
         "                self._context.answer(operation, Result(0, *user_view(record.register)))\n"
@@ -215,7 +215,7 @@ PAXOS = (
         "section 3",
         _FAST_PATH + "on_chosen",
         "record.release(version)",
-        "record.busy, record.held = False, True",
+        "record.busy, record.owned = False, True",
     ),
     Mutant(
         "journal replay that skips the last frame",

@@ -160,10 +160,10 @@ def test_a_copied_promise_ends_ownership(newcomer: Newcomer) -> None:
     """Otherwise the next step would use another node's ballot."""
     newcomer.deliver(1, Proposals(1, (b"k",), (ballots.make_ballot(5, 4),), (0,), (), (), ()))
     record = newcomer.engine.records.resident[b"k"]
-    record.held = True
+    record.owned = True
     newcomer.copy(copied(b"", [(b"k", ballots.make_ballot(9, 1), 0, b"")]))
     assert record.promised == ballots.make_ballot(9, 1)
-    assert not record.held
+    assert not record.owned
 
 
 def test_floors_are_copied_and_persisted(newcomer: Newcomer) -> None:

@@ -77,7 +77,7 @@ def test_proposals_and_results_match_the_general_path(
         for cluster in (without, chained):
             cluster.settle(0.1)
         assert without.result(alone) == chained.result(other) is not None
-        assert without.engine(1).records.resident[KEY].held
+        assert without.engine(1).records.resident[KEY].owned
 
 
 def run_schedule(seed: int, chained: bool) -> Iterator[object]:
@@ -244,7 +244,7 @@ def test_a_write_chosen_after_a_higher_promise_does_not_keep_ownership() -> None
     assert None not in [cluster.result(operation) for operation in both]
     record = cluster.engine(1).records.resident[KEY]
     assert ballots.node_of(record.promised) == 2
-    assert not record.held
+    assert not record.owned
 
 
 def stalled_cluster() -> Cluster:
@@ -270,7 +270,7 @@ def test_a_write_chosen_without_the_local_vote_does_not_keep_ownership() -> None
     for texts in ((b"a", b"b"), (b"c", b"d")):
         cluster.submit(1, *[Operation(operations.APPEND, KEY, text, deadline=LATER) for text in texts])
         run_without_local_commits(cluster)
-        assert not cluster.engine(1).records.resident[KEY].held
+        assert not cluster.engine(1).records.resident[KEY].owned
     cluster.settle(1.0)
     assert cluster.run(1, Operation(operations.GET, KEY, deadline=LATER)).value == b"abcd"
 

@@ -374,8 +374,8 @@ def test_a_former_owner_does_not_write_from_its_stale_record():
     cluster.finish_move(cluster.up)
     assert cluster.call((1, 4), INCR, 1).value == 1
     assert cluster.call((1, 4), INCR, 1).value == 2
-    assert cluster.record(4).held
-    assert cluster.record(1).held, "the stale record is never touched"
+    assert cluster.record(4).owned
+    assert cluster.record(1).owned, "the stale record is never touched"
 
 
 @catches("M11", "paxos.propose.ballot_history:BallotHistory.last_round", ", self._context.round_min", "")

@@ -340,7 +340,7 @@ def test_large_values_written_through_a_non_replica_are_flow_controlled(is_owned
     cluster.submit(1, *[Operation(PUT, key, bytes(10_000)) for key in keys])
     cluster.run_among()
     for record in cluster.engine(1).records.resident.values():
-        record.held &= is_owned
+        record.owned &= is_owned
     appends = [Operation(APPEND, key, b"x", deadline=cluster.now + 5) for key in keys]
     cluster.submit(outsider, *appends)
     while not all(operation.done for operation in appends):

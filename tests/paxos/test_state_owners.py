@@ -47,7 +47,7 @@ def test_only_key_state_writes_its_fields():
 
 
 def test_only_a_record_changes_whether_its_key_is_owned():
-    assert [path.name for path in SOURCES if any(field == "held" for _, field in written(path.read_text()))] == [
+    assert [path.name for path in SOURCES if any(field == "owned" for _, field in written(path.read_text()))] == [
         "records.py"
     ]
 

@@ -109,16 +109,16 @@ def test_an_uncommitted_tombstone_is_not_confirmed() -> None:
 
 def test_confirming_a_tombstone_gives_up_ownership(acceptor: Acceptor) -> None:
     """Otherwise the owner's next Accept would reach acceptors that have dropped the key, and be in doubt."""
-    record_of(acceptor).held = True
+    record_of(acceptor).owned = True
     assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == []
-    assert not record_of(acceptor).held
+    assert not record_of(acceptor).owned
 
 
 def test_drop_and_floor_are_one_change(acceptor: Acceptor) -> None:
-    record_of(acceptor).held = True
+    record_of(acceptor).owned = True
     assert acceptor.forget([KEY], [TOMBSTONE_VERSION]) == [0]
     assert (record_of(acceptor).is_void, acceptor.floor) == (True, TOMBSTONE_VERSION)
-    assert not record_of(acceptor).held
+    assert not record_of(acceptor).owned
     assert acceptor.records.bytes == record_of(acceptor).cached_bytes
     # Until the commit, readers still see the tombstone and the drop is not confirmed.
     assert acceptor.store.read([KEY])[0] == [TOMBSTONE_VERSION]

@@ -9,9 +9,12 @@ from harness.mutants import planted
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.paxos import register
+from paxoskv.paxos.ballot import make_ballot
+from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.reference import NO_VOTE, Ballot, Version
 from paxoskv.sim.engine import paxos, run
 from paxoskv.sim.engine.configuration import Configuration, draw
+from paxoskv.sim.engine.refinement.acceptors import Acceptors
 from paxoskv.sim.engine.refinement.terms import RefinementError, pack
 from paxoskv.sim.engine.refinement.tree import Promise, Tree
 from paxoskv.sim.engine.simulation import Simulation
@@ -125,3 +128,16 @@ def test_values_chosen_on_two_branches_are_reported():
     choose(Ballot(1, 1))
     with pytest.raises(RefinementError, match=r"1\.1/1 and 2\.2/1 are chosen on two branches"):
         choose(Ballot(2, 2))
+
+
+def test_a_restart_does_not_legitimise_a_refused_vote():
+    tree = Tree(b"key", {0: Placement(ClusterMap.of((1, 2, 3)))}, Counter())
+    tree.promises[Ballot(1, 1), 0] = dict.fromkeys((1, 3), Promise(NO_VOTE, NO_VOTE.version, 0))
+    packed, encoded = pack(Version(Ballot(1, 1), 1)), register.beginning(0)
+    tree.propose(1, 0, packed, encoded)
+    acceptors, higher = Acceptors(2, 0, lambda _: tree, Counter()), make_ballot(2, 2)
+    acceptors.apply(1, [Proposals(1, (b"key",), (higher,), (0,), (b"key",), (packed,), (encoded,))])
+    acceptors.commit(1)
+    acceptors.restart([tree], lambda _: (higher, 0, b""))
+    with pytest.raises(RefinementError, match="the reference never held"):
+        acceptors.restart([tree], lambda _: (higher, packed, encoded))

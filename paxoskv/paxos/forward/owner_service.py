@@ -41,7 +41,7 @@ class OwnerService(Component):
             record = self._records.resident[key]
             if len(record.register) > small_bytes(context):
                 continue  # The sender runs phase 1 itself, once its window has room.
-            if not record.held and record.fast_write is None and key not in proposer.states:
+            if not record.owned and record.fast_write is None and key not in proposer.states:
                 proposer.write_identity(record, context.now + _TIMEOUT_S, True)
 
     def flush(self) -> None:
@@ -75,7 +75,7 @@ class OwnerService(Component):
             return max(state.ballot, promised)
         if state is not None and state.phase is Phase.FORWARDING:
             return max(state.forward_ballot, promised)
-        if record is not None and not record.held and record.fast_write is None and is_tombstone(record.register):
+        if record is not None and not record.owned and record.fast_write is None and is_tombstone(record.register):
             return 0  # Its collection may be confirmed already, which has ended that ballot's ownership.
         return promised
 

@@ -48,8 +48,8 @@ class ForwardReceiver:
         for item in message.items:
             state = states.get(item.key)
             if state is None and (record := resident.get(item.key)) is not None and self._context.is_local(item.key):
-                is_held = record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
-                if is_held or record.fast_write is not None:
+                is_owned = record.owned and ballots.ballot_of(record.accepted) == record.promised == item.ballot
+                if is_owned or record.fast_write is not None:
                     state = self._host.open(item.key, record)
             if state is None:
                 self._refuse(sender, item.number, item.key, item.ballot)

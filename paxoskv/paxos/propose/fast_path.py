@@ -85,12 +85,12 @@ class FastPath:
             self._propose_prepared(self.promised.pop(0))
         records, self.arrived = self.arrived, []
         last_step = ballots.STEP_MAX - _STEPS_OF_ONE
-        held: list[Record] = []
+        owned: list[Record] = []
         others: list[Record] = []
         for record in records:
-            (held if record.held and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
-        if held:
-            self._propose_writes(held, PARALLEL, _NEVER_WRITTEN)
+            (owned if record.owned and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
+        if owned:
+            self._propose_writes(owned, PARALLEL, _NEVER_WRITTEN)
         if others:
             self._acquire(others)
 
@@ -106,7 +106,7 @@ class FastPath:
         for record in records:
             if record.key in forwarded and forwarded[record.key] <= self._context.now:
                 del forwarded[record.key]
-            if record.held or not voting or record.key in forwarded or len(record.register) > LARGE_BYTES:
+            if record.owned or not voting or record.key in forwarded or len(record.register) > LARGE_BYTES:
                 self.demote((record,))
             elif initial.is_eligible(record):
                 if (replicas := self._context.placement.replicas(record.key)) is not group:
@@ -218,7 +218,7 @@ class FastPath:
                 self._open(key, record)
                 continue
             # An owned key continues from its last step, and a newly acquired one from step 0 of its ballot.
-            is_owned = record.held
+            is_owned = record.owned
             before = record.accepted if is_owned else (record.promised or initial) << ballots.STEP_BITS
             version, register, result = apply_single(context, operation, before, record.register or absent, sole)
             if not is_owned and kind == PARALLEL:

@@ -54,13 +54,14 @@ _PENDING_ACCEPTS_MAX = 8
 _PENDING_ACCEPTS_WITH_LARGE_TABLE: Final = 2
 _LARGE_TABLE_RESULTS: Final = 64
 _RENEWAL_S_MAX: Final = 10.0
+# These names are released keys of `status --json`. A "relay" is a forwarded request.
 _COUNTERS: Final = (
     "initial_ballots",
     "initial_ballots_given_up",
     "proposed_steps",
-    "folded_operations",
-    "solo_operations",
-    "solos_given_chains",
+    "folded_operations",  # Operations evaluated into steps.
+    "solo_operations",  # Writes that took the fast path.
+    "solos_given_chains",  # Fast-path writes that moved to the general path.
     "prepares",
     "prepare_retries",
     "preemptions",
@@ -116,7 +117,7 @@ class Proposer(Component):
 
     def write(self, operation: Operation, record: Record) -> None:
         """Start a write, on the fast path if its key is uncontended."""
-        if record.fast_write is None and (record.held or operation.key not in self.states):
+        if record.fast_write is None and (record.owned or operation.key not in self.states):
             record.fast_write = operation
             record.busy = True
             self.fast_path.arrived.append(record)
@@ -134,7 +135,7 @@ class Proposer(Component):
     def piggyback_read(self, operation: Operation, record: Record | None) -> bool:
         """Attach a get to an Accept that has not been sent yet. Returns False if there is none."""
         state = self.states.get(operation.key)
-        if state is None and record is not None and record.fast_write is not None and record.held:
+        if state is None and record is not None and record.fast_write is not None and record.owned:
             state = self.open(operation.key, record)
         if state is None or state.phase is not Phase.OWNING or not state.waiting:
             return False
@@ -205,7 +206,7 @@ class Proposer(Component):
         self.states[key] = state
         if record is not None:
             record.busy = True
-            if record.held:
+            if record.owned:
                 # Every earlier step is chosen and the local record holds the last one.
                 record.disown()
                 state.resume_ownership(record.accepted, record.register)
@@ -232,7 +233,7 @@ class Proposer(Component):
         record = state.record
         if record is not None:
             record.release(0 if state.draft is None else state.draft.version)
-            if record.held:
+            if record.owned:
                 return
         self.history.abandon(state)
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from paxoskv.core.cluster.quorum import majority
+from paxoskv.core.cluster.quorum import is_majority, majority
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.clients.reservations import Reservations
 from paxoskv.server.context import NodeContext
@@ -173,7 +173,7 @@ class Peers:
     def is_isolated(self) -> bool:
         """Whether too few peers are connected to finish an operation on any key."""
         up = set(self.reachable())
-        return all([2 * len(up.intersection(each.old)) <= len(each.old) for each in self._context.cluster_map.ranges])
+        return not any([is_majority(each.old, up) for each in self._context.cluster_map.ranges])
 
     def missing_voters(self) -> list[int]:
         """List the other members that are unreachable or not known to vote."""

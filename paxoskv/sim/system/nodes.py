@@ -11,6 +11,7 @@ import msgspec
 
 from paxoskv.client.members import ask_to_join
 from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files, run
@@ -260,7 +261,7 @@ class Cluster:
         move = self.map.move
         for absent in (move.joining, move.leaving) if move else ((),):
             hosts = [self.server_of(member).host for member in self.map.members if member.id not in absent]
-            if 2 * sum([abs(host.wall_error_s) > 1 for host in hosts]) >= len(hosts):
+            if sum([abs(host.wall_error_s) <= 1 for host in hosts]) < majority(hosts):
                 self.world.trusts_clocks = False
 
     def lose(self, server: Server, cuts_power: bool) -> None:

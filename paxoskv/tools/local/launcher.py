@@ -20,6 +20,7 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
+from paxoskv.core.cluster.quorum import blocking_size
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
@@ -143,7 +144,7 @@ def _remedy(found: ClusterConfig, lost: Collection[int]) -> str:
 
 
 def _majority_remains(found: ClusterConfig, lost: Collection[int]) -> bool:
-    return 2 * len(lost) < len(found.nodes)
+    return len(lost) < blocking_size(found.nodes)
 
 
 def check_settings(

@@ -33,6 +33,10 @@ class Acceptors:
         """Journal sequence numbers, each with an update of the durable state below."""
         self._sequence = 0
         self._durable: dict[bytes, tuple[Ballot, Vote]] = {}
+        self._recoverable: set[tuple[bytes, Ballot, Version]] = set()
+        """Every durable state of an acceptor. A deleted record may come back from an older checkpoint."""
+        self._journaled: set[tuple[bytes, Ballot, Version]] = set()
+        """Every state since the last restart, durable or not."""
         self._durable_floors = (self._floor, self._time_floor)
         self._epoch = epoch
         self._stale_slots = 0
@@ -128,19 +132,25 @@ class Acceptors:
             durable = self._durable.get(tree.key, (NO_BALLOT, NO_VOTE))
             if (promised < durable[0] or vote.version < durable[1].version) and not self._is_stale(tree.key):
                 raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
+            state = (tree.key, promised, vote.version)
+            if promised != NO_BALLOT and state not in self._recoverable and state not in self._journaled:
+                raise tree.error(f"node {self._node} restarts with a promise or vote that the reference never held")
             self._acceptors[tree.key] = Acceptor(promised, vote)
             self._store(tree.key, promised, vote, None)
             self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
             tree.forget_unsent(self._node)
+        self._journaled.clear()
 
     # Durable state.
 
     def _save(self, key: bytes, promise: Promise | None = None) -> None:
         acceptor = self._acceptors[key]
+        self._journaled.add((key, acceptor.promised, acceptor.vote.version))
         self._uncommitted.append((self._sequence, partial(self._store, key, acceptor.promised, acceptor.vote, promise)))
 
     def _store(self, key: bytes, promised: Ballot, vote: Vote, promise: Promise | None) -> None:
         self._durable[key] = (promised, vote)
+        self._recoverable.add((key, promised, vote.version))
         if promise is not None:
             self._tree_of(key).promises[promised, self._epoch][self._node] = promise
         elif vote is not NO_VOTE and not self._is_stale(key):

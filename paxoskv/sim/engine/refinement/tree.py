@@ -91,7 +91,7 @@ class Tree:
             raise self.error(f"(A3) node {node} proposes {show(vote.version)}, which is not its next step")
         proposal = Proposal(vote, encoded)
         for parent, register in self._first_parents(vote, epoch) if tail is None else [(tail, tail.vote.register)]:
-            if reference.descends(vote.register, register):
+            if reference.covers(vote.register, register):
                 proposal.searches.append(Search(register, first, vote, self.submitted))
                 proposal.parents += [] if parent is None else [parent]
         if not proposal.searches:
