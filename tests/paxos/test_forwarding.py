@@ -188,3 +188,20 @@ def test_a_slow_owner_is_replaced_unless_the_queue_is_too_large_to_forward(
     done = ForwardReply(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
     engine.receive(2, [ForwardReplies((done,))], 0.05)
     assert [type(message) for message in engine.take_effects().sends[2]] == [kind]
+
+
+def test_a_get_that_is_queued_again_while_it_is_handed_to_the_reader_is_not_forwarded(engine, monkeypatch) -> None:
+    """The reader does this when it answers at once and finds an expired value."""
+    forwarder, state = engine.proposer.forwarder, engine.proposer.open(KEY, None)
+    get, reads = Operation(operations.GET, KEY), []
+
+    def read(operation: Operation) -> None:
+        reads.append(operation)
+        if len(reads) == 1:
+            state.enqueue(operation)
+
+    monkeypatch.setattr(forwarder, "_read", read)
+    state.enqueue(get)
+    forwarder.forward(state, HELD)
+    assert reads == [get, get]
+    assert not engine.take_effects().sends
