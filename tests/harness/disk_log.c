@@ -47,7 +47,7 @@ ssize_t pwrite64(int fd, const void *data, size_t length, off64_t offset) {
     char path[PATH_MAX];
     find(fd, path);
     pthread_mutex_lock(&mutex);
-    if (strlen(path) > 5 && !strcmp(path + strlen(path) - 5, "/told")) tell_of_the_journal();
+    if (!strcmp(path, getenv("DISK_LOG_ACKNOWLEDGED"))) tell_of_the_journal();
     long written = direct(SYS_pwrite64, fd, data, length, offset);
     return ended(written, "write", path, offset, data, written);
 }

@@ -147,7 +147,12 @@ class Disk:
     def run(self, shim: Path, command: Sequence[str]) -> int:
         """Run a process under the shim compiled from `SOURCE`, extend the log, and return the exit code."""
         log = self.root.with_name(f"{self.root.name}.log")
-        environment = {"LD_PRELOAD": str(shim), "DISK_LOG": str(log), "DISK_LOG_ROOT": str(self.root)}
+        environment = {
+            "LD_PRELOAD": str(shim),
+            "DISK_LOG": str(log),
+            "DISK_LOG_ROOT": str(self.root),
+            "DISK_LOG_ACKNOWLEDGED": str(self.root / ACKNOWLEDGED),
+        }
         done = subprocess.run(command, env=os.environ | environment, check=False)
         self.log = list(read_log(log))
         return done.returncode
