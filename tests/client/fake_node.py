@@ -41,12 +41,12 @@ class FakeNode:
         """Bytes to send right after HELLO, before dropping the connection."""
         self.instead_of_hello: bytes | None = None
         self.leader_hint: int | None = None
-        """The leader hint to send right after HELLO. `say_writes_to` sends later ones."""
+        """The leader hint to send right after HELLO. `send_leader_hint` sends later ones."""
         self.refuse_with: int | None = None
         """The status that every request gets; nothing is executed."""
         self.hang = False
         """Receives requests but neither executes nor answers them."""
-        self.cut_when_asked = False
+        self.cut_before_execute = False
         """Drops the connection at the first request, without executing it."""
         self.execute_then_cut = False
         """Executes requests, then drops the connection instead of answering."""
@@ -138,7 +138,7 @@ class FakeNode:
         for session in self.connections:
             session.write(self.hello())
 
-    def say_writes_to(self, number: object) -> None:
+    def send_leader_hint(self, number: object) -> None:
         """Send a leader hint to all connected clients."""
         for session in self.connections:
             session.write(framing.pack((wire.WRITES_TO, number)))
@@ -154,7 +154,7 @@ class FakeNode:
         self.changed()
         if self.hang:
             return
-        if self.cut_when_asked:
+        if self.cut_before_execute:
             session.cut()
         elif self.instead_of_answers is not None:
             session.write(self.instead_of_answers)
@@ -186,7 +186,7 @@ class FakeNode:
         self.changed()
         if self.hang or self.page_keys is None:
             return
-        if self.cut_when_asked:
+        if self.cut_before_execute:
             session.cut()
             return
         if self.refuse_with is not None:

@@ -134,13 +134,13 @@ async def test_writes_follow_the_leader_hint_and_reads_follow_the_key_hash(pair:
         # The leader changes. The client follows the majority of leader hints, not the latest one.
         seen = len(first.seen)
         for node in pair:
-            node.say_writes_to(first.node)
+            node.send_leader_hint(first.node)
         await ready(kv, 2)
         await asyncio.gather(*[kv.put(f"k{number}", "v") for number in range(20)])
         assert len(first.seen) == seen + 20
         # No node knows a leader, so the client routes as in leaderless mode.
         for node in pair:
-            node.say_writes_to(0)
+            node.send_leader_hint(0)
         await ready(kv, 2)
         seen = len(second.seen)
         await asyncio.gather(*[kv.put(f"k{number}", "v") for number in range(20)])
@@ -609,8 +609,8 @@ def hang(node: FakeNode) -> None:
     node.hang = True
 
 
-def cut_when_asked(node: FakeNode) -> None:
-    node.cut_when_asked = True
+def cut_before_execute(node: FakeNode) -> None:
+    node.cut_before_execute = True
 
 
 def execute_then_cut(node: FakeNode) -> None:
@@ -639,7 +639,7 @@ def answer_outcome_unknown(node: FakeNode) -> None:
 
 AMBIGUOUS_FAULTS = [
     hang,
-    cut_when_asked,
+    cut_before_execute,
     execute_then_cut,
     say_goodbye,
     answer_garbage,
@@ -708,7 +708,7 @@ async def test_a_reply_of_the_wrong_type_leaves_the_outcome_unknown(
 
 SWITCHES = (
     "hang",
-    "cut_when_asked",
+    "cut_before_execute",
     "execute_then_cut",
     "hold",
     "backwards",
@@ -721,7 +721,7 @@ SWITCHES = (
 
 def _set_fault(node: FakeNode, switch: str) -> None:
     node.hang = switch == "hang"
-    node.cut_when_asked = switch == "cut_when_asked"
+    node.cut_before_execute = switch == "cut_before_execute"
     node.execute_then_cut = switch == "execute_then_cut"
     node.backwards = switch == "backwards"
     node.refuse_with = errors.Overloaded.status if switch == "overloaded" else None
@@ -851,7 +851,7 @@ async def test_a_node_that_replied_during_suspension_keeps_its_connection(
             await late
         await node.until(lambda: node.statuses_seen > asked)
         node.hang = False
-        node.say_writes_to(0)
+        node.send_leader_hint(0)
         suspend_process(clock, monkeypatch, 3600)
         await asyncio.sleep(0)
         following = asyncio.create_task(kv.put("k", "v"))
@@ -938,7 +938,7 @@ async def test_no_write_is_sent_to_the_only_node_while_it_is_unresponsive(node: 
             await asyncio.sleep(0.003)
         assert len(node.seen) == 1
         node.hang = False
-        node.say_writes_to(0)
+        node.send_leader_hint(0)
         assert [(await call).value for call in patient] == list(range(1, 31)), "held writes must keep their order"
     assert node.accepted == 1
 
@@ -1042,7 +1042,7 @@ async def test_a_write_queued_for_an_unresponsive_node_moves_to_a_recovered_one(
         write = asyncio.create_task(kv.put(key, "v"))
         await yield_to_loop()
         second.hang = False
-        second.say_writes_to(0)
+        second.send_leader_hint(0)
         await yield_to_loop()
         assert write.done()
         in_the_way.cancel()
@@ -1220,7 +1220,7 @@ async def test_writes_queued_for_a_leader_move_to_the_new_leader(pair: Pair, mon
         calls = [asyncio.create_task(kv.put("k", "v")) for _ in range(10)]
         await first.until(lambda: len(first.seen) == 2)
         for node in pair:
-            node.say_writes_to(second.node)
+            node.send_leader_hint(second.node)
         await second.until(lambda: len(second.seen) == 8)
         first.release()
         await asyncio.gather(*calls)

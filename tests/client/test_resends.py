@@ -32,7 +32,7 @@ def without_hedges(kv):
         link.has_stopped = lambda now: False
 
 
-@pytest.mark.parametrize("fault", ["cut_when_asked", "hang"])
+@pytest.mark.parametrize("fault", ["cut_before_execute", "hang"])
 async def test_a_copy_has_the_same_id_is_marked_and_is_never_acknowledged(nodes, kv, fault):
     first, second = nodes
     setattr(first, fault, True)
@@ -96,7 +96,7 @@ async def test_closing_the_client_leaves_a_sent_write_in_doubt(nodes, kv):
 
 @pytest.mark.parametrize("retry_writes", [False, True])
 async def test_no_copy_is_sent_when_retries_are_off_or_the_other_node_lacks_them(nodes, retry_writes):
-    nodes[0].cut_when_asked = True
+    nodes[0].cut_before_execute = True
     if retry_writes:
         nodes[1].capabilities = ()
     async with paxoskv.connect([node.address for node in nodes], prefer=0, retry_writes=retry_writes) as kv:

@@ -95,7 +95,7 @@ def fill(path: Path) -> None:
             file.flush()
 
 
-async def ask_everything(one: paxoskv.Client, two: paxoskv.Client, three: paxoskv.Client) -> None:
+async def check_all_operations(one: paxoskv.Client, two: paxoskv.Client, three: paxoskv.Client) -> None:
     """Run every kind of operation on one key, switching nodes each time."""
     version = await one.put("k", "v")
     assert await two.get("k") == (b"v", version)

@@ -465,12 +465,12 @@ class Cluster:
             if (packet.source, packet.target) == (source, target) and kind in (None, type(packet.message))
         ]
 
-    def hand(self, source: int, target: int, kind: type | None = None) -> None:
+    def deliver_link(self, source: int, target: int, kind: type | None = None) -> None:
         """Deliver the packets now in flight on one link, in order."""
         for packet in self.of(source, target, kind):
             self.deliver(packet)
 
-    def say(self, source: int, target: int, message: Message) -> list[Message]:
+    def inject(self, source: int, target: int, message: Message) -> list[Message]:
         """Inject a message and return the immediate replies to `source` without delivering them."""
         before = list(self.packets)
         self.engine(target).receive(source, [raft.CODEC.decode(raft.CODEC.encode(message))], self.now)

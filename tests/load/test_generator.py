@@ -250,7 +250,7 @@ async def test_writes_follow_a_new_leader(nodes: list[FakeNode]) -> None:
         await until(lambda: seen(nodes) > 100)
         for leader, follower in (nodes, reversed(nodes)):
             for node in nodes:
-                node.say_writes_to(leader.node)
+                node.send_leader_hint(leader.node)
             leader.seen.clear()
             await until(lambda: len({request.key for request in leader.seen[-200:]}) == 20)  # noqa: B023
             follower.seen.clear()
@@ -643,9 +643,9 @@ async def test_a_scan_that_breaks_off_is_counted_once_and_has_changed_nothing(
         await until(lambda: generator.outcome.errors[paxoskv.Overloaded.code] > 20)
         for node in nodes:
             node.refuse_with = None
-        nodes[0].cut_when_asked = True
+        nodes[0].cut_before_execute = True
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] > 2)
-        nodes[0].cut_when_asked = False
+        nodes[0].cut_before_execute = False
     assert generator.sender.in_flight == 0
     assert generator.outcome.unknown == 0
     assert generator.outcome.operations == generator.outcome.scans

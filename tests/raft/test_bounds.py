@@ -97,7 +97,7 @@ def test_far_ahead_term_from_one_peer_is_ignored() -> None:
         messages.Vote(2**48, False, False),
         messages.Campaign(2**48),
     ):
-        cluster.say(3, 1, message)
+        cluster.inject(3, 1, message)
     assert cluster.leader() == 1
     assert cluster.run(2, Operation(operations.PUT, b"k", b"v")).status == operations.OK
     cluster.crash(1)
@@ -109,7 +109,7 @@ def test_far_ahead_term_is_adopted_once_two_peers_confirm_it() -> None:
     """The false term is just below the bound, and the next election takes the other nodes past it."""
     cluster = Cluster(3)
     cluster.elect(1)
-    cluster.say(3, 1, messages.Appended(cluster.engine(1).election.term + TERMS_AHEAD_MAX, 0, 0))
+    cluster.inject(3, 1, messages.Appended(cluster.engine(1).election.term + TERMS_AHEAD_MAX, 0, 0))
     cluster.settle(5.0)
     leader = cluster.leader()
     assert cluster.run(leader, Operation(operations.PUT, b"k", b"v")).status == operations.OK

@@ -17,8 +17,8 @@ def win_pre_vote(cluster: Cluster, number: int, other: int) -> None:
     election = cluster.engine(number).election
     while election.role != PRE_CANDIDATE:
         cluster.tick(0.05, number)
-    cluster.hand(number, other)
-    cluster.hand(other, number)
+    cluster.deliver_link(number, other)
+    cluster.deliver_link(other, number)
     assert election.role == CANDIDATE
     cluster.packets = [packet for packet in cluster.packets if packet.message.term == election.term]
 
@@ -28,9 +28,9 @@ def test_candidate_does_not_lead_until_its_own_vote_is_durable() -> None:
     cluster = Cluster()
     win_pre_vote(cluster, 1, 3)
     for other in (2, 3):
-        cluster.hand(1, other)
+        cluster.deliver_link(1, other)
         cluster.commit(other)
-        cluster.hand(other, 1)
+        cluster.deliver_link(other, 1)
     assert cluster.engine(1).election.role == CANDIDATE
     cluster.commit(1)
     assert cluster.engine(1).election.role == LEADER
@@ -43,10 +43,10 @@ def test_pending_vote_is_dropped_when_the_candidate_restarts() -> None:
     while election.role != PRE_CANDIDATE:
         cluster.tick(0.05, 1)
     for other in (3, 4):
-        cluster.hand(1, other, messages.VoteRequest)
-        cluster.hand(other, 1, messages.Vote)
+        cluster.deliver_link(1, other, messages.VoteRequest)
+        cluster.deliver_link(other, 1, messages.Vote)
     assert election.role == CANDIDATE
-    cluster.hand(1, 3, messages.VoteRequest)
+    cluster.deliver_link(1, 3, messages.VoteRequest)
     assert cluster.engine(3).election.vote == 1
     cluster.packets.clear()
     cluster.crash(1, notice=False)
@@ -65,20 +65,20 @@ def test_crashed_candidate_cannot_lead_the_same_term_twice() -> None:
     cluster.packets.clear()
     cluster.engine(5).command("raft-transfer", 1, cluster.now)
     cluster.turn(5)
-    cluster.hand(5, 1, messages.Campaign)
+    cluster.deliver_link(5, 1, messages.Campaign)
     for other in (2, 3, 4):
-        cluster.hand(1, other)
+        cluster.deliver_link(1, other)
         cluster.commit(other)
-        cluster.hand(other, 1)
+        cluster.deliver_link(other, 1)
     cluster.submit(1, put(b"before"))
-    cluster.hand(1, 2)
+    cluster.deliver_link(1, 2)
     cluster.exchange(2)
     cluster.crash(1, notice=False)
     cluster.restart(1)
     cluster.packets = [packet for packet in cluster.packets if 2 not in (packet.source, packet.target)]
     cluster.exchange(1, 5)
     cluster.tick(0.06, 5)
-    cluster.hand(5, 1, messages.Campaign)
+    cluster.deliver_link(5, 1, messages.Campaign)
     cluster.submit(1, put(b"after"))
     cluster.exchange(1, 3, 4)
     assert cluster.engine(1).election.term == term + 1
@@ -90,14 +90,14 @@ def test_crashed_candidate_cannot_lead_the_same_term_twice() -> None:
 def test_a_vote_is_given_once_in_a_term() -> None:
     """Figure 2, RequestVote, rule 2: votedFor is null or candidateId."""
     cluster = Cluster()
-    assert cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False)) == [], "the vote is not durable yet"
+    assert cluster.inject(1, 3, messages.VoteRequest(1, 0, 0, False, False)) == [], "the vote is not durable yet"
     cluster.commit(3)
     [packet] = cluster.of(3, 1, messages.Vote)
     assert isinstance(packet.message, messages.Vote)
     assert packet.message.granted
-    assert granted(cluster.say(2, 3, messages.VoteRequest(1, 0, 0, False, False))) == [False]
-    assert granted(cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [True], "same candidate"
-    assert granted(cluster.say(2, 3, messages.VoteRequest(0, 0, 0, False, False))) == [False], "rule 1: a past term"
+    assert granted(cluster.inject(2, 3, messages.VoteRequest(1, 0, 0, False, False))) == [False]
+    assert granted(cluster.inject(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [True], "same candidate"
+    assert granted(cluster.inject(2, 3, messages.VoteRequest(0, 0, 0, False, False))) == [False], "rule 1: a past term"
 
 
 def granted(replies: list[messages.Message]) -> list[bool]:
@@ -106,15 +106,15 @@ def granted(replies: list[messages.Message]) -> list[bool]:
 
 def test_only_durable_votes_are_sent_and_they_survive_a_crash() -> None:
     cluster = Cluster()
-    cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))
+    cluster.inject(1, 3, messages.VoteRequest(1, 0, 0, False, False))
     cluster.crash(3)
     cluster.restart(3)
-    cluster.say(2, 3, messages.VoteRequest(1, 0, 0, False, False))
+    cluster.inject(2, 3, messages.VoteRequest(1, 0, 0, False, False))
     cluster.commit(3)
     assert [packet.message.granted for packet in cluster.of(3, 2, messages.Vote)] == [True]  # type: ignore[union-attr]
     cluster.crash(3)
     cluster.restart(3)
-    assert granted(cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [False]
+    assert granted(cluster.inject(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [False]
 
 
 def test_candidate_with_a_stale_log_gets_no_vote() -> None:
@@ -135,7 +135,7 @@ def test_candidate_with_a_stale_log_gets_no_vote() -> None:
             (index + 1, term, []),
         ]
     ):
-        replies = cluster.say(3, 2, messages.VoteRequest(term + 1 + number, last_index, last_term, False, True))
+        replies = cluster.inject(3, 2, messages.VoteRequest(term + 1 + number, last_index, last_term, False, True))
         assert granted(replies) == votes, "a granted vote is sent only once durable"
         cluster.commit(2)
         given = [packet.message.granted for packet in cluster.of(2, 3, messages.Vote)]  # type: ignore[union-attr]
@@ -150,7 +150,7 @@ def test_election_timeouts_are_randomized() -> None:
     election = cluster.engine(2).election
     waits = []
     for _ in range(200):
-        cluster.say(1, 2, messages.Append(election.term, 0, 0, 0, 0, []))
+        cluster.inject(1, 2, messages.Append(election.term, 0, 0, 0, 0, []))
         waits.append(election.deadline() - cluster.now)
     election_s = cluster.engine(2).context.timing.election_s
     assert election_s <= min(waits) < 1.1 * election_s
@@ -161,7 +161,7 @@ def test_election_timeouts_are_randomized() -> None:
 def test_candidate_follows_a_leader_of_its_term() -> None:
     cluster = Cluster()
     win_pre_vote(cluster, 1, 3)
-    cluster.say(2, 1, messages.Append(1, 0, 0, 0, 0, []))
+    cluster.inject(2, 1, messages.Append(1, 0, 0, 0, 0, []))
     assert (cluster.engine(1).election.role, cluster.engine(1).election.leader) == ("follower", 2)
 
 

@@ -45,16 +45,16 @@ def test_an_entry_is_committed_when_a_majority_of_disks_has_it() -> None:
     cluster.submit(1, operation)
     index = log.last_index
     cluster.commit(1)
-    cluster.hand(1, 2)
+    cluster.deliver_link(1, 2)
     cluster.commit(2)
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     assert (log.committed, cluster.result(operation)) == (before, None)
-    cluster.say(2, 1, Appended(term, index, 0))
+    cluster.inject(2, 1, Appended(term, index, 0))
     assert log.committed == before, "a duplicate acknowledgement does not count twice"
-    cluster.hand(1, 3)
+    cluster.deliver_link(1, 3)
     assert log.committed == before, "node 3's copy is not durable yet"
     cluster.commit(3)
-    cluster.hand(3, 1)
+    cluster.deliver_link(3, 1)
     assert log.committed == index
     assert cluster.result(operation) is not None
 
@@ -67,9 +67,9 @@ def test_leader_disk_counts_as_one_replica() -> None:
     assert [message.previous_index for message in appends(cluster, 2)] == [index - 1], "sent before it is durable"
     for number in (2, 3):
         assert cluster.engine(1).log.committed == index - 1
-        cluster.hand(1, number)
+        cluster.deliver_link(1, number)
         cluster.commit(number)
-        cluster.hand(number, 1)
+        cluster.deliver_link(number, 1)
     assert cluster.engine(1).log.committed == index
 
 
@@ -95,7 +95,7 @@ def test_appends_are_pipelined() -> None:
         cluster.submit(1, put(b"%d" % number))
     sent = appends(cluster, 2)
     assert [message.previous_index for message in sent] == list(range(before - 1, before + 9))
-    cluster.say(2, 1, Appended(term, before + 4, 0))
+    cluster.inject(2, 1, Appended(term, before + 4, 0))
     assert (leader.followers[2].match, leader.followers[2].next) == (before + 4, before + 10)
 
 
@@ -104,9 +104,9 @@ def test_messages_in_flight_are_bounded_per_follower() -> None:
     for number in range(3 * Flow().window_messages):
         cluster.submit(1, put(b"%d" % number))
         cluster.commit(1)
-        cluster.hand(1, 3)
+        cluster.deliver_link(1, 3)
         cluster.commit(3)
-        cluster.hand(3, 1)
+        cluster.deliver_link(3, 1)
     assert len(appends(cluster, 2)) == Flow().window_messages
     cluster.settle()
     assert leader.followers[2].match == cluster.engine(1).log.last_index
@@ -139,7 +139,7 @@ def test_lost_append_is_retransmitted() -> None:
 
 def test_acknowledgement_beyond_the_log_is_ignored() -> None:
     cluster, leader, term = led_cluster()
-    cluster.say(2, 1, Appended(term, cluster.engine(1).log.last_index + 5, 0))
+    cluster.inject(2, 1, Appended(term, cluster.engine(1).log.last_index + 5, 0))
     assert leader.followers[2].match <= cluster.engine(1).log.last_index
 
 
@@ -147,10 +147,10 @@ def test_stale_and_invalid_rejections_do_not_rewind_progress() -> None:
     cluster, leader, term = led_cluster()
     follower = leader.followers[2]
     match = follower.match
-    cluster.say(2, 1, messages.Rejected(term, 0, 0, 0, 0, 0))
+    cluster.inject(2, 1, messages.Rejected(term, 0, 0, 0, 0, 0))
     assert (follower.match, follower.probing) == (match, False), "the rejection is below the match index"
     last = cluster.engine(1).log.last_index
-    cluster.say(2, 1, messages.Rejected(term, last + 1, last + 10, term, last + 10, 0))
+    cluster.inject(2, 1, messages.Rejected(term, last + 1, last + 10, term, last + 10, 0))
     assert follower.next <= last + 1
 
 
@@ -178,9 +178,9 @@ def test_bytes_in_flight_are_bounded_per_follower() -> None:
     for _ in range(12):
         cluster.submit(1, put(bytes(1 << 20)))
         cluster.commit(1)
-        cluster.hand(1, 3)
+        cluster.deliver_link(1, 3)
         cluster.commit(3)
-        cluster.hand(3, 1)
+        cluster.deliver_link(3, 1)
     assert Flow().window_bytes <= leader.followers[2].flight_bytes < Flow().window_bytes + (2 << 20)
     cluster.settle()
     assert leader.followers[2].match == cluster.engine(1).log.last_index
@@ -203,13 +203,13 @@ def test_apply_backlog_is_bounded() -> None:
         cluster.submit(1, put(bytes(1 << 20)))
         cluster.load(1)
         cluster.commit(1)
-        cluster.hand(1, 3)
+        cluster.deliver_link(1, 3)
         cluster.load(3)
         cluster.commit(3)
-        cluster.hand(3, 1)
-        cluster.hand(1, 2)
+        cluster.deliver_link(3, 1)
+        cluster.deliver_link(1, 2)
         cluster.commit(2)
-        cluster.hand(2, 1)
+        cluster.deliver_link(2, 1)
         cluster.tick(0.01)
         assert engine.log.unapplied_bytes < 80 << 20
     cluster.settle(20.0, until=lambda: engine.machine.applied == cluster.engine(1).log.last_index)

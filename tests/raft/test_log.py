@@ -190,9 +190,9 @@ def follower() -> tuple[Cluster, int, int]:
 def test_append_of_a_past_term_is_rejected_with_the_current_term() -> None:
     """Rule 1: reply false if term < currentTerm."""
     cluster, term, last = follower()
-    cluster.say(3, 2, messages.VoteRequest(term + 5, last, term, False, True))
+    cluster.inject(3, 2, messages.VoteRequest(term + 5, last, term, False, True))
     cluster.commit(2)
-    [answer] = cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)]))
+    [answer] = cluster.inject(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)]))
     assert isinstance(answer, messages.Rejected)
     assert answer.term == term + 5
     assert cluster.engine(2).log.last_index == last
@@ -201,7 +201,7 @@ def test_append_of_a_past_term_is_rejected_with_the_current_term() -> None:
 def test_append_after_a_gap_is_rejected_with_the_last_entry() -> None:
     """Rule 2. Out-of-order entries are not buffered."""
     cluster, term, last = follower()
-    [answer] = cluster.say(1, 2, messages.Append(term, last + 7, term, 0, 0, [entry(term)]))
+    [answer] = cluster.inject(1, 2, messages.Append(term, last + 7, term, 0, 0, [entry(term)]))
     assert isinstance(answer, messages.Rejected)
     assert (answer.fallback_index, answer.fallback_term) == (last, term)
     assert cluster.engine(2).log.last_index == last
@@ -210,7 +210,7 @@ def test_append_after_a_gap_is_rejected_with_the_last_entry() -> None:
 def test_entries_are_acknowledged_only_once_durable() -> None:
     """Figure 2, state: updated on stable storage before responding."""
     cluster, term, last = follower()
-    assert cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)])) == []
+    assert cluster.inject(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)])) == []
     cluster.commit(2)
     [packet] = cluster.of(2, 1, messages.Appended)
     assert isinstance(packet.message, messages.Appended)
@@ -220,15 +220,15 @@ def test_entries_are_acknowledged_only_once_durable() -> None:
 def test_follower_commits_only_verified_entries() -> None:
     """Rule 5: commitIndex = min(leaderCommit, index of last new entry). Later entries may be a former leader's."""
     cluster, term, last = follower()
-    cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term), entry(term)]))
-    cluster.say(3, 2, messages.Append(term + 1, last + 1, term, last + 2, 0, []))
+    cluster.inject(1, 2, messages.Append(term, last, term, 0, 0, [entry(term), entry(term)]))
+    cluster.inject(3, 2, messages.Append(term + 1, last + 1, term, last + 2, 0, []))
     assert cluster.engine(2).log.committed == last + 1
 
 
 def test_higher_term_makes_any_node_a_follower() -> None:
     """Rules for all servers: if term > currentTerm, set currentTerm, convert to follower."""
     cluster, term, last = follower()
-    cluster.say(3, 1, messages.Append(term + 1, last, term, 0, 0, []))
+    cluster.inject(3, 1, messages.Append(term + 1, last, term, 0, 0, []))
     assert (cluster.engine(1).election.term, cluster.engine(1).election.leader) == (term + 1, 3)
     assert cluster.engine(1).leader is None
 
@@ -236,7 +236,7 @@ def test_higher_term_makes_any_node_a_follower() -> None:
 def test_follower_log_longer_than_the_leaders_is_truncated() -> None:
     """Figure 3.6, (c) and (d): a former leader's uncommitted entries."""
     cluster, term, last = follower()
-    cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)] * 5))
+    cluster.inject(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)] * 5))
     cluster.commit(2)
     cluster.packets.clear()
     cluster.crash(1)

@@ -127,7 +127,7 @@ def test_move_accepts_a_map_with_a_field_of_a_later_release():
     cluster = purging()
     joint = cluster.engine(1).cluster_map.begin_move(map(Member, (1, 2)), 0)
     foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(joint.encode()), "unknown"])
-    cluster.say(2, 1, messages.ProposeMap(cluster.engine(1).election.term, foreign))
+    cluster.inject(2, 1, messages.ProposeMap(cluster.engine(1).election.term, foreign))
     await_epoch(cluster, 2)
     assert cluster.engine(2).cluster_map == joint.finish_move()
 
@@ -279,7 +279,7 @@ def test_leader_ignores_acknowledgements_from_an_unknown_node():
     cluster.submit(1, put(b"v"))
     cluster.exchange(1)
     for message in (messages.Appended(1, 2, 0), messages.Stored(1, 1, 1), messages.Checkpointed(1, 2)):
-        cluster.say(9, 1, message)
+        cluster.inject(9, 1, message)
     assert not cluster.answers
 
 

@@ -39,7 +39,7 @@ def test_out_of_order_batch_triggers_a_resend() -> None:
     cluster.packets.clear()
     cluster.submit(2, second)
     last = cluster.engine(1).log.last_index
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     assert cluster.engine(1).log.last_index == last
     [packet] = cluster.of(1, 2, messages.Expected)
     assert isinstance(packet.message, messages.Expected)
@@ -53,7 +53,7 @@ def test_new_leader_does_not_repeat_a_committed_batch() -> None:
     cluster = led_cluster()
     operation = incr()
     cluster.submit(2, operation)
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     cluster.exchange(1, 3)
     assert cluster.result(operation) is None
     cluster.crash(1)
@@ -70,7 +70,7 @@ def test_new_leader_appends_a_lost_batch() -> None:
     cluster = led_cluster()
     operation = incr()
     cluster.submit(2, operation)
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     cluster.commit(1)
     cluster.packets.clear()
     cluster.crash(1)
@@ -99,7 +99,7 @@ def test_snapshot_carries_the_sessions() -> None:
         cluster.exchange(2, 3)
     message = forwarded.message
     assert isinstance(message, messages.Forward)
-    cluster.say(2, 3, messages.Forward(cluster.engine(3).election.term, message.batches))
+    cluster.inject(2, 3, messages.Forward(cluster.engine(3).election.term, message.batches))
     cluster.settle()
     assert {cluster.engine(number).records.resident[b"k"].value for number in cluster.up} == {b"1"}
 
@@ -114,7 +114,7 @@ def test_batch_of_an_old_incarnation_is_dropped() -> None:
     cluster.run(2, incr())
     message = old.message
     assert isinstance(message, messages.Forward)
-    cluster.say(2, 1, messages.Forward(cluster.engine(1).election.term, message.batches))
+    cluster.inject(2, 1, messages.Forward(cluster.engine(1).election.term, message.batches))
     cluster.settle()
     assert value(cluster) == b"1"
 
@@ -124,7 +124,7 @@ def test_batch_is_accepted_only_from_its_origin() -> None:
     cluster.submit(2, incr())
     [packet] = cluster.of(2, 1, messages.Forward)
     last = cluster.engine(1).log.last_index
-    assert cluster.say(3, 1, packet.message) == []
+    assert cluster.inject(3, 1, packet.message) == []
     assert cluster.engine(1).log.last_index == last
 
 

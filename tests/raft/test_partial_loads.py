@@ -236,8 +236,8 @@ def test_replayed_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
     cluster.restart(3)
     while not cluster.of(1, 3, messages.Chunk):
         cluster.tick(0.05, 1)
-        cluster.hand(1, 3, messages.Append)
-        cluster.hand(3, 1)
+        cluster.deliver_link(1, 3, messages.Append)
+        cluster.deliver_link(3, 1)
     [late] = cluster.of(1, 3, messages.Chunk)
     cluster.settle(1.0)
     cluster.checkpoint(3)
@@ -253,10 +253,10 @@ def test_replayed_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
         [without_deadline(operations.PUT, b"z", b"")],
     ):
         cluster.submit(1, *entry)
-        cluster.hand(1, 3)
+        cluster.deliver_link(1, 3)
         cluster.commit(1)
         cluster.commit(3)
-        cluster.hand(3, 1)
+        cluster.deliver_link(3, 1)
     engine = cluster.engine(3)
     assert late.message.index == engine.machine.applied < engine.log.committed
     cluster.deliver(late, keep=True)

@@ -283,7 +283,7 @@ def test_replay_skips_chunks_older_than_the_base() -> None:
 def test_checkpoint_report_does_not_depose_the_leader() -> None:
     cluster = purging()
     term = cluster.engine(1).election.term
-    cluster.say(2, 1, messages.Checkpointed(term + 1, 1))
+    cluster.inject(2, 1, messages.Checkpointed(term + 1, 1))
     assert cluster.leader() == 1
     assert cluster.engine(1).election.term == term
 

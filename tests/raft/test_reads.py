@@ -38,8 +38,8 @@ def test_leader_confirms_its_leadership_before_a_read() -> None:
     read = get()
     cluster.submit(1, read)
     assert cluster.result(read) is None
-    cluster.hand(1, 2)
-    cluster.hand(2, 1)
+    cluster.deliver_link(1, 2)
+    cluster.deliver_link(2, 1)
     assert cluster.result(read) == operations.Result(
         operations.OK, b"x", cluster.engine(1).records.resident[b"k"].version
     )
@@ -51,7 +51,7 @@ def test_one_round_serves_all_reads_that_wait() -> None:
     reads = [get() for _ in range(300)]
     cluster.submit(1, *reads)
     cluster.submit(2, *[get() for _ in range(300)])
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     cluster.exchange(1, 2, 3)
     assert all(cluster.result(read) is not None for read in reads)
     assert leader.counters["read_rounds"] - before <= 2
@@ -62,7 +62,7 @@ def test_reply_to_an_earlier_round_does_not_confirm_a_read() -> None:
     """Another leader may have been elected between the rounds."""
     cluster, _ = led_cluster()
     cluster.submit(1, get())
-    cluster.hand(1, 2)
+    cluster.deliver_link(1, 2)
     [early] = cluster.of(2, 1)
     cluster.packets.remove(early)
     later = get()
@@ -78,8 +78,8 @@ def test_follower_request_confirms_a_read_with_three_voters() -> None:
     rounds = leader.counters["read_rounds"]
     read = get()
     cluster.submit(3, read)
-    cluster.hand(3, 1)
-    cluster.hand(1, 3)
+    cluster.deliver_link(3, 1)
+    cluster.deliver_link(1, 3)
     assert cluster.result(read) is not None
     assert leader.counters["read_rounds"] == rounds
 
@@ -88,8 +88,8 @@ def test_follower_request_needs_a_round_with_five_voters() -> None:
     cluster, _ = led_cluster(5)
     read = get()
     cluster.submit(3, read)
-    cluster.hand(3, 1)
-    cluster.hand(1, 3)
+    cluster.deliver_link(3, 1)
+    cluster.deliver_link(1, 3)
     assert cluster.result(read) is None
     cluster.exchange(1, 3, 4)
     assert cluster.result(read) is not None
@@ -118,8 +118,8 @@ def test_follower_read_waits_for_its_read_index() -> None:
     cluster.exchange(1, 3)
     read = get()
     cluster.submit(2, read)
-    cluster.hand(2, 1)
-    cluster.hand(1, 2, messages.ReadIndex)
+    cluster.deliver_link(2, 1)
+    cluster.deliver_link(1, 2, messages.ReadIndex)
     assert cluster.result(read) is None
     cluster.settle(until=lambda: cluster.result(read) is not None)
     result = cluster.result(read)
@@ -136,12 +136,12 @@ def test_a_new_leader_answers_no_read_before_an_entry_of_its_term_is_committed()
     cluster.crash(1)
     while cluster.leader() != 2:
         cluster.tick(0.05, 2)
-        cluster.hand(2, 3, messages.VoteRequest)
-        cluster.hand(2, 4, messages.VoteRequest)
+        cluster.deliver_link(2, 3, messages.VoteRequest)
+        cluster.deliver_link(2, 4, messages.VoteRequest)
         for number in (2, 3, 4):
             cluster.commit(number)
-        cluster.hand(3, 2)
-        cluster.hand(4, 2)
+        cluster.deliver_link(3, 2)
+        cluster.deliver_link(4, 2)
     read = get()
     cluster.submit(2, read)
     assert cluster.result(read) is None
@@ -218,7 +218,7 @@ def test_lease_promise_survives_disconnection_and_restart() -> None:
     cluster.engine(3).peer_lost(1, cluster.now)
     last = cluster.engine(2).log
     request = messages.VoteRequest(9, last.last_index, last.last_term, False, False)
-    [answer] = cluster.say(3, 2, request)
+    [answer] = cluster.inject(3, 2, request)
     assert isinstance(answer, messages.Vote)
     assert not answer.granted
     election_s = cluster.engine(2).context.timing.election_s
@@ -228,7 +228,7 @@ def test_lease_promise_survives_disconnection_and_restart() -> None:
         cluster.tick(0.05, 2)
         assert cluster.engine(2).election.counters["trials"] == trials, "it does not campaign either"
     cluster.tick(0.1, 2)
-    assert cluster.say(3, 2, request) == [], "the vote is granted, and waits until it is durable"
+    assert cluster.inject(3, 2, request) == [], "the vote is granted, and waits until it is durable"
 
 
 def test_a_handover_ends_the_lease() -> None:
@@ -261,19 +261,19 @@ def test_read_index_for_an_old_incarnation_is_ignored() -> None:
             cluster.commit(number)
     assert cluster.leader() == 1
     cluster.packets = [packet for packet in cluster.packets if packet.source == 1]
-    cluster.hand(1, 2)
-    cluster.hand(1, 3)
+    cluster.deliver_link(1, 2)
+    cluster.deliver_link(1, 3)
     cluster.submit(3, Operation(operations.GET, b"x"))
-    cluster.hand(3, 1, messages.ReadRequest)
+    cluster.deliver_link(3, 1, messages.ReadRequest)
     assert cluster.engine(1).leader is not None
     cluster.crash(3, committed=len(cluster.nodes[3].disk.queued))
     cluster.packets = [packet for packet in cluster.packets if 3 not in (packet.source, packet.target)]
     cluster.restart(3)
     cluster.tick(0.06, 1)
-    cluster.hand(1, 3)
+    cluster.deliver_link(1, 3)
     cluster.packets = [packet for packet in cluster.packets if (packet.source, packet.target) != (3, 1)]
     cluster.commit(2)
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     cluster.commit(1)
     [late] = cluster.of(1, 3, messages.ReadIndex)
     for packet in cluster.of(1, 3):
@@ -283,10 +283,10 @@ def test_read_index_for_an_old_incarnation_is_ignored() -> None:
     put = Operation(operations.PUT, b"x", b"new")
     cluster.submit(1, put)
     for _ in range(5):
-        cluster.hand(1, 2)
+        cluster.deliver_link(1, 2)
         cluster.commit(2)
         cluster.commit(1)
-        cluster.hand(2, 1)
+        cluster.deliver_link(2, 1)
     assert cluster.result(put) is not None
     read = Operation(operations.GET, b"x")
     cluster.submit(3, read)

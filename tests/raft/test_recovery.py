@@ -64,7 +64,7 @@ def test_recovery_applies_only_committed_entries() -> None:
     cluster.run(1, put(b"k", b"v"))
     cluster.settle()
     cluster.submit(1, put(b"k", b"w"))
-    cluster.hand(1, 2)
+    cluster.deliver_link(1, 2)
     cluster.commit(2)
     cluster.crash(2)
     cluster.restart(2)
@@ -81,8 +81,8 @@ def test_any_journal_prefix_is_recoverable(rows: int) -> None:
     cluster.elect(1)
     for number in range(5):
         cluster.submit(1, put(b"k", b"%d" % number))
-        cluster.hand(1, 2)
-        cluster.hand(1, 3)
+        cluster.deliver_link(1, 2)
+        cluster.deliver_link(1, 3)
     queued = len(cluster.nodes[2].disk.queued)
     assert queued == 5
     cluster.crash(2, committed=rows)
@@ -97,10 +97,10 @@ def test_replay_repeats_a_truncation() -> None:
     cluster.elect(1)
     term = cluster.engine(2).election.term
     entry = cluster.engine(1).log.at(1)
-    cluster.say(1, 2, messages.Append(term, 1, term, 1, 0, [entry, entry, entry]))
+    cluster.inject(1, 2, messages.Append(term, 1, term, 1, 0, [entry, entry, entry]))
     cluster.commit(2)
     entry = type(entry)(term + 1, 1 << 20, 0, ())
-    cluster.say(3, 2, messages.Append(term + 1, 2, term, 1, 0, [entry]))
+    cluster.inject(3, 2, messages.Append(term + 1, 2, term, 1, 0, [entry]))
     cluster.commit(2)
     cluster.crash(2)
     cluster.restart(2)

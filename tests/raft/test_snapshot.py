@@ -62,9 +62,9 @@ def test_chunks_in_flight_are_bounded(small_chunks: None) -> None:
     cluster.restart(3)
     while not chunks(cluster.packets):
         cluster.tick(0.05, 1)
-        cluster.hand(3, 1)
+        cluster.deliver_link(3, 1)
         if not chunks(cluster.packets):
-            cluster.hand(1, 3)
+            cluster.deliver_link(1, 3)
     assert chunks(cluster.packets) == [1, 2]
     cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(1).status()["engine"]["chunks_sent"] > 5
@@ -268,11 +268,11 @@ def test_stalled_follower_delays_compaction_only_up_to_a_limit(small_chunks: Non
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 2)
     for key in range(400):
         cluster.submit(1, put(key, b"x"))
-        cluster.hand(3, 1)
+        cluster.deliver_link(3, 1)
         cluster.exchange(1, 2)
         cluster.tick(0.001)
         # The follower responds, but stores no chunks.
-        cluster.say(3, 1, messages.Appended(cluster.engine(1).election.term, 0, 0))
+        cluster.inject(3, 1, messages.Appended(cluster.engine(1).election.term, 0, 0))
     assert cluster.engine(1).log.bytes < 6 * 4_000
     cluster.settle(20.0, until=lambda: is_converged(cluster))
 
@@ -284,7 +284,7 @@ def test_chunks_older_than_the_applied_index_are_ignored() -> None:
     cluster.settle()
     engine = cluster.engine(2)
     old = b"\0" * 7 + b"\1" + b"\1" + b"old"
-    cluster.say(1, 2, messages.Chunk(engine.election.term, 1, 1, 1, (b"000001",), (old,)))
+    cluster.inject(1, 2, messages.Chunk(engine.election.term, 1, 1, 1, (b"000001",), (old,)))
     assert engine.records.resident[b"000001"].value == b"new"
     assert not cluster.nodes[2].disk.queued
 
@@ -295,7 +295,7 @@ def test_snapshot_is_rejected_until_its_start_index_is_applied() -> None:
     cluster.elect(1)
     engine = cluster.engine(2)
     base = messages.Base(90, engine.election.term, ())
-    [answer] = cluster.say(1, 2, messages.Install(engine.election.term, 1, 1, 80, base))
+    [answer] = cluster.inject(1, 2, messages.Install(engine.election.term, 1, 1, 80, base))
     assert isinstance(answer, messages.Rejected)
     assert engine.machine.applied < 80
 
@@ -347,14 +347,14 @@ def test_stale_load_does_not_overwrite_a_snapshot_record() -> None:
         cluster.tick(0.05)
     cluster.settle(0.3)
     cluster.submit(1, Operation(operations.INCR, b"k00", 1, deadline=1e9))
-    cluster.hand(1, 3)
-    cluster.hand(1, 2)
+    cluster.deliver_link(1, 3)
+    cluster.deliver_link(1, 2)
     assert cluster.nodes[3].loads == [b"k00"]
     cluster.nodes[3].loads.clear()
     read = {b"k00": disk.records.get(b"k00")}
     for number in cluster.nodes:
         cluster.commit(number)
-    cluster.hand(2, 1)
+    cluster.deliver_link(2, 1)
     cluster.commit(1)
     # Partition node 3 until the entries it needs are compacted.
     cluster.packets = [packet for packet in cluster.packets if 3 not in (packet.source, packet.target)]

@@ -5,7 +5,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from harness.processes import ask_everything, fill, move_data, running_cluster, small_disk
+from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
 from harness.shared import SharedCluster
 
 import paxoskv
@@ -30,7 +30,7 @@ def only(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxoskv.C
 
 async def test_every_node_coordinates_every_operation(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as one, only(cluster, 2) as two, only(cluster, 3) as three:
-        await ask_everything(one, two, three)
+        await check_all_operations(one, two, three)
 
 
 async def test_a_client_sends_a_new_key_to_its_home_which_skips_phase_1(cluster: LocalCluster) -> None:

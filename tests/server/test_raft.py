@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.processes import ask_everything, fill, move_data, running_cluster, small_disk
+from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
 from harness.shared import SharedCluster
 
 import paxoskv
@@ -75,7 +75,7 @@ async def stall(cluster: LocalCluster, number: int, stalled: bool) -> None:
 
 async def test_any_node_takes_any_operation(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as one, only(cluster, 2) as two, only(cluster, 3) as three:
-        await ask_everything(one, two, three)
+        await check_all_operations(one, two, three)
 
 
 async def test_the_largest_values_fit_an_entry_and_a_frame(cluster: LocalCluster) -> None:
