@@ -1,4 +1,4 @@
-"""The load generator: every operation is counted once, for what it was, from the moment that it was due."""
+"""The load generator: it counts each operation once, by outcome, and measures latency from its scheduled time."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ ENDLESS = 600.0
 
 
 class Clock:
-    """Stands still until it is told otherwise."""
+    """A fake clock that advances only when a test changes `now`."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -45,7 +45,7 @@ def plan_for(nodes: list[FakeNode], **rest: Any) -> Plan:
 
 @asynccontextmanager
 async def running(plan: Plan, clock: Callable[[], float] | None = None) -> AsyncIterator[Generator]:
-    """A load that is stopped, and has heard every answer, when the block is left."""
+    """Run a load during the block. On exit, stop it and wait for the outstanding replies."""
     generator = Generator(plan) if clock is None else Generator(plan, clock)
     task = asyncio.create_task(generator.run())
     try:
@@ -61,11 +61,11 @@ def seen(nodes: list[FakeNode]) -> int:
 
 async def until(happened: Callable[[], bool]) -> None:
     async with asyncio.timeout(20):
-        while not happened():  # noqa: ASYNC110 (it has no events for tests)
+        while not happened():  # noqa: ASYNC110 (the generator has no event to wait on)
             await asyncio.sleep(0)
 
 
-def executed(nodes: list[FakeNode]) -> int:
+def counter_total(nodes: list[FakeNode]) -> int:
     """The sum of all counters."""
     return sum(int(value) for value, _, _ in nodes[0].store.values() if value is not None)
 
@@ -74,9 +74,9 @@ async def test_every_operation_is_counted_once(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, op="incr")) as generator:
         await until(lambda: seen(nodes) > 2000)
     outcome = generator.outcome
-    # Those of the last round were answered after the end, and only the counters have them.
+    # Each client's last operation may complete after the measurement ends. Only the increment counts include it.
     assert seen(nodes) - 8 <= outcome.operations <= seen(nodes)
-    assert outcome.acknowledged_increments == seen(nodes) == executed(nodes)
+    assert outcome.acknowledged_increments == seen(nodes) == counter_total(nodes)
     assert sum(outcome.coordinators.values()) == outcome.operations
     assert outcome.coordinators.keys() == {node.address for node in nodes}
     assert outcome.errors == {}
@@ -92,14 +92,14 @@ async def test_the_warm_up_is_not_measured(nodes: list[FakeNode]) -> None:
             await asyncio.sleep(0)
     assert warm > 0
     assert generator.outcome.operations <= seen(nodes) - warm + 8
-    assert generator.outcome.acknowledged_increments == executed(nodes), "a counter counts them all the same"
+    assert generator.outcome.acknowledged_increments == counter_total(nodes), "warm-up increments are still counted"
 
 
-async def test_reads_are_no_increments(nodes: list[FakeNode]) -> None:
+async def test_reads_are_not_counted_as_increments(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, op="incr", read_ratio=0.5, distribution="one-key")) as generator:
         await until(lambda: seen(nodes) > 500)
     kinds = Counter(request.kind for node in nodes for request in node.seen)
-    assert generator.outcome.acknowledged_increments == kinds[operations.INCR] == executed(nodes)
+    assert generator.outcome.acknowledged_increments == kinds[operations.INCR] == counter_total(nodes)
     assert kinds[operations.GET] > 100
 
 
@@ -147,7 +147,7 @@ async def test_a_write_on_a_broken_connection_has_an_unknown_outcome(nodes: list
     assert bool(outcome.unknown) is (not read_ratio)
     if not read_ratio:
         least = outcome.acknowledged_increments
-        assert least < executed(nodes) <= least + outcome.unknown_increments
+        assert least < counter_total(nodes) <= least + outcome.unknown_increments
 
 
 @pytest.mark.parametrize("read_ratio", [0.0, 1.0])
@@ -159,7 +159,7 @@ async def test_the_load_continues_after_timeouts(nodes: list[FakeNode], read_rat
         await until(lambda: bool(generator.outcome.errors))
         before = len(nodes[1].seen)
         await until(lambda: len(nodes[1].seen) > before + 1000)
-        assert len(nodes[0].seen) <= hanging + 8, "a node that hangs is not asked on and on"
+        assert len(nodes[0].seen) <= hanging + 8, "a hung node gets no further requests"
         nodes[0].hang = False
     (errors_by_class,) = generator.outcome.errors.items()
     assert errors_by_class[0] == ("unavailable" if read_ratio else "outcome-unknown")
@@ -167,7 +167,7 @@ async def test_the_load_continues_after_timeouts(nodes: list[FakeNode], read_rat
     assert generator.outcome.unknown == (0 if read_ratio else errors_by_class[1])
 
 
-async def test_an_answer_that_comes_after_its_operation_was_given_up_is_not_counted(nodes: list[FakeNode]) -> None:
+async def test_a_reply_that_arrives_after_the_timeout_is_not_counted(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes[:1], op="incr", timeout_s=0.05)) as generator:
         await until(lambda: seen(nodes) > 10)
         nodes[0].hold = True
@@ -178,7 +178,7 @@ async def test_an_answer_that_comes_after_its_operation_was_given_up_is_not_coun
         await until(lambda: seen(nodes) > answered + 100)
     outcome = generator.outcome
     assert outcome.unknown_increments >= 8
-    assert outcome.acknowledged_increments + outcome.unknown_increments == executed(nodes)
+    assert outcome.acknowledged_increments + outcome.unknown_increments == counter_total(nodes)
 
 
 async def test_with_no_node_left_every_attempt_is_counted_as_not_reached(nodes: list[FakeNode]) -> None:
@@ -196,14 +196,14 @@ async def test_with_no_node_left_every_attempt_is_counted_as_not_reached(nodes: 
 async def test_keys_go_to_the_node_that_the_client_library_would_choose(nodes: list[FakeNode]) -> None:
     async with running(plan_for(list(reversed(nodes)), distribution="sequential")):
         await until(lambda: seen(nodes) > 100)
-    of_load = [{request.key for request in node.seen} for node in nodes]
+    generator_keys = [{request.key for request in node.seen} for node in nodes]
     for node in nodes:
         node.seen.clear()
     async with paxoskv.connect([node.address for node in nodes]) as kv:
         while not all(status["up"] for status in await kv.status()):
             pass
         await asyncio.gather(*[kv.get(f"bench/{number}") for number in range(20)])
-    assert [{request.key for request in node.seen} for node in nodes] == of_load
+    assert [{request.key for request in node.seen} for node in nodes] == generator_keys
 
 
 async def test_keys_go_to_their_home_in_a_sharded_cluster() -> None:
@@ -265,7 +265,7 @@ async def test_with_route_any_every_client_stays_with_its_node_whatever_the_key(
     assert {request.key for node in nodes for request in node.seen} == {b"bench/0"}
 
 
-async def test_with_route_any_a_client_that_is_refused_goes_on_to_the_next_node(nodes: list[FakeNode]) -> None:
+async def test_with_route_any_a_refused_client_moves_to_the_next_node(nodes: list[FakeNode]) -> None:
     first, second = sorted(nodes, key=lambda node: Address.parse(node.address))
     first.refuse_with = errors.Overloaded.status
     async with running(plan_for(nodes, clients=1, route="any")) as generator:
@@ -287,7 +287,7 @@ async def test_sequential_visits_every_key_of_its_part_once_before_any_twice(
 
 
 @pytest.mark.extended
-async def test_zipf_prefers_few_keys_and_uniform_none(nodes: list[FakeNode]) -> None:
+async def test_zipf_has_a_hot_key_and_uniform_does_not(nodes: list[FakeNode]) -> None:
     share = {}
     for distribution in ("zipf", "uniform"):
         nodes[0].seen.clear()
@@ -310,13 +310,13 @@ async def test_the_same_seed_draws_the_same_operations(nodes: list[FakeNode]) ->
     assert drawn[0] == drawn[1]
 
 
-# Time.
+# Latency and pacing.
 
 
-async def test_an_open_loop_counts_latency_from_the_moment_that_an_operation_was_due(nodes: list[FakeNode]) -> None:
-    """A second's stall, with 1000 operations due in it: they waited from 1 s down to nothing, on average half a second.
+async def test_an_open_loop_measures_latency_from_the_scheduled_time(nodes: list[FakeNode]) -> None:
+    """1000 operations are due during a one-second stall, so they wait between 0 and 1 s, and 0.5 s on average.
 
-    Counted from when they were sent, all of them would have taken no time: coordinated omission.
+    Measuring from the send time would report zero latency for all of them (coordinated omission).
     """
     clock = Clock()
     nodes[0].hold = True
@@ -334,9 +334,9 @@ async def test_an_open_loop_counts_latency_from_the_moment_that_an_operation_was
     assert result["longest_gap_ms"] == 1000
 
 
-@pytest.mark.parametrize("rate", [1.0, 16.0, 1024.0])  # Whose intervals add up without a rest.
-async def test_an_open_loop_that_is_on_time_adds_nothing(nodes: list[FakeNode], rate: float) -> None:
-    """Each operation was sent when the next one was due: at 16 a second it took 62 ms longer than it did."""
+@pytest.mark.parametrize("rate", [1.0, 16.0, 1024.0])  # Their intervals are exact in floating point.
+async def test_an_open_loop_on_schedule_adds_no_latency(nodes: list[FakeNode], rate: float) -> None:
+    """An operation must be sent when it is due. Sending it one interval late would add 62 ms at 16 per second."""
     clock = Clock()
     async with running(plan_for(nodes[:1], rate=rate), clock) as generator:
         await until(lambda: generator.sender.started_at > 0)
@@ -348,7 +348,7 @@ async def test_an_open_loop_that_is_on_time_adds_nothing(nodes: list[FakeNode], 
     assert generator.outcome.histogram.max_us < 10
 
 
-async def test_a_closed_loop_counts_latency_from_when_it_was_sent(nodes: list[FakeNode]) -> None:
+async def test_a_closed_loop_measures_latency_from_the_send_time(nodes: list[FakeNode]) -> None:
     clock = Clock()
     nodes[0].hold = True
     async with running(plan_for(nodes[:1], clients=3), clock) as generator:
@@ -360,7 +360,7 @@ async def test_a_closed_loop_counts_latency_from_when_it_was_sent(nodes: list[Fa
     assert sum(generator.outcome.histogram.counts[1:]) == 3, "all others took no time"
 
 
-async def test_a_client_that_still_waits_at_the_end_has_had_its_gap(nodes: list[FakeNode]) -> None:
+async def test_the_longest_gap_includes_a_wait_that_lasts_until_the_end(nodes: list[FakeNode]) -> None:
     clock = Clock()
     nodes[0].hold = True
     async with running(plan_for(nodes[:1]), clock) as generator:
@@ -399,8 +399,8 @@ async def test_the_processes_of_an_open_loop_do_not_all_send_at_once(nodes: list
     assert generator.outcome.histogram.max_us == 0
 
 
-async def test_an_open_loop_without_a_node_ends_too(nodes: list[FakeNode]) -> None:
-    """Each operation was tried by itself, and at such a rate the loop did nothing else any more."""
+async def test_an_open_loop_terminates_when_no_node_is_reachable(nodes: list[FakeNode]) -> None:
+    """Failures must be counted in bulk. At this rate, attempting each operation would block the event loop."""
     clock = Clock()
     async with running(plan_for(nodes[:1], rate=1e12), clock) as generator:
         await until(lambda: generator.sender.started_at > 0)
@@ -411,7 +411,7 @@ async def test_an_open_loop_without_a_node_ends_too(nodes: list[FakeNode]) -> No
     assert generator.outcome.errors == {"not-reached": 10**12}
 
 
-# Before it begins.
+# Preloading and setup.
 
 
 async def test_loading_writes_every_key_once_before_anything_is_measured(nodes: list[FakeNode]) -> None:
@@ -425,18 +425,18 @@ async def test_loading_writes_every_key_once_before_anything_is_measured(nodes: 
     assert generator.outcome.operations <= seen(nodes) - 2000
 
 
-async def test_loading_makes_counters_zero(nodes: list[FakeNode]) -> None:
+async def test_loading_sets_counters_to_zero(nodes: list[FakeNode]) -> None:
     await Generator(plan_for(nodes, op="incr", load=True)).prepare()
     assert {value for key, (value, _, _) in nodes[0].store.items() if key} == {b"0"}
-    await _idle(nodes)
+    await _wait_until_idle(nodes)
 
 
-async def _idle(nodes: list[FakeNode]) -> None:
+async def _wait_until_idle(nodes: list[FakeNode]) -> None:
     for node in nodes:
         await node.until(node.is_idle)
 
 
-async def test_a_node_without_a_majority_is_left_out(nodes: list[FakeNode]) -> None:
+async def test_a_node_without_a_majority_is_avoided(nodes: list[FakeNode]) -> None:
     nodes[0].refuse_with = errors.Unavailable.status
     async with running(plan_for(nodes, load=True, clients=1)) as generator:
         await until(lambda: generator.outcome.operations > 200)
@@ -452,7 +452,7 @@ async def test_clients_stay_spread_while_all_nodes_refuse(nodes: list[FakeNode])
         assert min(len(node.seen) for node in nodes) > 20
 
 
-async def test_loading_that_fails_says_why(nodes: list[FakeNode]) -> None:
+async def test_a_failed_preload_reports_the_cause(nodes: list[FakeNode]) -> None:
     for node in nodes:
         node.refuse_with = errors.Overloaded.status
     with pytest.raises(paxoskv.Overloaded, match=r"could not be written before the measurement: because the test"):
@@ -472,10 +472,10 @@ async def test_oversized_requests_are_refused_before_sending(nodes: list[FakeNod
     with pytest.raises(paxoskv.BadRequest, match="keys of 1026 bytes; this cluster takes 1024 at most"):
         await Generator(plan_for(nodes, prefix="k" * 1024)).run()
     assert seen(nodes) == 0
-    await _idle(nodes)
+    await _wait_until_idle(nodes)
 
 
-async def test_no_node_at_all_is_not_reached(closed_port: int) -> None:
+async def test_an_unreachable_cluster_raises_not_reached(closed_port: int) -> None:
     with pytest.raises(paxoskv.NotReached, match="Connection refused"):
         await Generator(Plan([f"127.0.0.1:{closed_port}"])).run()
 
@@ -489,7 +489,7 @@ def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: Threade
     plan = Plan(threaded.endpoints.split(","), clients=5, duration_s=0.7, keys=20, op="incr")
     shown: list[int] = []
     outcome = run(plan, processes, shown.append)
-    assert outcome.acknowledged_increments == executed(threaded.nodes) > 100
+    assert outcome.acknowledged_increments == counter_total(threaded.nodes) > 100
     assert 0 < outcome.operations <= outcome.acknowledged_increments
     assert shown == sorted(shown)
     assert shown[-1] > 0
@@ -511,7 +511,7 @@ def test_the_client_driver_sends_operation_ids_only_with_retries(threaded: Threa
     options += ["--clients", "1", "--keys", "5", "--duration", "0.1", *([] if retry_writes else ["--no-retry-writes"])]
     result = json.loads(CliRunner().invoke(bench, options, catch_exceptions=False).stdout)
     assert {bool(request.retry) for node in threaded.nodes for request in node.seen} == {retry_writes}
-    assert result["acknowledged_increments"] == executed(threaded.nodes)
+    assert result["acknowledged_increments"] == counter_total(threaded.nodes)
 
 
 def test_outcomes_of_processes_add_up() -> None:
@@ -545,7 +545,7 @@ async def test_a_read_modify_write_is_one_operation_and_loses_no_update(nodes: l
     outcome = generator.outcome
     _, version, _ = nodes[0].store[b"bench/0"]
     assert outcome.operations <= version <= outcome.operations + 8
-    assert kinds[operations.GET] >= kinds[operations.PUT] > version, "some writes found another version"
+    assert kinds[operations.GET] >= kinds[operations.PUT] > version, "some writes hit a version conflict"
     assert all(
         request.condition is not None for node in nodes for request in node.seen if request.kind == operations.PUT
     )
@@ -553,7 +553,7 @@ async def test_a_read_modify_write_is_one_operation_and_loses_no_update(nodes: l
 
 
 @pytest.mark.parametrize("rate", [0.0, 500.0])
-async def test_a_read_modify_write_that_breaks_off_is_counted_once(nodes: list[FakeNode], rate: float) -> None:
+async def test_a_failed_read_modify_write_is_counted_once(nodes: list[FakeNode], rate: float) -> None:
     async with running(plan_for(nodes, op="rmw", rate=rate)) as generator:
         await until(lambda: generator.outcome.operations > 100)
         for node in nodes:
@@ -563,7 +563,7 @@ async def test_a_read_modify_write_that_breaks_off_is_counted_once(nodes: list[F
     assert generator.outcome.unknown == 0
 
 
-async def test_latest_inserts_keys_that_are_new_and_reads_what_is_there(nodes: list[FakeNode]) -> None:
+async def test_the_latest_distribution_inserts_new_keys_and_reads_them(nodes: list[FakeNode]) -> None:
     plan = plan_for(nodes, distribution="latest", read_ratio=0.5, load=True)
     async with running(plan):
         await until(lambda: seen(nodes) > 2000)
@@ -579,14 +579,14 @@ async def test_latest_inserts_keys_that_are_new_and_reads_what_is_there(nodes: l
 # Scans
 
 
-def scannable(nodes: list[FakeNode], page_keys: int = 1000) -> None:
+def enable_scans(nodes: list[FakeNode], page_keys: int = 1000) -> None:
     for node in nodes:
         node.page_keys = page_keys
 
 
 @pytest.mark.extended
-async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(nodes: list[FakeNode]) -> None:
-    scannable(nodes)
+async def test_a_scan_load_mixes_inserts_with_scans_of_random_start_and_length(nodes: list[FakeNode]) -> None:
+    enable_scans(nodes)
     plan = plan_for(nodes, op="scan", read_ratio=0.9, keys=500, scan_length=10, load=True)
     async with running(plan) as generator:
         await until(lambda: generator.outcome.operations > 2000)
@@ -614,7 +614,7 @@ async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(n
 
 async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -> None:
     """Each page has three keys, and some keys are deleted."""
-    scannable(nodes, page_keys=3)
+    enable_scans(nodes, page_keys=3)
     async with running(plan_for(nodes, op="scan", read_ratio=1.0, scan_length=8, load=True)) as generator:
         await until(lambda: generator.outcome.scans > 20)
         for number in range(20):
@@ -632,10 +632,8 @@ async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -
 
 @pytest.mark.parametrize("rate", [0.0, 500.0])
 @pytest.mark.extended
-async def test_a_scan_that_breaks_off_is_counted_once_and_has_changed_nothing(
-    nodes: list[FakeNode], rate: float
-) -> None:
-    scannable(nodes, page_keys=3)
+async def test_a_failed_scan_is_counted_once_and_never_as_unknown(nodes: list[FakeNode], rate: float) -> None:
+    enable_scans(nodes, page_keys=3)
     async with running(plan_for(nodes, op="scan", read_ratio=1.0, load=True, rate=rate)) as generator:
         await until(lambda: generator.outcome.scans > 100)
         for node in nodes:
@@ -655,7 +653,7 @@ async def test_an_unanswered_scan_times_out(nodes: list[FakeNode]) -> None:
     plan = plan_for(nodes[:1], op="scan", read_ratio=1.0, timeout_s=0.05)
     async with running(plan) as generator:
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] >= 8)
-        scannable(nodes)
+        enable_scans(nodes)
         await until(lambda: generator.outcome.scans > 100)
     assert generator.sender.in_flight == 0
 
@@ -669,7 +667,7 @@ async def test_a_timeline_has_every_success_and_every_error(nodes: list[FakeNode
     outcome = generator.outcome
     assert outcome.timeline is not None
     assert sum(outcome.timeline.ok) == outcome.operations
-    assert 0 <= outcome.errors.total() - sum(outcome.timeline.errors) <= 8, "it ends before the last answers"
+    assert 0 <= outcome.errors.total() - sum(outcome.timeline.errors) <= 8, "the timeline omits the last replies"
     assert len(outcome.gaps_s) == 8
     assert max(outcome.gaps_s) == outcome.longest_gap_s
     shown = outcome.to_json()
@@ -690,7 +688,7 @@ def test_timelines_of_several_processes_add_up() -> None:
 
 @pytest.mark.parametrize("is_answered", [False, True])
 async def test_operations_in_flight_at_the_end_are_recorded(nodes: list[FakeNode], is_answered: bool) -> None:
-    """A cluster that hung for the last seconds was measured as flawless."""
+    """A cluster that hangs during the last seconds of a run must not be reported as healthy."""
     clock = Clock()
     for node in nodes:
         node.hold = True

@@ -1,4 +1,4 @@
-"""Quantiles from buckets against quantiles from the sorted samples."""
+"""Histogram quantiles, compared with exact quantiles of the sorted samples."""
 
 import math
 import random
@@ -16,7 +16,7 @@ latencies = st.lists(st.integers(0, 10**9), min_size=1, max_size=300)
 def histogram_of(samples_us: list[int]) -> Histogram:
     histogram = Histogram()
     for us in samples_us:
-        histogram.record((us + 0.5) / 1e6)  # In the middle of the microsecond, where no rounding matters.
+        histogram.record((us + 0.5) / 1e6)  # The extra half microsecond avoids rounding errors.
     return histogram
 
 
@@ -44,7 +44,7 @@ def test_below_128_microseconds_quantiles_are_exact() -> None:
         assert histogram.percentile_ms(percent) * 1000 == pytest.approx(exact_us(samples_us, percent))
 
 
-def test_one_slow_operation_in_a_thousand_is_above_p99_9_and_not_below() -> None:
+def test_one_slow_operation_in_a_thousand_appears_only_above_p99_9() -> None:
     histogram = histogram_of([100] * 999 + [50_000])
     assert histogram.percentile_ms(99.9) == 0.1
     assert histogram.percentile_ms(99.91) == 50
@@ -57,19 +57,19 @@ def test_no_quantile_exceeds_the_maximum() -> None:
 
 
 @given(latencies, latencies)
-def test_merging_is_recording_both(first: list[int], second: list[int]) -> None:
+def test_merging_equals_recording_both_sets_of_samples(first: list[int], second: list[int]) -> None:
     merged, both = histogram_of(first), histogram_of(first + second)
     other = histogram_of(second)
     merged.merge(other.counts, other.max_us)
     assert (merged.counts, merged.total, merged.max_us) == (both.counts, both.total, both.max_us)
 
 
-def test_nothing_recorded_is_zero() -> None:
+def test_an_empty_histogram_reports_zero() -> None:
     assert Histogram().percentile_ms(99) == 0
 
 
 @pytest.mark.parametrize("seconds", [-1.0, 0.0])
-def test_a_clock_that_goes_back_counts_as_no_time(seconds: float) -> None:
+def test_a_zero_or_negative_latency_is_recorded_as_zero(seconds: float) -> None:
     histogram = Histogram()
     histogram.record(seconds)
     assert histogram.total == 1

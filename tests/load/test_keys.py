@@ -1,4 +1,4 @@
-"""Which keys a load is about."""
+"""The key distributions of the load generator."""
 
 import random
 from collections import Counter
@@ -14,22 +14,22 @@ def keys(distribution: str, part: int = 0) -> Keys:
     return Keys(plan, random.Random(part))
 
 
-def favourites(drawn: Keys) -> list[int]:
+def hottest_keys(drawn: Keys) -> list[int]:
     return [index for index, _ in Counter(drawn.draw() for _ in range(20_000)).most_common(3)]
 
 
 def test_every_process_of_a_load_has_the_same_hot_keys() -> None:
-    assert favourites(keys("zipf", 0)) == favourites(keys("zipf", 1))
+    assert hottest_keys(keys("zipf", 0)) == hottest_keys(keys("zipf", 1))
 
 
 def test_the_newest_keys_are_the_hot_ones() -> None:
     drawn = keys("latest")
-    assert favourites(drawn) == [99, 98, 97]
+    assert hottest_keys(drawn) == [99, 98, 97]
     newest = drawn.insert()
-    assert favourites(drawn) == [newest, 99, 98]
+    assert hottest_keys(drawn) == [newest, 99, 98]
 
 
-def test_processes_divide_keys_in_sequence_and_new_ones() -> None:
+def test_processes_get_disjoint_sequential_and_inserted_keys() -> None:
     first, second = keys("sequential", 0), keys("sequential", 1)
     assert [first.draw() for _ in range(50)] == list(range(0, 100, 2))
     assert [second.draw() for _ in range(50)] == list(range(1, 100, 2))
