@@ -1,4 +1,4 @@
-"""Links that delay, over real sockets."""
+"""The proxies that delay traffic between nodes, tested over real sockets."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ DELAY_S = 0.05
 
 @pytest.fixture
 def echo() -> Iterator[int]:
-    """A port that answers what it hears."""
+    """The port of an echo server."""
     server = socket.create_server(("127.0.0.1", 0))
 
     def serve() -> None:
@@ -45,40 +45,40 @@ def links() -> Iterator[Links]:
     found.stop()
 
 
-def ask(port: int, data: bytes) -> tuple[bytes, float]:
-    """The echo, and the seconds until all of it was there."""
+def round_trip(port: int, data: bytes) -> tuple[bytes, float]:
+    """Send `data`, and return the echo and the seconds until its last byte arrived."""
     with socket.create_connection(("127.0.0.1", port)) as connection:
         began = time.monotonic()
         connection.sendall(data)
-        heard = b""
-        while len(heard) < len(data):
-            heard += connection.recv(65_536)
-        return heard, time.monotonic() - began
+        received = b""
+        while len(received) < len(data):
+            received += connection.recv(65_536)
+        return received, time.monotonic() - began
 
 
-def test_what_passes_between_two_nodes_comes_whole_and_late(links: Links, echo: int) -> None:
+def test_data_between_two_nodes_arrives_intact_and_delayed(links: Links, echo: int) -> None:
     links.register(os.getpid(), 1)
     data = os.urandom(3_000_000)
-    heard, seconds = ask(links.before(2, echo), data)
-    assert heard == data
+    received, seconds = round_trip(links.before(2, echo), data)
+    assert received == data
     assert seconds >= 2 * DELAY_S, "once in each direction"
 
 
-def test_who_connects_is_known_by_its_process(links: Links, echo: int) -> None:
-    """This process is node 3, and it is the way from 1 to 2 that is slow."""
+def test_the_source_node_is_identified_by_its_process(links: Links, echo: int) -> None:
+    """This process is node 3, and only the link between nodes 1 and 2 is delayed."""
     links.register(os.getpid(), 3)
     port = links.before(2, echo)
-    assert ask(port, b"x")[0] == b"x"
+    assert round_trip(port, b"x")[0] == b"x"
     with socket.create_connection(("127.0.0.1", port)) as connection:
         assert links.pair(2, connection.getsockname()[1], None) == {2, 3}
-    assert links.pair(2, 1, None) == {2}, "nobody that is known"
+    assert links.pair(2, 1, None) == {2}, "no registered process owns this port"
 
 
-def test_a_client_may_stand_where_a_node_is(links: Links, echo: int) -> None:
-    assert ask(links.between(1, 2, echo), b"x")[1] >= 2 * DELAY_S
+def test_a_client_placed_at_a_node_gets_the_delay_of_that_node(links: Links, echo: int) -> None:
+    assert round_trip(links.between(1, 2, echo), b"x")[1] >= 2 * DELAY_S
 
 
-def test_delays_change_for_connections_that_are_there(links: Links, echo: int) -> None:
+def test_new_delays_apply_to_open_connections(links: Links, echo: int) -> None:
     links.register(os.getpid(), 3)
     with socket.create_connection(("127.0.0.1", links.before(2, echo))) as connection:
         connection.sendall(b"a")
@@ -90,7 +90,7 @@ def test_delays_change_for_connections_that_are_there(links: Links, echo: int) -
         assert time.monotonic() - began >= 2 * DELAY_S
 
 
-def test_a_peer_that_is_not_there_is_a_connection_that_ends(links: Links) -> None:
+def test_an_unreachable_peer_closes_the_connection(links: Links) -> None:
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
         port = links.before(1, not_listening.getsockname()[1])

@@ -56,7 +56,7 @@ def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner)
     assert finding.winner == winner
 
 
-def test_the_summary_names_wins_beyond_the_resolution(results):
+def test_the_summary_lists_only_wins_above_the_measurement_resolution(results):
     add(results, "failure", {"fault": "kill"}, "nobody_ms", [0], [20])
     sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", [0], [500])
     assert verdict.summary(sections) == {
@@ -98,7 +98,7 @@ def test_plots_stay_inside_their_canvas(results, values):
     assert "Raft mode" in "".join(root.itertext())
 
 
-def test_text_stays_text_in_the_page(results):
+def test_the_page_escapes_html(results):
     results.about["systems"]["raft"]["title"] = "<script>"
     results.failures.append({"scenario": "clients", "system": "raft", "repeat": 0, "text": "<script>"})
     html = page.render(results, add(results, "clients", WRITES, "ops_per_s", [1], [2]))
