@@ -156,7 +156,7 @@ def test_a_long_warm_up_runs_once_and_its_cluster_is_reused(run):
 
 
 @pytest.mark.extended
-def test_again_keeps_the_old_records_until_it_replaces_them(run):
+def test_the_again_option_keeps_old_records_until_it_replaces_them(run):
     run(Probe())
     found = run(Probe(), resume=True, again=True, minutes=0.0)
     assert (len(found.records), len(found.skipped)) == (2, 2)

@@ -1,4 +1,4 @@
-"""Systems in short turns: ratios are those of one round each, and the command works on real clusters."""
+"""Interleaved measurements: ratios are computed per round, and the command works on real clusters."""
 
 import sys
 
@@ -9,8 +9,8 @@ from rich.console import Console
 from comparison import side_by_side
 
 
-def test_a_ratio_is_the_median_of_the_rounds_own() -> None:
-    """The second round was ten times slower for both: by the medians alone nobody would be quicker."""
+def test_the_ratio_is_the_median_of_the_per_round_ratios() -> None:
+    """The second round is ten times slower for both systems. The ratio of the medians would hide the 2x speedup."""
     found = {"64": {"etcd": [1000.0, 100.0, 1100.0], "ours": [2000.0, 200.0, 900.0]}}
     console = Console(width=200)
     with console.capture() as capture:
@@ -19,7 +19,7 @@ def test_a_ratio_is_the_median_of_the_rounds_own() -> None:
 
 
 @pytest.mark.slow
-def test_both_modes_and_another_build_are_measured_in_turns() -> None:
+def test_both_modes_and_another_build_are_interleaved() -> None:
     arguments = ["--only", "leaderless,other:raft", "--build", f"other={sys.executable}"]
     result = CliRunner().invoke(
         side_by_side.main, [*arguments, "--ask", "fresh-64", "--rounds", "1", "--seconds", "0.1"]
@@ -28,7 +28,7 @@ def test_both_modes_and_another_build_are_measured_in_turns() -> None:
     assert "other:raft" in result.output
 
 
-def test_what_is_no_build_and_no_system_is_refused() -> None:
+def test_invalid_builds_systems_and_workloads_are_refused() -> None:
     for arguments in (
         ["--build", "other=/nowhere/python"],
         ["--build", "python"],

@@ -1,4 +1,4 @@
-"""The slow disk of the comparison."""
+"""The comparison's simulated slow disk."""
 
 import shutil
 import subprocess
@@ -17,8 +17,8 @@ SLOW_MS = 20
 
 @pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
 @pytest.mark.extended
-def test_it_is_slow_for_our_journal_too(tmp_path: Path) -> None:
-    """An io_uring makes no call that strace could delay, so ours was the only disk that stayed quick."""
+def test_the_slow_disk_delays_the_paxoskv_journal(tmp_path: Path) -> None:
+    """strace cannot delay io_uring operations, so the slow disk must make the journal fall back to fdatasync."""
     found = prepare(tmp_path, 1, free_base_port(1), None)
     serve = [sys.executable, "-m", "paxoskv", "serve", "--config", str(found.path), "--node", "1"]
     with started([*disks.slowed(SLOW_MS), *serve], stderr=subprocess.DEVNULL) as node:

@@ -1,4 +1,4 @@
-"""What each system is started with, and what its load generator is told."""
+"""The command line and configuration of each system and its load generator."""
 
 import dataclasses
 import json
@@ -32,8 +32,8 @@ def prepared(name: str, folders: list[Path], **more: Any) -> System:
     return system
 
 
-class Shifted:
-    """Stands for links: whoever wants to reach a peer is sent ten thousand ports further."""
+class FakeLinks:
+    """A fake `Links` whose proxy port is the peer's port plus 10,000."""
 
     def before(self, number: int, port: int) -> int:
         return port + 10_000
@@ -47,7 +47,7 @@ def option(command: list[str], name: str) -> str:
 
 
 @pytest.mark.parametrize("name", ["leaderless", "raft", "etcd", "zookeeper", "redis"])
-def test_load_generators_of_the_same_options_get_the_same_load(name: str, folders: list[Path]) -> None:
+def test_load_generators_that_take_flags_get_the_same_load(name: str, folders: list[Path]) -> None:
     system = prepared(name, folders)
     command = system.load_command(LOAD, system.numbers())
     for flag, value in {
@@ -67,7 +67,7 @@ def test_load_generators_of_the_same_options_get_the_same_load(name: str, folder
 
 
 def test_only_scans_have_a_length() -> None:
-    """`paxoskv bench` refuses one where nothing scans."""
+    """`paxoskv bench` refuses --scan-length for other operations."""
     assert option(Load(op="scan", scan_length=7).options(), "--scan-length") == "7"
     assert "--scan-length" not in LOAD.options()
 
@@ -95,20 +95,20 @@ def test_load_generators_that_take_json_get_the_same_load(name: str, folders: li
     assert given.items() >= dataclasses.asdict(LOAD).items()
 
 
-def test_filling_is_asked_for_or_refused() -> None:
+def test_keys_are_preloaded_only_if_fill_is_set() -> None:
     assert "--no-load" not in Load(fill=True).options()
     assert "--no-load" in Load().options()
 
 
-def test_one_node_alone_is_asked_where_one_is_named(folders: list[Path]) -> None:
+def test_a_load_on_one_node_gets_only_its_endpoint(folders: list[Path]) -> None:
     system = prepared("etcd", folders)
-    all_of_them = option(system.load_command(LOAD, [1, 2, 3]), "--endpoints").split(",")
-    assert option(system.load_command(LOAD, [2]), "--endpoints") == all_of_them[1]
+    all_endpoints = option(system.load_command(LOAD, [1, 2, 3]), "--endpoints").split(",")
+    assert option(system.load_command(LOAD, [2]), "--endpoints") == all_endpoints[1]
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-def test_paxoskv_takes_the_configuration_that_is_written(mode: str, folders: list[Path]) -> None:
-    system = prepared({"paxos": "leaderless", "raft": "raft"}[mode], folders, links=Shifted())
+def test_paxoskv_accepts_the_generated_configuration(mode: str, folders: list[Path]) -> None:
+    system = prepared({"paxos": "leaderless", "raft": "raft"}[mode], folders, links=FakeLinks())
     command, _ = system.command(2)
     found = config.load(Path(option(command, "--config")))
     assert found.mode == mode
@@ -116,8 +116,8 @@ def test_paxoskv_takes_the_configuration_that_is_written(mode: str, folders: lis
     assert command[-3:] == ["--peer-route", str(found.node(3).peer), f"127.0.0.1:{found.node(3).peer.port + 10_000}"]
 
 
-def test_etcd_announces_its_links_and_waits_as_long_as_they_take(folders: list[Path]) -> None:
-    near, far = prepared("etcd", folders), prepared("etcd", folders, links=Shifted(), round_trip_s=0.2)
+def test_etcd_advertises_proxy_ports_and_scales_timeouts_to_the_round_trip(folders: list[Path]) -> None:
+    near, far = prepared("etcd", folders), prepared("etcd", folders, links=FakeLinks(), round_trip_s=0.2)
     assert not any("election-timeout" in part for part in near.command(1)[0])
     command, _ = far.command(1)
     assert {"--heartbeat-interval=200", "--election-timeout=2000"} <= set(command)
@@ -129,7 +129,7 @@ def test_etcd_announces_its_links_and_waits_as_long_as_they_take(folders: list[P
 
 
 def test_zookeeper_listens_on_its_own_ports_and_reaches_others_through_links(folders: list[Path]) -> None:
-    system = prepared("zookeeper", folders, links=Shifted())
+    system = prepared("zookeeper", folders, links=FakeLinks())
     servers = {}
     for number in (1, 2):
         lines = Path(system.command(number)[0][-1]).read_text().splitlines()
@@ -146,14 +146,14 @@ def test_redis_syncs_every_write(folders: list[Path]) -> None:
     assert (option(command, "--appendonly"), option(command, "--appendfsync")) == ("yes", "always")
 
 
-def test_gryadka_has_a_proposer_for_each_node_only_where_clients_have_a_node_each(folders: list[Path]) -> None:
+def test_gryadka_has_one_proposer_per_node_only_with_route_any(folders: list[Path]) -> None:
     system = prepared("gryadka", folders)
     one = json.loads(system.load_command(Load(), [1, 2, 3])[-1])
     three = json.loads(system.load_command(Load(route="any"), [1, 2, 3])[-1])
     assert (one["proposers"], three["proposers"]) == (1, 3)
 
 
-def test_every_system_says_what_its_answers_are_worth() -> None:
+def test_every_system_describes_its_durability_reads_and_client() -> None:
     for kind in ALL.values():
         assert kind.durability
         assert kind.reads
