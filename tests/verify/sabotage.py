@@ -1,6 +1,6 @@
-"""Does `paxoskv verify` notice clusters that are broken on purpose? `python tests/verify/sabotage.py [SEEDS]`.
+"""Check that `paxoskv verify` detects deliberately broken clusters: `python tests/verify/sabotage.py [SEEDS]`.
 
-Not one of the tests: how soon a live cluster is caught is a matter of luck, and each round takes its time.
+This is not part of the test suite, because detection on a live cluster is nondeterministic and each run is slow.
 """
 
 import json
@@ -20,7 +20,7 @@ MUTANTS = (
 
 
 def verdict(mutant: str, seed: int, out: Path) -> tuple[str, float]:
-    """The verdict of one round on nodes with a mutant, and the seconds it took."""
+    """Run `paxoskv verify` once on nodes with a mutant. Return its verdict and the seconds it took."""
     began = time.monotonic()
     path = os.pathsep.join([str(HERE / "sabotaged"), os.environ.get("PYTHONPATH", "")])
     subprocess.run(

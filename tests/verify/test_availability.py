@@ -17,14 +17,14 @@ def incident(kind: str, node: int, start: float, finish: float | None) -> Incide
     return Incident(kind, "", (node,), BEGAN + start, None if finish is None else BEGAN + finish)
 
 
-def test_clients_of_the_node_and_of_others_are_counted_apart() -> None:
+def test_clients_of_the_faulty_node_are_counted_separately() -> None:
     found = availability(
         [incident("kill", 2, 10, 12)],
         [log(1, 9.9, 10.5, 11, 12.5), log(2, 9.9, 13.4), log(3, *[n / 10 for n in range(200)])],
         BEGAN,
     )["kill"]
     assert found.incidents == 1
-    # From the fault's beginning, or the last success, to the next one, though the fault had ended by then.
+    # A gap runs from the fault's start or the last success to the next success, even one after the fault has ended.
     assert round(found.others_gap_s, 3) == 1.5
     assert round(found.own_gap_s, 3) == 3.4
 

@@ -15,7 +15,7 @@ from paxoskv.tools.verify.run import Plan, Recording, Report
 
 
 class Cluster:
-    """Nodes that can be killed, and come back or do not."""
+    """A fake cluster that records calls. A killed node restarts successfully only if `comes_back` is set."""
 
     def __init__(self, comes_back: bool) -> None:
         self.comes_back = comes_back
@@ -35,24 +35,24 @@ class Cluster:
 
 async def kill_once(comes_back: bool) -> tuple[Nemesis, list[str], list[str]]:
     cluster = Cluster(comes_back)
-    said: list[str] = []
-    adversary = Nemesis([nemesis.KILL], 1, {1: "never dialed"}, cast(LocalCluster, cluster), None, said.append)
+    messages: list[str] = []
+    adversary = Nemesis([nemesis.KILL], 1, {1: "never dialed"}, cast(LocalCluster, cluster), None, messages.append)
     await adversary._run_fault(nemesis.KILL, 0.0)
-    return adversary, said, cluster.calls
+    return adversary, messages, cluster.calls
 
 
 async def test_a_restarted_node_counts_as_healed() -> None:
-    adversary, said, calls = await kill_once(comes_back=True)
+    adversary, messages, calls = await kill_once(comes_back=True)
     assert calls == ["kill", "start", "wait"]
     assert adversary.unmended == []
-    assert said == ["kill node 1"]
+    assert messages == ["kill node 1"]
     assert adversary.incidents[0].finish is not None
 
 
 async def test_a_failed_restart_is_reported_and_the_run_continues() -> None:
-    adversary, said, _ = await kill_once(comes_back=False)
+    adversary, messages, _ = await kill_once(comes_back=False)
     assert adversary.unmended == ["after kill node 1: node 1 is not ready after 60 s"]
-    assert said[1:] == adversary.unmended
+    assert messages[1:] == adversary.unmended
     assert adversary.incidents[0].finish is not None
 
 
@@ -69,7 +69,7 @@ def test_an_unhealed_fault_prevents_the_verdict_ok() -> None:
 
 
 @pytest.mark.parametrize("kind", [nemesis.SLOW_LINK, nemesis.PARTITION])
-async def test_one_node_alone_has_no_links_to_cut(kind: str) -> None:
+async def test_a_single_node_gets_no_link_faults(kind: str) -> None:
     adversary = Nemesis([kind], 1, {1: "never dialed"}, None, {}, lambda text: None)
     await adversary._run_fault(kind, 0.0)
     assert (adversary.incidents, adversary.unmended) == ([], [])

@@ -16,7 +16,7 @@ class Echo:
 
     def __init__(self) -> None:
         self.accepted = 0
-        self.heard = b""
+        self.received = b""
         self.port = 0
 
     async def start(self) -> asyncio.Server:
@@ -28,7 +28,7 @@ class Echo:
         self.accepted += 1
         try:
             while data := await reader.read(65_536):
-                self.heard += data
+                self.received += data
                 writer.write(data)
                 await writer.drain()
         except ConnectionError:
@@ -82,17 +82,17 @@ async def test_a_cut_resets_and_refuses_connections_until_healed(link: LinkProxy
     await reader.readexactly(1)
     link.cut()
     link.cut()
-    assert await ends(reader)
+    assert await is_closed(reader)
     link.heal()
     reader, _ = await connect(link)
-    assert await ends(reader), "another fault holds it cut"
+    assert await is_closed(reader), "the second cut is still in effect"
     link.heal()
     reader, writer = await connect(link)
     writer.write(b"y")
     assert await reader.readexactly(1) == b"y"
 
 
-async def ends(reader: asyncio.StreamReader) -> bool:
+async def is_closed(reader: asyncio.StreamReader) -> bool:
     try:
         return await reader.read(1) == b""
     except ConnectionError:
@@ -108,7 +108,7 @@ async def test_a_stall_holds_data_without_losing_it(link: LinkProxy, echo: Echo,
     await writer.drain()
     for _ in range(50):
         await asyncio.sleep(0)
-    assert echo.heard == b"before"
+    assert echo.received == b"before"
     link.resume()
     assert await reader.readexactly(6) == b"during"
 
@@ -121,7 +121,7 @@ async def test_a_delay_keeps_the_order(link: LinkProxy, connect: Connect) -> Non
     for number in range(20):
         writer.write(b"%02d" % number)
     assert await reader.readexactly(40) == b"".join(b"%02d" % number for number in range(20))
-    # Both ways are delayed; sooner would mean that it was not.
+    # The delay applies in each direction, so a round trip takes at least twice as long.
     assert loop.time() - began >= 0.039
 
 
@@ -133,10 +133,10 @@ async def test_data_sent_before_a_close_arrives_after_a_stall(link: LinkProxy, e
     await writer.wait_closed()
     for _ in range(50):
         await asyncio.sleep(0)
-    assert echo.heard == b""
+    assert echo.received == b""
     link.resume()
     async with asyncio.timeout(20):
-        while echo.heard != b"last words":  # noqa: ASYNC110
+        while echo.received != b"last words":  # noqa: ASYNC110
             await asyncio.sleep(0)
 
 
@@ -157,7 +157,7 @@ async def test_a_lossy_link_breaks_its_connection(link: LinkProxy, connect: Conn
     link.lose(1.0)
     reader, writer = await connect(link)
     writer.write(b"x")
-    assert await ends(reader)
+    assert await is_closed(reader)
     link.lose(-1.0)
     reader, writer = await connect(link)
     writer.write(b"y")
@@ -168,7 +168,7 @@ async def test_an_unreachable_target_closes_only_the_connection(closed_port: int
     proxy = LinkProxy("127.0.0.1", closed_port, random.Random(1))
     await proxy.start()
     reader, _ = await connect(proxy)
-    assert await ends(reader)
+    assert await is_closed(reader)
     await proxy.stop()
 
 

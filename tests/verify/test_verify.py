@@ -52,7 +52,7 @@ def test_the_history_under_all_faults_is_linearizable(tmp_path: Path) -> None:
     )
 
     trace = list(reading.read(tmp_path / "out" / "trace.jsonl"))
-    assert sum(event["e"] == "call" for event in trace) >= summary["operations"] / 2, "some never got to a node"
+    assert sum(event["e"] == "call" for event in trace) >= summary["operations"] / 2, "most calls reach a node"
     texts = {event.get("text") for event in trace if event["e"] == "fault"}
     assert texts >= {fault["text"] for fault in summary["faults"] if fault["kind"] not in ("disk-stall", "clock")}
     assert make_reel(trace).events
@@ -115,12 +115,12 @@ def signalled(out: Path, number: int, when: str) -> str:
     options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(out), "--trace"]
     command = [sys.executable, "-c", _SIGNALLED, str(int(number)), when, *options]
     with started(command, stderr=subprocess.PIPE) as process:
-        _, said = process.communicate(timeout=60)
+        _, stderr_text = process.communicate(timeout=60)
     assert process.returncode == 130
     [node] = config.load(out / run.CLUSTER_NAME / "cluster.toml").nodes.values()
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((node.client.host, node.client.port))
-    return str(said)
+    return str(stderr_text)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_an_interrupted_check_can_be_rerun_from_the_history(tmp_path: Path, numb
 
 @pytest.mark.extended
 def test_a_truncated_history_is_never_left_behind(tmp_path: Path) -> None:
-    """Without the writes that its reads have seen, it would not be linearizable."""
+    """A truncated history could lack writes that its reads observed, and so appear not to be linearizable."""
     assert "paxoskv check" not in signalled(tmp_path / "out", signal.SIGINT, "signal_in(jsonl, 'write', 2)")
     assert not (tmp_path / "out" / run.HISTORY_NAME).exists()
 
@@ -178,7 +178,7 @@ def test_local_cluster_options_are_refused_with_endpoints(option: str, closed_po
     assert f"{option} applies only to a cluster that verify starts" in done.stderr
 
 
-def test_faults_that_need_processes_are_refused_for_a_cluster_that_runs_already(closed_port: int) -> None:
+def test_process_faults_are_refused_for_an_external_cluster(closed_port: int) -> None:
     done = CliRunner().invoke(verify_command, ["--endpoints", f"127.0.0.1:{closed_port}", "--faults", "kill,clock"])
     assert done.exit_code == 2
     assert "cannot be given kill" in done.stderr
@@ -196,7 +196,7 @@ def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_cluster_that_runs_already_can_be_verified_twice_and_its_keys_are_left_alone(tmp_path: Path) -> None:
+def test_an_external_cluster_can_be_verified_twice_and_keeps_its_other_keys(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 3, "--fault-injection") as cluster:
         with paxoskv.sync.connect(cluster.endpoints) as kv:
             version = kv.put("a", "mine")
@@ -211,7 +211,7 @@ def test_a_cluster_that_runs_already_can_be_verified_twice_and_its_keys_are_left
         with paxoskv.sync.connect(cluster.endpoints) as kv:
             assert kv.get("a") == (b"mine", version)
     lines = (tmp_path / "2" / "history.jsonl").read_text().splitlines()
-    assert any("initial" in json.loads(line) for line in lines), "the second round found what the first one left"
+    assert any("initial" in json.loads(line) for line in lines), "the second run sees the first run's keys"
 
 
 @pytest.mark.slow

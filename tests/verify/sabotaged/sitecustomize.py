@@ -1,4 +1,4 @@
-"""On the PYTHONPATH of nodes, this breaks their engine in the way that the environment names."""
+"""When on a node's PYTHONPATH, this applies the mutant that PAXOSKV_TEST_MUTANT names to its engine."""
 
 import os
 import sys
@@ -15,6 +15,6 @@ if (name := os.environ.get("PAXOSKV_TEST_MUTANT")) and "serve" in sys.argv:
         "not is_quorum(batch.group, answers)",
         "False",
     )
-    # Held for as long as the process lives: a generator that nobody holds ends, and mends the engine again.
+    # Keep a reference: if the context manager were garbage collected, its generator would close and undo the mutation.
     BROKEN = planted(next(mutant for mutant in (*PAXOS, LOCAL_READ) if mutant.name == name))
     BROKEN.__enter__()
