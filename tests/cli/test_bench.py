@@ -1,4 +1,4 @@
-"""`paxoskv bench` as people and scripts use it; what it counts is tested in tests/load."""
+"""The options, output and exit codes of `paxoskv bench`. The load generator itself is tested in tests/load."""
 
 import json
 import os
@@ -15,14 +15,14 @@ from harness.processes import started
 from paxoskv import BadRequest
 
 SHORT = ["bench", "--duration", "0.4", "--clients", "16", "--keys", "200"]
-PROMISED = {"ops_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "errors"}
+DOCUMENTED_KEYS = {"ops_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "errors"}
 
 
-def test_json_has_the_promised_keys(paxoskv: Call) -> None:
+def test_json_has_the_documented_keys(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--read-ratio", "0.5", "--warmup", "0.1", "--json")
     assert (result.exit_code, result.stderr) == (0, "")
     found = json.loads(result.stdout)
-    assert found.keys() >= PROMISED
+    assert found.keys() >= DOCUMENTED_KEYS
     assert 0 < found["p50_ms"] <= found["p90_ms"] <= found["p99_ms"] <= found["p999_ms"] <= found["max_ms"]
     assert found["errors"] == {}
     assert found["ops_per_s"] == pytest.approx(found["operations"] / found["duration_s"], rel=0.01)
@@ -30,14 +30,14 @@ def test_json_has_the_promised_keys(paxoskv: Call) -> None:
     assert len(found["coordinators"]) == 3
 
 
-def test_the_timeout_is_that_of_the_environment_as_for_other_commands(paxoskv: Call) -> None:
+def test_the_timeout_is_read_from_the_environment(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, PAXOSKV_TIMEOUT="0")
     assert result.exit_code == 2
     assert "--timeout" in result.stderr
 
 
 @pytest.mark.extended
-def test_people_get_a_table_in_80_columns_and_no_bar_in_a_file(paxoskv: Call) -> None:
+def test_redirected_output_is_an_80_column_table_without_a_progress_bar(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--rate", "500", "--processes", "2")
     assert (result.exit_code, result.stderr) == (0, "")
     for name in ("operations/s", "latency p50 (ms)", "latency p99.9 (ms)", "longest gap (ms)", "errors", "through 127"):
@@ -55,7 +55,7 @@ def test_increments_of_one_key_add_up(paxoskv: Call) -> None:
     assert counter["final"] == counter["acknowledged"] > 0
 
 
-def test_no_process_is_without_a_client(paxoskv: Call) -> None:
+def test_the_process_count_is_capped_at_the_client_count(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--clients", "1", "--processes", "3", "--json")
     assert json.loads(result.stdout)["processes"] == 1
 
@@ -74,7 +74,7 @@ def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "sentence"),
+    ("arguments", "message"),
     [
         (["--scan-length", "5"], "--scan-length applies only to scans; add --op scan"),
         (["--op", "scan", "--read-ratio", "0"], "makes no scan at all"),
@@ -82,10 +82,10 @@ def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
         (["--op", "scan", "--scan-length", "0"], "--scan-length"),
     ],
 )
-def test_scans_that_make_no_sense_are_refused(paxoskv: Call, arguments: list[str], sentence: str) -> None:
+def test_invalid_scan_options_are_refused(paxoskv: Call, arguments: list[str], message: str) -> None:
     result = paxoskv(*SHORT, *arguments)
     assert result.exit_code == 2
-    assert sentence in " ".join(result.stderr.split())
+    assert message in " ".join(result.stderr.split())
 
 
 @pytest.mark.extended
@@ -105,7 +105,7 @@ def test_ctrl_c_prints_what_was_measured_so_far(environment: dict[str, str], pro
             process.send_signal(number)
             output, _ = process.communicate(timeout=60)
         finally:
-            process.kill()  # Or else, if something fails, its ten minutes are waited for.
+            process.kill()  # Otherwise a failing test would wait for the whole ten-minute run.
     assert process.returncode == 0
     found = json.loads(output)
     assert found["operations"] > 100
@@ -113,12 +113,12 @@ def test_ctrl_c_prints_what_was_measured_so_far(environment: dict[str, str], pro
 
 
 def _workers(process: subprocess.Popen[str]) -> list[int]:
-    """Its children that were spawned to make load."""
+    """Return the pids of the process's load workers."""
     children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
     return [int(pid) for pid in children if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
     except FileNotFoundError:
@@ -128,8 +128,8 @@ def _runs(pid: int) -> bool:
 @pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("begun", [False, True])
-def test_a_signal_to_all_its_processes_ends_it_in_order(environment: dict[str, str], number: int, begun: bool) -> None:
-    """As a terminal and `timeout` send it. It killed workers that were still imported, and was taken for a defect."""
+def test_a_signal_to_the_process_group_stops_it_cleanly(environment: dict[str, str], number: int, begun: bool) -> None:
+    """Terminals and `timeout` signal the whole group. Even during worker startup, that must not report a defect."""
     command = [*PROGRAM, "bench", "--duration", "600", "--clients", "4", "--processes", "2", "--no-load"]
     with (
         threaded_nodes(1) as nodes,
@@ -151,7 +151,7 @@ def test_a_signal_to_all_its_processes_ends_it_in_order(environment: dict[str, s
             _, errors = process.communicate(timeout=60)
         finally:
             process.kill()
-    assert process.returncode in ((0,) if begun else (0, 3))  # Perhaps something was measured already.
+    assert process.returncode in ((0,) if begun else (0, 3))  # 3 if nothing was measured yet.
     assert "defect" not in errors
 
 
@@ -168,13 +168,13 @@ def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
         process.wait()
         assert len(workers) == 2
         until = time.monotonic() + 60
-        while any(map(_runs, workers)):
+        while any(map(_is_running, workers)):
             assert time.monotonic() < until
             time.sleep(0.01)
 
 
 @pytest.mark.extended
-def test_a_load_of_which_nothing_succeeds_exits_with_3() -> None:
+def test_a_run_without_a_successful_operation_exits_with_3() -> None:
     def overloaded(node: FakeNode) -> None:
         node.refuse_with = 17
 
@@ -189,14 +189,14 @@ def test_a_load_of_which_nothing_succeeds_exits_with_3() -> None:
 
 
 @pytest.mark.extended
-def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
-    """A node that acknowledges increments and makes none."""
+def test_a_counter_mismatch_is_reported_and_exits_with_3() -> None:
+    """The node acknowledges increments without applying them."""
 
-    def lie(node: FakeNode) -> None:
+    def drop_increments(node: FakeNode) -> None:
         node.answer_as = lambda identifier: (identifier, 0, b"0" if node.seen[-1].kind == 0 else 1, 1)
 
     with threaded_nodes(1) as nodes:
-        nodes.do(lie)
+        nodes.do(drop_increments)
         command = [*PROGRAM, *SHORT, "--op", "incr", "--distribution", "one-key", "--no-load", "--endpoints"]
         with started([*command, nodes.endpoints], stdout=subprocess.PIPE) as process:
             nodes.until(lambda node: any(request.kind == 0 for request in node.seen))
@@ -206,7 +206,7 @@ def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
 
 
 @pytest.mark.extended
-def test_a_counter_that_cannot_be_read_is_not_called_wrong() -> None:
+def test_an_unreadable_counter_is_not_reported_as_wrong() -> None:
     with threaded_nodes(1) as nodes:
         nodes.do(lambda node: setattr(node, "refuse_with", BadRequest.status))
         options = ["--op", "incr", "--distribution", "one-key", "--no-load", "--json", "--endpoints", nodes.endpoints]
