@@ -1,1 +1,1 @@
-"""Micro-benchmarks: what each layer costs by itself. See README.md beside this file."""
+"""Micro-benchmarks: the cost of each layer in isolation. See README.md in this directory."""

@@ -1,12 +1,14 @@
-"""The Redis door under redis-benchmark: one node of three, all three at once, and a Redis of one node beside them.
+"""Run redis-benchmark against one node of a three-node cluster, against all three, and against a single Redis.
 
 python -m bench.redis_door [--quick] [--mode paxos|raft] [--compiled] [--own-keys] [--etcd] [--json out.json]
 
-Requests a second, and microseconds of CPU of all servers for one command, which a busy machine bends less. Redis
-answers a SET when it is on one disk (appendfsync always), a node of ours when it is on two of three. redis-benchmark
-gives up at the first error that it is answered; such a run is made again, and the errors are shown. With `--etcd` three
-nodes of etcd are loaded by as many clients just before each run, and each figure says how many times theirs it is: puts
-for SET, linearizable gets for GET. That takes what `make compare` installs.
+Reports requests per second, and the CPU microseconds of all servers per command, which is less sensitive to other load
+on the machine. Redis acknowledges a SET once it is on one disk (appendfsync always), paxoskv once it is on two of
+three. redis-benchmark exits at the first error reply, so such a run is repeated and its errors are reported.
+
+With `--etcd`, a three-node etcd cluster is measured with the same number of clients just before each run, and
+throughput is also shown as a ratio to etcd's: puts for SET, linearizable gets for GET. This needs the programs that
+`make compare` installs.
 """
 
 import contextlib
@@ -43,13 +45,13 @@ _VALUE_BYTES: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Servers under load: where their clients connect, and their processes, of which some may have no clients."""
+    """The servers under load. `pids` lists all server processes, including those that no client connects to."""
 
     name: str
     ports: Sequence[int]
     pids: Sequence[int]
     own_keys: bool = False
-    """Each port gets a part of the keys. None changes hands: the most that a cheaper way to take keys could give."""
+    """Whether each port gets its own keys. No key changes owner, which bounds the gain from cheaper takeovers."""
 
 
 @contextlib.contextmanager
@@ -68,7 +70,7 @@ def _running(system: System, folder: Path, install: bool = True) -> Iterator[lis
 
 
 @contextlib.contextmanager
-def _ours(system: Leaderless | Raft, name: str, folder: Path, own_keys: bool) -> Iterator[list[Target]]:
+def _paxoskv(system: Leaderless | Raft, name: str, folder: Path, own_keys: bool) -> Iterator[list[Target]]:
     with _running(system, folder) as pids:
         ports = [int(address.rpartition(":")[2]) for address in system.endpoints(system.numbers()).split(",")]
         targets = [Target(f"{name}, one node of three", ports[:1], pids), Target(f"{name}, three at once", ports, pids)]
@@ -79,7 +81,7 @@ def _ours(system: Leaderless | Raft, name: str, folder: Path, own_keys: bool) ->
 
 @contextlib.contextmanager
 def _real_redis(folder: Path) -> Iterator[Target]:
-    _needed("redis-server")
+    _require_program("redis-server")
     system = Redis()
     # Installing would also build the Go load generator, which this benchmark does not use.
     with _running(system, folder, install=False) as pids:
@@ -88,14 +90,14 @@ def _real_redis(folder: Path) -> Iterator[Target]:
 
 @contextlib.contextmanager
 def _etcd(folder: Path, clients: int) -> Iterator[Callable[[str], float]]:
-    """What measures its operations a second, like those of "set" or "get"."""
+    """Run etcd, and yield a function that measures its operations per second for the test "set" or "get"."""
     system = Etcd()
     with _running(system, folder):
         system.drive(Load(seconds=1.0, fill=True))
         yield lambda test: float(system.drive(Load(clients, read_ratio=float(test == "get")))["ops_per_s"])
 
 
-def _needed(program: str) -> str:
+def _require_program(program: str) -> str:
     found = shutil.which(program)
     if found is None:
         raise click.ClickException(f"{program} is not installed; on Debian: apt-get install redis-server redis-tools")
@@ -107,22 +109,24 @@ def _cpu_s(pids: Sequence[int]) -> float:
     return sum(usage(pid).cpu_s for pid in pids)
 
 
-def _errors(ports: Sequence[int]) -> int:
-    """How many errors the servers have answered so far."""
+def _count_error_replies(ports: Sequence[int]) -> int:
+    """Return the number of error replies that the servers have sent so far."""
     errors = 0
     for port in ports:
         with socket.create_connection(("127.0.0.1", port)) as client:
             client.sendall(b"INFO stats\r\nQUIT\r\n")
-            said = b"".join(iter(lambda: client.recv(65536), b""))
-        errors += int(said.partition(b"total_error_replies:")[2].split(maxsplit=1)[0])
+            reply = b"".join(iter(lambda: client.recv(65536), b""))
+        errors += int(reply.partition(b"total_error_replies:")[2].split(maxsplit=1)[0])
     return errors
 
 
 def measure(target: Target, test: str, clients: int, pipeline: int, requests: int) -> dict[str, float]:
-    """One run; the clients and requests are divided over the ports. All figures, or `errors` alone if each attempt
-    ended in one."""
+    """Measure one run, dividing the clients and requests among the ports.
+
+    Return all metrics, or only `errors` if every attempt failed.
+    """
     share = len(target.ports)
-    errors = _errors(target.ports)
+    errors = _count_error_replies(target.ports)
     for _ in range(_ATTEMPTS_MAX):
         before = _cpu_s(target.pids)
         rows, outputs = _attempt(target, test, -(-clients // share), pipeline, requests // share)
@@ -133,19 +137,19 @@ def measure(target: Target, test: str, clients: int, pipeline: int, requests: in
                 "p50_ms": max(float(row[4]) for row in rows),
                 "p99_ms": max(float(row[6]) for row in rows),
                 "cpu_us": cpu_s * 1e6 / (requests // share * share),
-                "errors": _errors(target.ports) - errors,
+                "errors": _count_error_replies(target.ports) - errors,
             }
         click.echo(f"redis-benchmark -t {test} against {target.name} says: {' '.join(outputs)}", err=True)
-        if _errors(target.ports) == errors:
+        if _count_error_replies(target.ports) == errors:
             raise click.ClickException("redis-benchmark fails, though no server has answered an error")
-    return {"errors": _errors(target.ports) - errors}
+    return {"errors": _count_error_replies(target.ports) - errors}
 
 
-def _commands(target: Target, index: int, test: str) -> list[str]:
-    """The last arguments of the redis-benchmark at the target's port of that index."""
+def _workload_arguments(target: Target, index: int, test: str) -> list[str]:
+    """Return the workload arguments of the redis-benchmark that connects to `target.ports[index]`."""
     if not target.own_keys:
         return ["-t", test, "-r", str(_KEYS), "-d", str(_VALUE_BYTES)]
-    key = f"{index:03}:__rand_int__"  # As long as those of `-t`.
+    key = f"{index:03}:__rand_int__"  # The same length as the keys that `-t` generates.
     value = ["x" * _VALUE_BYTES] if test == "set" else []
     return ["-r", str(_KEYS // len(target.ports)), test.upper(), key, *value]
 
@@ -157,9 +161,9 @@ def _attempt(
     runs = [
         subprocess.Popen(
             [
-                *(_needed("redis-benchmark"), "-p", str(port), "--csv"),
+                *(_require_program("redis-benchmark"), "-p", str(port), "--csv"),
                 *("-c", str(clients), "-n", str(requests), "-P", str(pipeline)),
-                *_commands(target, index, test),
+                *_workload_arguments(target, index, test),
             ],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -175,21 +179,23 @@ def _attempt(
 def run(
     targets: Sequence[Target], clients: int, requests: int, rounds: int, etcd: Callable[[str], float] | None = None
 ) -> dict[str, dict[str, dict[str, float]]]:
-    """Medians, and all errors, by target, then by test and depth of the pipeline. In turns, so that a slow spell meets
-    all."""
+    """Return the medians and the total errors, by target and then by test and pipeline depth.
+
+    Each round measures every target, so that a temporary slowdown of the machine affects them all.
+    """
     tests = [(test, pipeline) for pipeline in (1, 16) for test in ("set", "get")]
     found: dict[tuple[str, str], list[dict[str, float]]] = {}
     for each in range(rounds):
         for target in targets:
-            # So that keys exist, and are in the hands of the nodes that are asked from here on: those of one node alone
-            # have nobody to take them, those of three are fought over in each run.
+            # Create the keys and move their ownership to this target's nodes. A single node then keeps them, while
+            # three nodes contend for them in every run.
             measure(target, "set", clients, 16, requests)
             for test, pipeline in tests:
                 click.echo(f"round {each + 1} of {rounds}: {test} -P {pipeline}, {target.name}", err=True)
-                theirs = None if etcd is None else etcd(test)
+                etcd_per_s = None if etcd is None else etcd(test)
                 figures = measure(target, test, clients, pipeline, requests * (4 if pipeline > 1 else 1))
-                if theirs and "requests_per_s" in figures:
-                    figures |= {"etcd_per_s": theirs, "times_etcd": figures["requests_per_s"] / theirs}
+                if etcd_per_s and "requests_per_s" in figures:
+                    figures |= {"etcd_per_s": etcd_per_s, "times_etcd": figures["requests_per_s"] / etcd_per_s}
                 found.setdefault((target.name, f"{test} -P {pipeline}"), []).append(figures)
     medians: dict[str, dict[str, dict[str, float]]] = {}
     for (name, what), runs in found.items():
@@ -202,7 +208,7 @@ def run(
 
 
 def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]]) -> None:
-    """Print all that was measured."""
+    """Print one table per metric."""
     columns = list(next(iter(figures.values())))
     console = Console(width=120, highlight=False)
     for title, name, digits in (
@@ -240,13 +246,13 @@ def main(
     requests, rounds = (3_000, 1) if quick else (100_000, rounds)
     with tempfile.TemporaryDirectory() as scratch, contextlib.ExitStack() as stack:
         folder = Path(scratch)
-        targets = stack.enter_context(_ours(Raft() if mode == "raft" else Leaderless(), "paxoskv", folder, own_keys))
+        targets = stack.enter_context(_paxoskv(Raft() if mode == "raft" else Leaderless(), "paxoskv", folder, own_keys))
         if compiled:
             system = CompiledRaft() if mode == "raft" else CompiledLeaderless()
-            targets += stack.enter_context(_ours(system, "compiled", folder, own_keys))
+            targets += stack.enter_context(_paxoskv(system, "compiled", folder, own_keys))
         targets.append(stack.enter_context(_real_redis(folder)))
-        rival = stack.enter_context(_etcd(folder, clients)) if etcd else None
-        figures: dict[str, Any] = run(targets, clients, requests, rounds, rival)
+        measure_etcd = stack.enter_context(_etcd(folder, clients)) if etcd else None
+        figures: dict[str, Any] = run(targets, clients, requests, rounds, measure_etcd)
     show(figures)
     if path is not None:
         path.write_text(json.dumps(figures, indent=1))

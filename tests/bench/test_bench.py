@@ -115,7 +115,7 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
     reason="redis-server or redis-benchmark is not installed; on Debian: apt-get install redis-server redis-tools",
 )
 @pytest.mark.slow
-def test_the_redis_api_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
+def test_the_redis_api_is_compared_with_a_real_redis(tmp_path: Path) -> None:
     path = tmp_path / "figures.json"
     printed = run("bench.redis_door", "--quick", "--clients", "32", "--own-keys", "--json", str(path))
     written = json.loads(path.read_text())
