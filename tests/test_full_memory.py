@@ -1,4 +1,4 @@
-"""A node whose journal works and whose checkpoints do not: its memory is bounded, and the others do without it."""
+"""A node whose journal works but whose checkpoints stall: its memory stays bounded, and the other nodes carry on."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from paxoskv.core.operations import GET, OK, PUT, Operation
 VALUE = bytes(1000)
 
 
-def with_little_memory(cluster: Any, *numbers: int) -> None:
+def limit_memory(cluster: Any, *numbers: int) -> None:
     for number in numbers:
         cluster.engine(number).records.cache_bytes = 5000
         cluster.engine(number).context.capacity = Capacity(excess_bytes=10_000)
@@ -22,7 +22,7 @@ def put(number: int) -> Operation:
     return Operation(PUT, b"%d" % number, VALUE, deadline=1e9)
 
 
-def three(mode: str) -> Any:
+def three_node_cluster(mode: str) -> Any:
     if mode == "paxos":
         return paxos.Cluster(3)
     cluster = raft.Cluster(3)
@@ -32,9 +32,9 @@ def three(mode: str) -> Any:
 
 @pytest.mark.parametrize(("mode", "through"), [("paxos", 1), ("paxos", 3), ("raft", 1)])
 @pytest.mark.slow
-def test_it_takes_nothing_more_and_votes_again_after_a_checkpoint(mode: str, through: int) -> None:
-    cluster = three(mode)
-    with_little_memory(cluster, 3)
+def test_a_full_node_stops_accepting_writes_and_votes_again_after_a_checkpoint(mode: str, through: int) -> None:
+    cluster = three_node_cluster(mode)
+    limit_memory(cluster, 3)
     for number in range(30):
         assert cluster.run(through, put(number)).status == OK
     status = cluster.engine(3).status()
@@ -50,7 +50,7 @@ def test_it_takes_nothing_more_and_votes_again_after_a_checkpoint(mode: str, thr
 
 
 def fill(cluster: raft.Cluster, through: int) -> None:
-    """With more than there is room for."""
+    """Submit more writes than fit in the leader's memory."""
     for number in range(30):
         cluster.submit(through, last := put(number))
         cluster.exchange(*cluster.nodes)
@@ -58,11 +58,11 @@ def fill(cluster: raft.Cluster, through: int) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "full"), [(3, (1,)), (5, (1, 5))])
-def test_a_leader_hands_over_to_who_has_room(nodes: int, full: tuple[int, ...]) -> None:
-    """Also where its checkpoints crawl on. And it asked the same one for ever, who had none either."""
+def test_a_full_leader_transfers_leadership_to_a_node_with_free_memory(nodes: int, full: tuple[int, ...]) -> None:
+    """It must do so even if its checkpoints make slow progress, and try another follower if the first is full too."""
     cluster = raft.Cluster(nodes)
     cluster.elect(1)
-    with_little_memory(cluster, *full)
+    limit_memory(cluster, *full)
     fill(cluster, nodes)
     for _ in range(4):
         cluster.engine(1).flushed([])
@@ -71,9 +71,9 @@ def test_a_leader_hands_over_to_who_has_room(nodes: int, full: tuple[int, ...]) 
     assert cluster.run(2, put(30)).status == OK
 
 
-def test_a_log_cluster_without_any_room_still_reads() -> None:
-    cluster = three("raft")
-    with_little_memory(cluster, 1, 2, 3)
+def test_a_raft_cluster_serves_reads_when_every_node_is_full() -> None:
+    cluster = three_node_cluster("raft")
+    limit_memory(cluster, 1, 2, 3)
     for number in range(16):
         cluster.submit(1, put(number))
     cluster.settle(10.0)
@@ -82,20 +82,20 @@ def test_a_log_cluster_without_any_room_still_reads() -> None:
         assert cluster.run(number, Operation(GET, b"15", deadline=1e9)).value == VALUE
 
 
-def test_a_follower_whose_checkpoints_are_stuck_sends_its_clients_away() -> None:
-    cluster = three("raft")
-    with_little_memory(cluster, 3)
+def test_a_follower_whose_checkpoints_are_stuck_refuses_requests() -> None:
+    cluster = three_node_cluster("raft")
+    limit_memory(cluster, 3)
     for number in range(30):
         cluster.run(1, put(number))
     cluster.settle(6.0)
-    cluster.submit(3, asked := put(30))
-    assert b"disk hangs" in cluster.result(asked).value
+    cluster.submit(3, operation := put(30))
+    assert b"disk hangs" in cluster.result(operation).value
 
 
 @pytest.mark.parametrize("full", [(2,), (3,), (2, 3)])
-def test_a_term_is_opened_without_any_room(full: tuple[int, ...]) -> None:
-    """Nothing is read before the entry is committed that opens it, and that was not proposed, or not taken."""
-    cluster = three("raft")
+def test_full_nodes_commit_the_first_entry_of_a_new_term(full: tuple[int, ...]) -> None:
+    """Reads wait for the term's first entry to commit, so full nodes must still propose and accept that entry."""
+    cluster = three_node_cluster("raft")
     for number in range(30):
         cluster.run(1, put(number))
     cluster.settle(1.0)

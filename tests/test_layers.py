@@ -87,7 +87,7 @@ def module_of(path: Path) -> str:
     return ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts)
 
 
-def running(tree: ast.AST) -> list[ast.AST]:
+def runtime_nodes(tree: ast.AST) -> list[ast.AST]:
     """Return the AST nodes outside TYPE_CHECKING blocks."""
     typing_only = {
         id(inner)
@@ -102,7 +102,7 @@ def running(tree: ast.AST) -> list[ast.AST]:
 def imports(path: Path) -> set[str]:
     """Modules that a file imports at run time, by their full names."""
     found: set[str] = set()
-    for node in running(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in runtime_nodes(ast.parse(path.read_text(encoding="utf-8"))):
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -112,18 +112,18 @@ def imports(path: Path) -> set[str]:
     return found
 
 
-def reached(source: str) -> set[str]:
+def impure_uses(source: str) -> set[str]:
     """Return the clocks, global randomness and I/O that the source uses directly."""
-    nodes = running(ast.parse(source))
+    nodes = runtime_nodes(ast.parse(source))
     found: set[str] = set()
-    partly: dict[str, str] = {}
+    restricted: dict[str, str] = {}
     """Modules with some harmless names, by their local alias."""
     for node in nodes:
         if isinstance(node, ast.Import):
             for alias in node.names:
                 name = alias.name.split(".")[0]
                 if name in HARMLESS_NAMES:
-                    partly[alias.asname or name] = name
+                    restricted[alias.asname or name] = name
                 elif name not in HARMLESS and name != "paxoskv":
                     found.add(alias.name)
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -137,11 +137,11 @@ def reached(source: str) -> set[str]:
             found.add("a generator without a seed")
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node.id in IMPURE_BUILTINS:
             found.add(node.id)
-        elif isinstance(node, ast.Name) and node.id in partly:
+        elif isinstance(node, ast.Name) and node.id in restricted:
             # Without an attribute this is the module itself, which could be passed on as a generator.
             attribute = attributes.get(id(node), "")
-            if attribute not in HARMLESS_NAMES[partly[node.id]]:
-                found.add(f"{partly[node.id]}.{attribute}")
+            if attribute not in HARMLESS_NAMES[restricted[node.id]]:
+                found.add(f"{restricted[node.id]}.{attribute}")
     return found
 
 
@@ -160,7 +160,7 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
     paths = sorted((PACKAGE / package).rglob("*.py"))
     assert paths
     for path in paths:
-        assert not reached(path.read_text(encoding="utf-8")), path
+        assert not impure_uses(path.read_text(encoding="utf-8")), path
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
         "from time import monotonic",
         "import datetime as d",
         "def later():\n    import time",
-        # Chance.
+        # Randomness.
         "import random\nrandom.random()",
         "import random\nrandom.choice([1])",
         "import random\nrandom.seed(1)",
@@ -187,7 +187,7 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
         "import uuid",
         "hash(b'k')",
         "sorted(nodes, key=id)",
-        # Files, processes, people.
+        # Files, processes and the terminal.
         "open('x')",
         "with open('x') as file:\n    pass",
         "print('x')",
@@ -217,7 +217,7 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
         "import multiprocessing",
         "import concurrent.futures",
         "import ctypes",
-        # Ways around.
+        # Dynamic imports and code.
         "__import__('time')",
         "import importlib",
         "import builtins",
@@ -226,7 +226,7 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
     ],
 )
 def test_the_scan_finds_clocks_randomness_and_io(source: str) -> None:
-    assert reached(source)
+    assert impure_uses(source)
 
 
 @pytest.mark.parametrize(
@@ -243,7 +243,7 @@ def test_the_scan_finds_clocks_randomness_and_io(source: str) -> None:
     ],
 )
 def test_the_scan_accepts_deterministic_code(source: str) -> None:
-    assert not reached(source)
+    assert not impure_uses(source)
 
 
 def test_nothing_imports_the_commands() -> None:
@@ -253,23 +253,23 @@ def test_nothing_imports_the_commands() -> None:
 
 
 def test_every_package_is_assigned_to_a_layer() -> None:
-    there = {path.name for path in PACKAGE.iterdir() if path.is_dir() and (path / "__init__.py").exists()}
-    assert there - {"cli", "__pycache__"} <= set(ALLOWED)
+    packages = {path.name for path in PACKAGE.iterdir() if path.is_dir() and (path / "__init__.py").exists()}
+    assert packages - {"cli", "__pycache__"} <= set(ALLOWED)
 
 
 def test_compiled_code_never_awaits_while_handling_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
-    """mypyc 2.5 leaves that exception behind as the thread's, and another task raises it."""
+    """mypyc 2.5 leaves it set as the thread's current exception during the await, so another task may raise it."""
     monkeypatch.chdir(PACKAGE.parent)
     monkeypatch.delenv("PAXOSKV_COMPILE", raising=False)
     monkeypatch.setitem(sys.modules, "setuptools", SimpleNamespace(setup=lambda: None))
     build = runpy.run_path("setup.py")
     names = [name for paths in build["GROUPS"].values() for name in build["sources"](paths)]
     assert "paxoskv/server/node.py" in names
-    assert [name for name in names if awaits_with_an_exception(Path(name).read_text())] == []
-    assert awaits_with_an_exception("async def f():\n try: pass\n finally: await f()")
+    assert [name for name in names if awaits_in_except_or_finally(Path(name).read_text())] == []
+    assert awaits_in_except_or_finally("async def f():\n try: pass\n finally: await f()")
 
 
-def awaits_with_an_exception(source: str) -> bool:
+def awaits_in_except_or_finally(source: str) -> bool:
     tries = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Try)]
     parts = [part for node in tries for part in (*node.handlers, *node.finalbody)]
     return any(isinstance(node, ast.Await) for part in parts for node in ast.walk(part))
