@@ -141,7 +141,7 @@ def measure(target: Target, test: str, clients: int, pipeline: int, requests: in
             }
         click.echo(f"redis-benchmark -t {test} against {target.name} says: {' '.join(outputs)}", err=True)
         if _count_error_replies(target.ports) == errors:
-            raise click.ClickException("redis-benchmark fails, though no server has answered an error")
+            raise click.ClickException("redis-benchmark failed, although no server reported an error")
     return {"errors": _count_error_replies(target.ports) - errors}
 
 
@@ -213,10 +213,10 @@ def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]]) -> None:
     console = Console(width=120, highlight=False)
     for title, name, digits in (
         ("Requests a second", "requests_per_s", 0),
-        ("CPU of all servers, us a command", "cpu_us", 1),
+        ("Server CPU per command (us)", "cpu_us", 1),
         ("p50, ms", "p50_ms", 2),
         ("p99, ms", "p99_ms", 2),
-        ("Errors answered, in all rounds", "errors", 0),
+        ("Error replies in all rounds", "errors", 0),
     ):
         table = Table(title=title, box=box.SIMPLE_HEAD, title_justify="left")
         table.add_column("")
@@ -232,14 +232,14 @@ def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]]) -> None:
 
 
 @click.command(help=__doc__.splitlines()[0])
-@click.option("--quick", is_flag=True, help="Few requests, once: to see that it works.")
+@click.option("--quick", is_flag=True, help="Run one short round as a smoke test.")
 @click.option("--mode", type=click.Choice(["paxos", "raft"]), default="paxos", show_default=True)
-@click.option("--clients", default=256, show_default=True, help="Connections, of all redis-benchmarks together.")
-@click.option("--rounds", default=3, show_default=True, help="How often everything is measured.")
-@click.option("--compiled", is_flag=True, help="Measure what `make compiled` builds, too.")
-@click.option("--own-keys", is_flag=True, help="Measure three nodes that each have a third of the keys, too.")
-@click.option("--etcd", is_flag=True, help="Measure etcd in turns, and say how many times as many.")
-@click.option("--json", "path", type=click.Path(path_type=Path), help="Write the figures to this file, too.")
+@click.option("--clients", default=256, show_default=True, help="Total number of connections.")
+@click.option("--rounds", default=3, show_default=True, help="Number of interleaved rounds.")
+@click.option("--compiled", is_flag=True, help="Also measure the build from `make compiled`.")
+@click.option("--own-keys", is_flag=True, help="Also measure three nodes with separate keys for each.")
+@click.option("--etcd", is_flag=True, help="Also measure etcd, and show the ratios to it.")
+@click.option("--json", "path", type=click.Path(path_type=Path), help="Also write the results to this file.")
 def main(
     quick: bool, mode: str, clients: int, rounds: int, compiled: bool, own_keys: bool, etcd: bool, path: Path | None
 ) -> None:
