@@ -58,8 +58,8 @@ GROUPS = {
     ],
 }
 # numbers.py has a 16,384-bit constant that mypyc would inline into C. errors.py uses tuple assignment in class bodies,
-# which mypyc does not support. No server runs reference.py. The others define msgspec classes, which need their
-# annotations at run time.
+# which mypyc does not support. No server runs reference.py, and the time of scripts is spent in Lua. The others define
+# classes that msgspec decodes, which need their annotations at run time.
 INTERPRETED = {
     "paxoskv/core/cluster/id_agreement.py",
     "paxoskv/core/cluster/layout.py",
@@ -69,20 +69,24 @@ INTERPRETED = {
     "paxoskv/core/errors.py",
     "paxoskv/core/message.py",
     "paxoskv/core/results.py",
+    "paxoskv/core/watch",
     "paxoskv/paxos/messages.py",
     "paxoskv/paxos/reference.py",
     "paxoskv/raft/messages.py",
     "paxoskv/server/redis/atomic/messages.py",
     "paxoskv/server/redis/atomic/process.py",
+    "paxoskv/server/redis/scripting",
 }
 
 
 def sources(paths: list[str]) -> list[str]:
     """Return the modules to compile under these paths, including subpackages."""
-    found: list[str] = []
+    found: list[Path] = []
     for path in map(Path, paths):
-        found += sorted(map(str, path.rglob("*.py"))) if path.is_dir() else [str(path)]
-    return [name for name in found if name not in INTERPRETED and not name.endswith("__init__.py")]
+        found += sorted(path.rglob("*.py"), key=str) if path.is_dir() else [path]
+    return [
+        str(path) for path in found if path.name != "__init__.py" and not any(map(path.is_relative_to, INTERPRETED))
+    ]
 
 
 # pip also runs this file twice for metadata. Skip the slow mypyc analysis in those runs.
