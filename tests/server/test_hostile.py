@@ -57,7 +57,9 @@ async def test_scans_over_the_connection_limit_are_refused(
 ) -> None:
     address = cluster.config.node(1).client
     reader, writer = await asyncio.open_connection(address.host, address.port)
-    scans = [framing.pack((client.SCAN, number, b"", None, None, False, 5000, None)) for number in range(1000)]
+    # An unused range: the tombstones that other tests leave in the shared cluster would make the scans time out.
+    start, end = b"unused/a", b"unused/b"
+    scans = [framing.pack((client.SCAN, number, start, end, None, False, 30_000, None)) for number in range(1000)]
     writer.write(b"".join(scans))
     statuses: dict[int, int] = {}
     while len(statuses) < 1000:
