@@ -11,7 +11,7 @@ from typing import Final
 from paxoskv.sim.system.disk import CHANNELS
 from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
-from paxoskv.sim.system.nodes import Cluster, Server
+from paxoskv.sim.system.nodes import INJECTED_FAILURE, Cluster, Server
 
 # Node log events after which a fault is targeted, because random faults rarely hit the steps that follow.
 _AMBUSHED_EVENTS: Final = ("admitted", "cluster map", "joined", "removed", "stopping", "cluster state stored")
@@ -223,7 +223,7 @@ class Nemesis:
         """Fail a node's next write, which ends its process."""
         server = self._pick(rng)
         if server.node is not None and (storage := server.drive.database.user) is not None:
-            storage.fail(OSError(errno.EIO, "injected failure"))
+            storage.fail(OSError(errno.EIO, INJECTED_FAILURE))
             await asyncio.sleep(seconds)
             server.start()
 

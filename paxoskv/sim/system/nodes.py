@@ -25,6 +25,8 @@ from paxoskv.sim.system.loop import Host, ProcessLoop
 from paxoskv.sim.system.world import World, new_client
 from paxoskv.storage.contract import Storage
 
+INJECTED_FAILURE: Final = "injected failure"
+"""The text of a disk error that the simulator causes. A node is right to exit on it."""
 CLIENT_PORT: Final = 7400
 PEER_PORT: Final = 7500
 _DATA: Final = "data"
@@ -167,7 +169,8 @@ class _NodeLog(Log):
         world.marks[event] += 1
         if world.is_logging:
             world.log(name, format_fields({"event": event, **fields}))
-        if event in ("call failed", "storage failed, the process ends"):
+        is_injected = INJECTED_FAILURE in str(fields.get("error"))
+        if event == "call failed" or (event == "storage failed, the process ends" and not is_injected):
             world.fail("exception", f"{name}: {event}: {fields.get('traceback') or fields['error']}")
         if event == "cluster map" and (node := self._server.node) is not None:
             self._cluster.record_map(node.context.cluster_map)

@@ -30,6 +30,13 @@ def test_a_run_passes_and_answers_calls(mode):
     assert summary["outcomes"]["ok"] > 50
 
 
+@pytest.mark.extended
+def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure():
+    report = simulate(draw(1131, "raft"))
+    assert report.failure is None
+    assert report.marks["storage failed, the process ends"], "the seed no longer reaches this exit; find another"
+
+
 @pytest.mark.slow
 @both_modes
 def test_random_seeds_pass_and_reach_every_rare_branch(mode):
