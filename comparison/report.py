@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from comparison import extrapolation
-from comparison.scenarios import ALL
+from comparison.scenarios import BY_NAME
 from paxoskv.tools.compare.report import content, svg, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import format_number
@@ -41,7 +41,7 @@ def write(results: Results, source: Path, folder: Path) -> list[Path]:
 
 def render(results: Results, source: Path) -> dict[str, str]:
     """Return the text of README.md and of each plot, by file name."""
-    sections = content.sections(results, ALL.values())
+    sections = content.sections(results, BY_NAME.values())
     parts = [
         "# paxoskv compared with other systems",
         *[f"> {' '.join(each.split())}" for each in content.problems(results)],

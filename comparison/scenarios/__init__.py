@@ -7,6 +7,7 @@ from comparison.scenarios.hung_disk import FailureWithHungDisk
 from comparison.scenarios.open_loop import Jitter, OfferedLoad
 from comparison.scenarios.recovery import Recovery
 from comparison.scenarios.slow_replica import SlowReplica
+from comparison.scenarios.workloads import Workloads
 from comparison.scenarios.ycsb import Ycsb
 from paxoskv.tools.compare import scenarios
 
@@ -14,3 +15,6 @@ ALL: Final = scenarios.ALL | {
     each.name: each
     for each in (FailureWithHungDisk(), Ycsb(), OfferedLoad(), Jitter(), SlowReplica(), Bytes(), Recovery())
 }
+"""The scenarios of the published report."""
+BY_NAME: Final = ALL | {Workloads.name: Workloads()}
+"""Also those that run only on request."""

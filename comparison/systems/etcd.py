@@ -1,4 +1,4 @@
-"""Debian's etcd, driven by its own Go client."""
+"""The etcd on PATH, or else Debian's, driven by its own Go client."""
 
 import json
 import platform

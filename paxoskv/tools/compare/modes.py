@@ -52,6 +52,8 @@ class Mode(System):
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         command = [*self.program, "serve", "--config", str(self._config), "--node", str(number), *self._options]
+        if self.layout.cache_bytes:
+            command += ["--cache-bytes", self.layout.cache_bytes]
         for peer, port in enumerate(self._peers, 1):
             if self.layout.links is not None and peer != number:
                 relay = self.layout.links.between(number, peer, port)

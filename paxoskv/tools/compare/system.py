@@ -19,7 +19,7 @@ _READY_S_MAX: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The directories and network of one cluster."""
+    """The directories, network and memory of one cluster."""
 
     folders: Sequence[Path]
     """An empty directory for each node. They have the same parent."""
@@ -29,6 +29,8 @@ class Layout:
     """Proxies that delay peer traffic."""
     round_trip_s: float = 0.0
     """The longest round trip, for systems whose timeouts must be set to match."""
+    cache_bytes: str = ""
+    """paxoskv's `--cache-bytes`, or empty for its default. Other systems ignore it."""
 
 
 def node_folders(parent: Path, count: int) -> list[Path]:
