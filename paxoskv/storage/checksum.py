@@ -5,6 +5,7 @@ for another's.
 """
 
 import zlib
+from collections.abc import Iterable
 from typing import Any
 
 from paxoskv.core.limits import HEAD_BYTES
@@ -18,6 +19,16 @@ def of_key(key: bytes) -> int:
 def of_record(key: bytes, record: bytes) -> int:
     """Return the checksum of a key and its record."""
     return zlib.crc32(record, zlib.crc32(key))
+
+
+def of_keys(keys: Iterable[bytes]) -> list[int]:
+    """Return `of_key` for many keys."""
+    return list(map(zlib.crc32, keys))
+
+
+def of_records(key_checksums: Iterable[int], records: Iterable[bytes]) -> list[int]:
+    """Return `of_record` for many records, given the checksums of their keys."""
+    return list(map(zlib.crc32, records, key_checksums))
 
 
 def head_of(key: bytes, record: bytes) -> bytes:

@@ -1,18 +1,20 @@
 """A SQLite connection that runs on its own thread, through aiosqlite."""
 
-import itertools
 import sqlite3
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import aiosqlite
 
 from paxoskv.storage import schema
 
 _ROWS_AT_ONCE: Final = 64
-_STATEMENTS: Final = 16
+_STATEMENTS: Final = 24
+
+T = TypeVar("T")
 
 
 class Gate:
@@ -53,14 +55,13 @@ class Connection:
     def __init__(self, path: Path, timeout_s: float, gate: Gate, statements: int = _STATEMENTS) -> None:
         """`timeout_s` is SQLite's busy timeout. `statements` is the size of the prepared statement cache, where each
         entry keeps its last parameters in memory."""
+        self.is_late = False
+        """Whether a query of `run_within` has not ended yet."""
         # With mode=rw, a missing file is an error and is not recreated.
         self._uri = f"{schema.uri(path)}?mode=rw"
         self._timeout_s = timeout_s
         self._statements = statements
         self._gate = gate
-        self._call_numbers = itertools.count()
-        self._calls: dict[int, Callable[[], None]] = {}
-        self._call_errors: dict[int, Exception] = {}
         self._async = aiosqlite.Connection(self._connect, _ROWS_AT_ONCE)
         # Python joins non-daemon threads at exit, so a hung disk would keep the process alive. aiosqlite has no public
         # way to set this, which is why its version is capped.
@@ -81,40 +82,48 @@ class Connection:
     async def open(self) -> None:
         """Connect. Raises sqlite3.Error."""
         await self._async
-        await self._async.create_function("paxoskv_gate", 0, self._gate.wait)
-        await self._async.create_function("paxoskv_call", 1, self._run_call)
 
     async def run(self, sql: str, parameters: Sequence[Any] = ()) -> list[Any]:
         """Execute a statement and return all its rows. Raises sqlite3.Error."""
-        if self._gate.is_shut:
-            await self._async.execute_fetchall("SELECT paxoskv_gate()")
-        try:
-            return await self._async.execute_fetchall(sql, parameters)  # type: ignore[return-value]
-        except sqlite3.Error as error:
-            # The traceback forms a reference cycle that holds the parameters. Retries on a full disk would accumulate
-            # them until the next garbage collection.
-            raise error.with_traceback(None) from None
+        return await self.call(lambda: self.raw.execute(sql, parameters).fetchall())
 
-    async def call(self, function: Callable[[], None]) -> None:
+    async def call(self, function: Callable[[], T]) -> T:
         """Run a blocking function on the connection's thread, and raise what it raises.
 
         Unlike an executor's threads, this one already exists and cannot keep the process alive if the disk hangs.
         """
-        number = next(self._call_numbers)
-        self._calls[number] = function
         try:
-            await self.run("SELECT paxoskv_call(?)", (number,))
-        finally:
-            del self._calls[number]
-        if number in self._call_errors:
-            raise self._call_errors.pop(number)
+            result: T = await self._async._execute(self._behind_gate, function)  # type: ignore[no-untyped-call]
+        except sqlite3.Error as error:
+            # The traceback forms a reference cycle that holds the parameters. Retries on a full disk would accumulate
+            # them until the next garbage collection.
+            raise error.with_traceback(None) from None
+        return result
 
-    def _run_call(self, number: int) -> None:
-        try:
-            self._calls[number]()
-        except Exception as error:
-            # SQLite would replace it with a generic error.
-            self._call_errors[number] = error.with_traceback(None)
+    def _behind_gate(self, function: Callable[[], T]) -> T:
+        if self._gate.is_shut:
+            self._gate.wait()
+        return function()
+
+    def run_within(self, sql: str, parameters: Sequence[Any], seconds: float) -> list[Any] | None:
+        """Execute a query and block until it ends, but at most for `seconds`. Return None if it is late or fails.
+
+        The query runs on the connection's thread, because a read from a hung disk cannot be interrupted.
+        """
+        finished = threading.Lock()
+        finished.acquire()
+        results: list[list[Any]] = []
+
+        def query() -> None:
+            try:
+                results.append(self.raw.execute(sql, parameters).fetchall())
+            finally:
+                self.is_late = False
+                finished.release()
+
+        self.is_late = True
+        self._async._tx.put_nowait((None, partial(self._behind_gate, query)))
+        return results[0] if finished.acquire(timeout=seconds) and results else None
 
     async def close(self) -> None:
         """Close the connection and stop its thread."""

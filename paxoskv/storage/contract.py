@@ -75,6 +75,14 @@ class Storage(Protocol):
         """
         ...
 
+    def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
+        """Read records while the event loop waits. Return None if that fails or would take longer than `seconds`.
+
+        The result omits absent keys, long records, and keys beyond the first few hundred. Use `load` for those,
+        and after None: it also reports corruption.
+        """
+        ...
+
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         """Yield all keys that have a record, in sorted chunks. Keys added meanwhile may be missed.
 

@@ -6,14 +6,15 @@ costs more than reading a short page.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 SHORT_BYTES_MAX: Final = 1 << 10
 """Records up to this length are returned with their page. For longer ones the page has only the head."""
 
 # The query must not touch long records, or SQLite would read them in full for every page. It therefore takes their
 # length in the inner SELECT, and leaves the upper bound to the caller.
-_PAGE: Final = f"""(SELECT group_concat(hex(key) || ':' || crc || ':' || size || ':' || part) FROM
+_PAGE: Final = f"""(SELECT group_concat(hex(key)) || ';' || group_concat(crc) || ';' || group_concat(size) || ';'
+    || group_concat(part) FROM
     (SELECT key, ifnull(crc, '') AS crc, ifnull(length(record), 0) AS size, CASE
         WHEN length(record) <= {SHORT_BYTES_MAX} THEN hex(record) ELSE hex(head) END AS part
         FROM records WHERE key >= ? ORDER BY key LIMIT ?))"""
@@ -22,6 +23,17 @@ _STATEMENTS: Final = {pages: "SELECT " + ", ".join([_PAGE] * pages) for pages in
 _PAGES_MAX: Final = max(_STATEMENTS)
 # Maximum rows in a shared statement, which bounds how long loads wait behind it.
 _ROWS_MAX: Final = 1024
+
+
+class Rows(NamedTuple):
+    """Consecutive rows, by column. Nothing is verified yet."""
+
+    keys: list[bytes]
+    crcs: list[str]
+    lengths: list[int]
+    """The length of each whole record."""
+    parts: list[bytes]
+    """A short record, or the head of a long one."""
 
 
 class _Group:
@@ -45,11 +57,8 @@ class Listing:
         self._gathering: _Group | None = None
         """The open batch. It has not started, so it will see every write completed so far."""
 
-    async def rows(self, start: bytes, count: int) -> list[str]:
-        """Return up to `count` rows from `start` on, each as KEY:CRC:LENGTH:PART. Raises what `read` raises.
-
-        KEY and PART are hexadecimal. PART is a short record or the head of a long one.
-        """
+    async def rows(self, start: bytes, count: int) -> Rows:
+        """Return up to `count` rows from `start` on. Raises what `read` raises."""
         while (group := self._gathering) is not None and group.has_room(count):
             index = len(group.pages)
             group.pages.append((start, count))
@@ -59,7 +68,7 @@ class Listing:
             # The task that ran the batch failed or was cancelled. Try again.
         return await self._run_batch(start, count)
 
-    async def _run_batch(self, start: bytes, count: int) -> list[str]:
+    async def _run_batch(self, start: bytes, count: int) -> Rows:
         group = self._gathering = _Group()
         group.pages.append((start, count))
         try:
@@ -78,5 +87,15 @@ class Listing:
             self._gathering = None
 
 
-def _split(text: str | None) -> list[str]:
-    return [] if text is None else text.split(",")
+def _split(text: str | None) -> Rows:
+    if text is None:
+        return Rows([], [], [], [])
+    # A corrupt checksum can be any text, so its column is what remains between the others.
+    keys, rest = text.split(";", 1)
+    crcs, lengths, parts = rest.rsplit(";", 2)
+    return Rows(from_hex(keys), crcs.split(","), list(map(int, lengths.split(","))), from_hex(parts))
+
+
+def from_hex(column: str) -> list[bytes]:
+    """Decode a `group_concat` of hexadecimal values."""
+    return list(map(bytes.fromhex, column.split(",")))

@@ -152,6 +152,10 @@ class MemoryStorage:
         records = self._alive().records
         return {key: records.get(key) for key in keys}
 
+    def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
+        records = self._alive().records
+        return None if self._stalled else {key: records[key] for key in keys if key in records}
+
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         await self._until(lambda: not self._stalled)
         yield sorted(self._alive().records)

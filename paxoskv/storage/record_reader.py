@@ -2,25 +2,29 @@
 
 Every row's checksum is verified. Corruption raises StorageError and is never returned as data or as an absent key.
 
-Queries return their results as a single hexadecimal string. Fetching each row would reacquire the GIL, which takes up
-to 5 ms while the event loop is busy.
+Queries return one row, with each column's values concatenated in hexadecimal. Fetching each row would reacquire the
+GIL, which takes up to 5 ms while the event loop is busy.
 """
 
 import asyncio
+import operator
 import sqlite3
+from bisect import bisect_left
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
+from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage import (
     checksum,
     errors,
 )
 from paxoskv.storage.connection import Connection
-from paxoskv.storage.listing import SHORT_BYTES_MAX, Listing
+from paxoskv.storage.listing import SHORT_BYTES_MAX, Listing, Rows, from_hex
 
-LOAD_SIZES = (1, 8, 64, 500)
+LOAD_SIZES = (1, 8, 32, 128, 500)
 """Parameter counts of the SELECTs. A few fixed sizes keep the prepared statement cache effective."""
 KEYS_ROWS = 1024
 LOAD_INLINE_BYTES_MAX = 16 << 10
@@ -35,6 +39,16 @@ SCAN_ROWS = 256
 SCAN_ROWS_MAX = LOAD_ROWS_MAX
 """Maximum rows in a page. Pages of small records are extended by a second read, to save round trips."""
 _KEY_CRC = "hex(key) || ':' || ifnull(guard, '')"
+_LONG = "long"
+"""Stands for the checksum of a record that a lookup omits."""
+_IS_SHORT = f"length(record) <= {LOAD_INLINE_BYTES_MAX}"
+_LOOKUPS = {
+    size: f"""SELECT group_concat(hex(key)),
+        group_concat(CASE WHEN {_IS_SHORT} THEN ifnull(crc, '') ELSE '{_LONG}' END),
+        group_concat(CASE WHEN {_IS_SHORT} THEN hex(record) ELSE '' END)
+        FROM records WHERE key IN ({",".join("?" * size)})"""
+    for size in LOAD_SIZES
+}
 
 
 def _chunks(keys: Sequence[bytes]) -> Iterator[list[bytes | None]]:
@@ -67,33 +81,52 @@ class RecordReader:
             await self._check_absent(absent)
         return found
 
+    def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
+        if self.connection.is_late:
+            return None
+        # This needs no `lock`. The event loop cannot start a WAL restart while it waits here, and a read that begins
+        # after the preceding checkpoint does not use the WAL. Only a late read can postpone a restart.
+        chunk = next(_chunks(keys))
+        rows = self.connection.run_within(_LOOKUPS[len(chunk)], chunk, seconds)
+        try:
+            return None if rows is None else self._verify_lookup(*rows[0])[0]
+        except StorageError:
+            return None  # `load` reports it.
+
+    def _verify_lookup(self, names: str | None, crcs: str, parts: str) -> tuple[dict[bytes, bytes], set[bytes]]:
+        """Return the short records in the result of a lookup, and the keys of the long ones."""
+        if names is None:
+            return {}, set()
+        keys, records, stored = from_hex(names), from_hex(parts), crcs.split(",")
+        computed = list(map(str, checksum.of_records(checksum.of_keys(keys), records)))
+        short = dict(zip(keys, records, strict=True))
+        long: set[bytes] = set()
+        if computed != stored or len(short) < len(keys):
+            seen: set[bytes] = set()
+            for key, crc, expected in zip(keys, stored, computed, strict=False):
+                # A key appears twice if its corrupt checksum made a later upsert insert a duplicate.
+                if key in seen or crc not in (expected, _LONG):
+                    raise self._damaged(key)
+                seen.add(key)
+                if crc == _LONG:
+                    long.add(key)
+                    del short[key]
+        return short, long
+
+    def _damaged(self, key: Any) -> StorageError:
+        return errors.damaged_row(self._path, "records", errors.describe_key(key))
+
     async def _load_chunk(self, chunk: Sequence[bytes | None], size: int, found: dict[bytes, bytes | None]) -> int:
         """Add the keys' records to `found` and return the bytes added.
 
         `size` bytes are already loaded. Long records beyond LOAD_BYTES_MAX are omitted.
         """
-        [(text,)] = await self._read(
-            f"""SELECT group_concat(hex(key) || ':' || ifnull(crc, '') || CASE
-                WHEN length(record) <= {LOAD_INLINE_BYTES_MAX} THEN ':' || hex(record) ELSE '' END)
-                FROM records WHERE key IN ({",".join("?" * len(chunk))})""",
-            chunk,
-        )
-        found.update({key: None for key in chunk if key is not None})
-        seen: set[bytes] = set()
+        [row] = await self._read(_LOOKUPS[len(chunk)], chunk)
+        short, long = self._verify_lookup(*row)
+        found.update({key: short.get(key) for key in chunk if key is not None})
         before = size
-        for item in text.split(",") if text is not None else ():
-            name, crc, *rest = item.split(":")
-            key = bytes.fromhex(name)
-            if key in seen:
-                # A corrupt key checksum made a later upsert insert a duplicate.
-                raise errors.damaged_row(self._path, "records", errors.describe_key(key))
-            seen.add(key)
-            if rest:
-                record = found[key] = bytes.fromhex(rest[0])
-                if str(checksum.of_record(key, record)) != crc:
-                    raise errors.damaged_row(self._path, "records", errors.describe_key(key))
-                size += len(record)
-        for key in [key for key in chunk if key in seen and found[key] is None]:
+        size += sum(map(len, short.values()))
+        for key in [key for key in chunk if key in long]:
             # Keep the request order, since callers consume the first keys first.
             if size > LOAD_BYTES_MAX:
                 del found[key]
@@ -101,7 +134,7 @@ class RecordReader:
             # No row means that it was just deleted or the index is corrupt. `_check_absent` detects the latter.
             for record, crc in await self._read("SELECT CAST(record AS BLOB), crc FROM records WHERE key = ?", (key,)):
                 if not checksum.is_record(key, record, crc):
-                    raise errors.damaged_row(self._path, "records", errors.describe_key(key))
+                    raise self._damaged(key)
                 found[key] = record
                 size += len(record)
         return size - before
@@ -133,7 +166,7 @@ class RecordReader:
             name, guard = item.split(":")
             key = bytes.fromhex(name)
             if str(checksum.of_key(key)) != guard:
-                raise errors.damaged_row(self._path, "records", errors.describe_key(key))
+                raise self._damaged(key)
             keys.append(key)
         return keys
 
@@ -150,7 +183,7 @@ class RecordReader:
             for key in keys:
                 if key <= after:
                     # Keys out of order mean a corrupt index, which may have skipped others.
-                    raise errors.damaged_row(self._path, "records", errors.describe_key(key))
+                    raise self._damaged(key)
                 after = key
             self._record_key_sizes(keys)
             yield keys
@@ -198,29 +231,38 @@ class RecordReader:
         A long record is returned as its head where that suffices, and otherwise as None for the caller to load.
         """
         listed = await self._listing.rows(start, rows)
-        found: dict[bytes, bytes | None] = {}
-        size = 0
+        keys, _, lengths, parts = listed
+        self._verify_page(listed)
+        has_more = len(keys) == rows
+        count = len(keys) if end is None else bisect_left(keys, end)
+        records: list[bytes | None] = list(parts)
+        if keys and max(lengths) > SHORT_BYTES_MAX:
+            lengths = list(lengths)
+            for index, part in enumerate(parts):
+                if lengths[index] > SHORT_BYTES_MAX:
+                    if heads or part[:HEAD_BYTES] < record_min[:HEAD_BYTES]:
+                        records[index], lengths[index] = part[:HEAD_BYTES], len(part)
+                    else:
+                        records[index] = None
+        sizes = list(accumulate(map(operator.add, map(len, keys), lengths), initial=0))
+        if (fitting := bisect_left(sizes, SCAN_BYTES)) < count:
+            count, has_more = fitting, True
+        elif count < len(keys):
+            has_more = False
+        return dict(zip(keys[:count], records, strict=False)), sizes[count], has_more
+
+    def _verify_page(self, listed: Rows) -> None:
+        """Raise StorageError unless the keys ascend and each record or head has its checksum."""
+        keys, crcs, _, parts = listed
+        computed = list(map(str, checksum.of_records(checksum.of_keys(keys), parts)))
+        if computed == crcs and all(map(operator.lt, keys, keys[1:])):
+            return
         before = b""
-        for item in listed:
-            name, crc, length, part = item.split(":")
-            key = bytes.fromhex(name)
-            if end is not None and key >= end:
-                return found, size, False
-            if size >= SCAN_BYTES:
-                return found, size, True
-            read = bytes.fromhex(part)
-            is_short = int(length) <= SHORT_BYTES_MAX
-            is_valid = str(checksum.of_record(key, read)) == crc if is_short else read == checksum.head_of(key, read)
+        for key, crc, length, part, expected in zip(*listed, computed, strict=False):
+            is_valid = crc == expected if length <= SHORT_BYTES_MAX else part == checksum.head_of(key, part)
             if key <= before or not is_valid:
-                raise errors.damaged_row(self._path, "records", errors.describe_key(key))
+                raise self._damaged(key)
             before = key
-            if is_short or heads or read[:HEAD_BYTES] < record_min[:HEAD_BYTES]:
-                found[key] = read if is_short else read[:HEAD_BYTES]
-                size += len(key) + len(read)
-            else:
-                found[key] = None
-                size += len(key) + int(length)
-        return found, size, len(listed) == rows
 
     async def _check_removed(self, start: bytes, rows: int) -> None:
         """Distinguish a concurrent delete from corruption, after a listed key was not found.
@@ -233,12 +275,7 @@ class RecordReader:
             (start or b"\0", rows),
         )
         if lost:
-            raise errors.damaged_row(self._path, "records", errors.describe_key(lost[0][0]))
-
-    async def count_present(self, keys: Sequence[bytes]) -> int:
-        """Return how many of the keys have a record. This also warms the page cache for a write to them."""
-        [(known,)] = await self._read(f"SELECT count(*) FROM records WHERE key IN ({','.join('?' * len(keys))})", keys)
-        return int(known)
+            raise self._damaged(lost[0][0])
 
     async def _read(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
         try:

@@ -165,7 +165,7 @@ class SqliteStorage:
         self.queue = WriteQueue(changes, self._health)
         self.writer = Writer(self._journal_path, self._lock, self._journal, self._gate, self._health)
         self._reader = RecordReader(self._path, reader)
-        self._records = RecordWriter(self._reader, self.queue, record_count)
+        self._records = RecordWriter(self.queue, record_count)
         self._maintenance = Maintenance(
             self._path, self._journal_file, self._checkpointer, self._reader.lock, self.queue, self.writer, self._health
         )
@@ -258,6 +258,9 @@ class SqliteStorage:
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         return await self._reader.load(keys)
+
+    def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
+        return self._reader.load_within(keys, seconds)
 
     def list_keys(self) -> AsyncIterator[list[bytes]]:
         return self._reader.list_keys()

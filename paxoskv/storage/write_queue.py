@@ -84,10 +84,14 @@ class WriteQueue:
 
     async def execute(self, sql: str, parameters: Sequence[Any], pages: int) -> int:
         """Commit a statement whose data fills `pages`, and return the rows changed. Call it only from a queued step."""
+        return await self.change(lambda database: database.execute(sql, parameters).close(), pages)
+
+    async def change(self, function: Callable[[sqlite3.Connection], None], pages: int) -> int:
+        """Like `execute`, for a function that commits one statement on the connection's thread."""
         before = self.connection.raw.total_changes
         self._began = time.monotonic()
         try:
-            await self.connection.run(sql, parameters)
+            await self.connection.call(lambda: function(self.connection.raw))
         except sqlite3.Error:
             # Autocommit should leave no transaction open. If it does, later statements must not join it.
             if self.connection.raw.in_transaction:

@@ -28,7 +28,7 @@ class Table:
         return rows
 
     async def _keys(self, start: int, count: int) -> list[int]:
-        return [int(row.split(":")[0], 16) for row in await self._listing.rows(bytes([start]), count)]
+        return [key[0] for key in (await self._listing.rows(bytes([start]), count)).keys]
 
     async def ask(self, start: int, count: int) -> "asyncio.Task[list[int]]":
         task = asyncio.create_task(self._keys(start, count))
