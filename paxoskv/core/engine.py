@@ -137,8 +137,17 @@ class Persistence(Protocol[EntryT]):
         A row may take several calls, because its records need not fit into memory together.
         """
 
+    def keys_to_load(
+        self, received: Sequence[tuple[int, Sequence[EntryT]]], operations: Sequence[Operation]
+    ) -> list[bytes]:
+        """Return the uncached keys that these messages, by sender, and these operations will need.
+
+        The driver may read any of them and call `loaded`, with no other call in between. The input then need not wait
+        for `effects.loads`, which would split its batches.
+        """
+
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
-        """Deliver the records that `effects.loads` requested."""
+        """Deliver the records that `effects.loads` or `keys_to_load` requested."""
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
         """Deliver the records of a range request. `after` is the last key examined, or None at the end."""

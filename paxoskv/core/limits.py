@@ -72,6 +72,8 @@ class Capacity:
     """Peer messages that wait for records from storage. Further ones are dropped, like lost packets."""
     loads: int = 65_536
     """Paxos: pending record loads. This bounds the queue when a disk hangs."""
+    disowned_bytes: int = 1024 * 1024
+    """Paxos: keys that were evicted after their ownership ended. Above this, all evicted keys need phase 1 again."""
     repairs: int = 65_536
     """Hinted handoff entries per peer. Read repair covers keys whose entries were dropped."""
     tombstones: int = 1024

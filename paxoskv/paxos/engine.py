@@ -24,6 +24,7 @@ from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.durability import Durability
+from paxoskv.paxos.evicted_ownership import EvictedOwnership
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.feed.publisher import Publisher
 from paxoskv.paxos.feed.subscriber import Subscriber
@@ -114,7 +115,8 @@ class PaxosEngine:
         self.context = Context(node, incarnation, placement, rng, timing or Timing(), value_bytes_max, capacity)
         self.context.founding, self.context.joining = founding, joining
         self.detector = FailureDetector(self.context)
-        self.records = Records(cache_bytes, stored)
+        ownership = EvictedOwnership(node, self.context.last_operation_number, capacity.disowned_bytes)
+        self.records = Records(cache_bytes, stored, ownership)
         self.acceptor = Acceptor(self.records)
         self.durability = Durability(self.context, self.acceptor.store, self._deliver_locally)
         self.maps = MapStore(self.context, self.acceptor, self.durability)
@@ -128,6 +130,7 @@ class PaxosEngine:
         self.proposer = Proposer(
             self.context, self.detector, self.acceptor, self.durability, self._vote, self._read, self.handoff.add
         )
+        ownership.proposing = self.proposer.states
         self.pages = LocalPages(self.records, self._ask, capacity)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
         self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._deliver_locally, self._renew)
@@ -272,6 +275,23 @@ class PaxosEngine:
                 loading.add(key)
                 self._effects.loads.append(key)
 
+    def keys_to_load(
+        self, received: Sequence[tuple[int, Sequence[Message]]], operations_: Sequence[Operation]
+    ) -> list[bytes]:
+        records, context = self.records, self.context
+        if records.complete:
+            return []
+        keys = [operation.key for operation in operations_]
+        for _, messages in received:
+            for message in messages:
+                if type(message) is Proposals:
+                    keys += message.accept_keys + message.prepare_keys
+                elif type(message) is Reads:
+                    keys += message.keys
+        if context.is_partial:
+            keys = [key for key in keys if context.is_local(key)]
+        return [key for key in records.missing(keys) if key not in records.loading]
+
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
         for key, blob in records.items():
@@ -365,8 +385,7 @@ class PaxosEngine:
         self.context.update_reachability()
         # Ownership of idle keys otherwise survives, which saves a Prepare for each.
         if raises_versions or self.maps.holds_stale_slots(self.maps.latest):
-            for record in self.records.resident.values():
-                record.disown()
+            self.records.disown_all()
         for component in self._components:
             component.map_changed()
 

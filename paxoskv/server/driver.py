@@ -142,6 +142,8 @@ class Driver:
         if self._committed > self._committed_reported:
             self._committed_reported = self._committed
             engine.committed(self._committed, now)
+        if keys := engine.keys_to_load(self._messages, self._operations):
+            self._loader.preload(keys, now)
         if self._messages:
             received, self._messages = self._messages, []
             for sender, messages in received:

@@ -1,11 +1,20 @@
 """Reads from storage on behalf of the engine."""
 
-from collections.abc import Callable
-from typing import Any
+import math
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 from paxoskv.core.engine import Persistence, Scan
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
+
+# How long the event loop waits for an iteration's records. From the page cache, one takes about 10 microseconds.
+_WAIT_S: Final = 0.004
+_WAIT_S_PER_KEY: Final = 30e-6
+_WAIT_S_MAX: Final = 0.02
+# After consecutive late reads, it stops waiting for a time that doubles between these bounds.
+_PAUSE_S_MIN: Final = 0.01
+_PAUSE_S_MAX: Final = 1.0
 
 
 class Loader:
@@ -21,6 +30,21 @@ class Loader:
         self._queued: list[bytes] = []
         self._loading = False
         self._listing = False
+        self._pause_s = 0.0
+        self._paused_until = -math.inf
+
+    def preload(self, keys: Sequence[bytes], now: float) -> None:
+        """Give the engine these records now if the disk is fast. It asks for those that it then still lacks."""
+        if now < self._paused_until:
+            return
+        records = self._storage.load_within(keys, min(_WAIT_S + _WAIT_S_PER_KEY * len(keys), _WAIT_S_MAX))
+        if records is None:
+            # Waiting for a slow disk would delay the cached keys too. One late read may be just a busy CPU.
+            self._paused_until = self._context.now() + self._pause_s
+            self._pause_s = min(max(2 * self._pause_s, _PAUSE_S_MIN), _PAUSE_S_MAX)
+        else:
+            self._pause_s = 0.0
+            self._engine.loaded(records, now)
 
     def load(self, keys: list[bytes]) -> None:
         """Load records. Keys queue up behind the running query, since a hundred cost about as much as one."""

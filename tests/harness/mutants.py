@@ -562,6 +562,26 @@ PAXOS_MEMORY = (
         "",
     ),
     Mutant(
+        "record preloaded during its load",
+        "(A1)",
+        "paxoskv.paxos.engine:PaxosEngine.keys_to_load",
+        " if key not in records.loading",
+        "",
+    ),
+    Mutant(
+        "evicted key stays owned across a restart",
+        "O2",
+        "paxoskv.paxos.evicted_ownership:EvictedOwnership.looks_owned",
+        "> self._since",
+        "> 0",
+    ),
+    MethodMutant(
+        "disowned key is owned again after eviction",
+        "O3",
+        "paxoskv.paxos.records:Records.on_evicted",
+        lambda records, record: None,
+    ),
+    Mutant(
         "sync page loads a record twice",
         "(A1)",
         "paxoskv.paxos.move.source:PageSource._build",

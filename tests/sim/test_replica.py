@@ -32,6 +32,9 @@ class _Sleeper:
     def recover(self, journal: Any) -> list[bytes]:
         return []
 
+    def keys_to_load(self, received, operations):
+        return []
+
     def wall(self, milliseconds: int) -> None:
         pass
 

@@ -312,6 +312,37 @@ async def test_load_returns_written_records_and_none_for_other_keys(kit: Any) ->
     assert loaded == {**records, b"unknown": None, b"also unknown": None}
 
 
+async def test_a_blocking_load_returns_only_stored_records(kit: Any) -> None:
+    storage = await kit.open()
+    records = {b"a": b"", b"b": b"\0,;" * 100}
+    await storage.write_records(list(records.items()))
+    assert storage.load_within([b"b", b"unknown", b"a", b"b"], 60.0) == records
+    assert storage.load_within([b"unknown"], 60.0) == {}
+
+
+async def test_a_blocking_load_gives_up_on_a_hung_disk(kit: Any) -> None:
+    storage = await kit.open()
+    await storage.write_records([(b"k", b"v")])
+    storage.stall(True)
+    assert storage.load_within([b"k"], 0.001) is None
+    assert storage.load_within([b"k"], 3600.0) is None  # It does not wait behind the late read.
+    storage.stall(False)
+    await storage.write_records([(b"k", b"w")])
+    assert await storage.load([b"k"]) == {b"k": b"w"}
+    assert storage.load_within([b"k"], 60.0) == {b"k": b"w"}
+
+
+async def test_records_are_counted_through_overwrites_and_deletes(kit: Any) -> None:
+    storage = await kit.open()
+    for records, count in (
+        ([(b"a", b"1"), (b"b", b"1"), (b"c", b"1")], 3),
+        ([(b"c", None), (b"a", b"2"), (b"unknown", None)], 2),
+        ([(b"d", b"1"), (b"b", b"2"), (b"c", b"2")], 4),
+    ):
+        await storage.write_records(records)
+        assert storage.record_count == count
+
+
 async def test_all_keys_are_listed_in_their_order(kit: Any) -> None:
     storage = await kit.open()
     assert [key async for keys in storage.list_keys() for key in keys] == []

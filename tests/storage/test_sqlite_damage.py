@@ -302,6 +302,7 @@ async def test_a_record_corrupted_at_run_time_is_not_served(closed: Path, monkey
     flip_all(path, b"record 17 record 17")
     await storage._reader.connection.run("PRAGMA shrink_memory")
     assert await storage.load([b"key 03"]) == {b"key 03": RECORDS[b"key 03"]}
+    assert storage.load_within([b"key 03", b"key 17"], 60.0) is None
     for read in (storage.load([b"key 03", b"key 17"]), storage.scan(b"", None, b"z")):
         with pytest.raises(StorageError, match=r"the checksum of key b'key 17' in its table records is wrong"):
             await read

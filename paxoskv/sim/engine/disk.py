@@ -143,6 +143,11 @@ class Disk:
         for part in parts:
             self._slowly(_SLOW_READ_PROBABILITY, self._read, part, then)
 
+    def load_now(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Read existing records without delay. Some are left out, so that the engine must also wait for loads."""
+        share = 0.0 if self.stalled else self._slow.choice((0.0, 0.5, 1.0))
+        return {key: self.records[key] for key in keys if key in self.records and self._slow.random() < share}
+
     def _read(self, keys: Sequence[bytes], then: Callable[[Mapping[bytes, bytes | None]], None]) -> None:
         self._slowly(_SLOW_READ_PROBABILITY, then, {key: self.records.get(key) for key in keys})
 

@@ -342,6 +342,10 @@ class Replica:
         if self._committed:
             sequence, self._committed = self._committed, 0
             engine.committed(sequence, now)
+        if keys := engine.keys_to_load(self._messages, self._operations):
+            records = self.disk.load_now(keys)
+            self._coverage["preloads"] += len(records)
+            engine.loaded(records, now)
         if self._messages:
             received, self._messages = self._messages, []
             for sender, messages in received:

@@ -157,6 +157,11 @@ class _TimedStorage(MemoryStorage):
         await self._wait(READS)
         return records
 
+    def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
+        if self.drive.delay_s(READS) > seconds:
+            return None
+        return super().load_within(keys[: self.drive.page_rows], seconds)
+
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         async for keys in super().list_keys():
             for start in range(0, len(keys), self.drive.page_rows):
