@@ -409,16 +409,8 @@ class RaftEngine:
     def keys_to_load(
         self, received: Sequence[tuple[int, Sequence[Message]]], operations: Sequence[Operation]
     ) -> list[bytes]:
-        if self.records.complete:
-            return []
-        keys = [operation.key for operation in operations]
-        for _, frame in received:
-            for message in frame:
-                if type(message) is messages.Append:
-                    keys += [key for entry in message.entries for batch in entry.batches for key in batch.keys]
-                elif type(message) is messages.Forward:
-                    keys += [key for batch in message.batches for key in batch.keys]
-        return self.loads.unrequested(keys)
+        """Return no keys. Records load while an entry is replicated or a read is confirmed, which splits no batch."""
+        return []
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)

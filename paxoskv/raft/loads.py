@@ -1,6 +1,6 @@
 """Loads uncached records from storage."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from paxoskv.core.engine import Effects
@@ -53,11 +53,6 @@ class Loads:
                             records.add(Record(key))
                         elif len(self._loading) < most:
                             self.load_one(key)
-
-    def unrequested(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the keys that may have a stored record, and are neither cached nor loading."""
-        lacks = self._records.stored.lacks
-        return [key for key in self._records.missing(keys) if key not in self._loading and not lacks(key)]
 
     def overtake(self, key: bytes) -> None:
         """Mark any in-flight load of `key` as superseded by a snapshot."""
