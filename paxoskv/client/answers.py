@@ -40,7 +40,7 @@ MALFORMED: Final = {
     operations.EXPIRE: "expire takes a time to live in seconds; use persist to remove one",
 }
 """The error message for invalid arguments, by operation kind."""
-_FAILURES: Final = {
+FAILURES: Final = {
     operations.CONDITION_FAILED: "the condition does not hold",
     operations.NOT_AN_INTEGER: "the value is not a signed 64-bit decimal number",
     operations.INTEGER_OVERFLOW: "the number would leave the signed 64-bit range",
@@ -48,6 +48,7 @@ _FAILURES: Final = {
     operations.NOT_A_NUMBER: "the value is not a valid floating-point number",
     operations.NUMBER_OVERFLOW: "the number would become infinite",
 }
+"""The statuses of operations that were evaluated and changed nothing, with their messages."""
 
 
 def error_of(status: int, value: Argument, version: int, address: str) -> PaxosKVError:
@@ -60,5 +61,5 @@ def error_of(status: int, value: Argument, version: int, address: str) -> PaxosK
     if issubclass(kind, errors.ConditionFailed):
         current = value if type(value) is bytes else None
         now = f"has version {version}" if version else "is absent"
-        return kind(f"{_FAILURES[status]}; the key {now} and was not changed", current, version)
+        return kind(f"{FAILURES[status]}; the key {now} and was not changed", current, version)
     return kind(f"{address}: {text_of(value)}")

@@ -2,43 +2,39 @@
 
 import asyncio
 import contextlib
-import math
 import os
 import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
 from types import TracebackType
 from typing import Any, Final, Literal, overload
 
-from paxoskv.client import answers, bulk
-from paxoskv.client.answers import Answered
-from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, seconds_of, version_of
+from paxoskv.client import bulk
+from paxoskv.client.answers import Answered, error_of
+from paxoskv.client.arguments import Data, bytes_of, seconds_of
 from paxoskv.client.coordination.election import Election
 from paxoskv.client.coordination.lock import Lock
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.coordination.update import Update
 from paxoskv.client.coordination.watch import watch_events
 from paxoskv.client.credentials import Credentials, Tls
-from paxoskv.client.hedging import READ, WRITE
-from paxoskv.client.requests import KeyRequest, Request, ScanPage
-from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
+from paxoskv.client.first_attempt import FirstAttempts, Operands, new_call
+from paxoskv.client.key_operations import KeyOperations
+from paxoskv.client.requests import Request, ScanPage
+from paxoskv.client.results import Entry, Found
 from paxoskv.client.retry import Call
 from paxoskv.client.routing import Router
-from paxoskv.core import operations
 from paxoskv.core.errors import (
     BadRequest,
     ClientClosed,
     PaxosKVError,
 )
-from paxoskv.core.operations import Argument, Expiry
+from paxoskv.core.operations import CONDITION_FAILED
 from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit, prefix_end
 
 FORKED: Final = "this client was used before the process was forked; connect another one in the child"
 
-# The `arguments` module fully validates these kinds.
-_WELL_FORMED: Final = (operations.GET, operations.PUT)
 
-
-class Client:
+class Client(KeyOperations):
     """A client of one cluster. It belongs to the event loop and process that first use it; their tasks may share it.
 
     Errors are subclasses of `PaxosKVError`. If `error.definite` is true, the operation had no effect. The client
@@ -75,6 +71,7 @@ class Client:
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop, self._process = loop, os.getpid()
+            self._first_attempts = FirstAttempts(self._router, loop)
             self._router.start()
         elif self._process != os.getpid():
             # Parent and child would share sockets and read each other's replies.
@@ -119,53 +116,6 @@ class Client:
                 return  # The parent process still uses the connections.
             self._start()
         await self._router.close()
-
-    async def get(self, key: Data, *, timeout: float | None = None) -> Entry:
-        """Return the key's value and version. The read is linearizable."""
-        value, version = (await self._call(operations.GET, key, None, None, timeout))[1:3]
-        assert not isinstance(value, int)
-        return Entry(value, version)
-
-    async def put(
-        self,
-        key: Data,
-        value: Data,
-        *,
-        ttl: float | None = None,
-        keep_ttl: bool = False,
-        if_version: int | None = None,
-        timeout: float | None = None,
-    ) -> int:
-        """Set the value and return the new version.
-
-        The key expires `ttl` seconds after a node receives the request. Without `ttl`, or with infinity, an existing
-        TTL is removed unless `keep_ttl` is set. With `if_version`, raises ConditionFailed unless the key has that
-        version; 0 means that the key must be absent.
-        """
-        data, condition = bytes_of(value, "value"), version_of(if_version)
-        expiry, lifetime_ms = expiry_of(ttl, keep_ttl)
-        return (await self._call(operations.PUT, key, data, condition, timeout, expiry, lifetime_ms))[2]
-
-    async def expire(
-        self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None
-    ) -> int:
-        """Set the key's TTL in seconds. Returns the new version, or 0 if the key is absent.
-
-        `if_version` works as in `put`.
-        """
-        condition, lifetime_ms = version_of(if_version), lifetime_ms_of(ttl)
-        return (await self._call(operations.EXPIRE, key, None, condition, timeout, None, lifetime_ms))[2]
-
-    async def persist(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> int:
-        """Remove the key's TTL. The result and `if_version` are as in `expire`."""
-        return (await self._call(operations.EXPIRE, key, None, version_of(if_version), timeout, operations.NEVER))[2]
-
-    async def ttl(self, key: Data, *, timeout: float | None = None) -> float | None:
-        """Return the seconds left by the coordinator's clock: infinity without a TTL, None if the key is absent."""
-        answer = await self._call(operations.GET, key, None, None, timeout)
-        if len(answer) == 5:
-            return answer[4] / 1000
-        return None if answer[1] is None else math.inf
 
     @overload
     def scan(
@@ -228,60 +178,6 @@ class Client:
                 if left <= 0:
                     return
                 wanted = next_limit(wanted, len(items), left)
-
-    async def delete(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> bool:
-        """Delete the key and return whether it existed. `if_version` works as in `put`."""
-        status, *_ = await self._call(operations.DELETE, key, None, version_of(if_version), timeout)
-        return status == operations.OK
-
-    async def cas(
-        self,
-        key: Data,
-        expected: Data | None,
-        value: Data,
-        *,
-        ttl: float | None = None,
-        keep_ttl: bool = False,
-        timeout: float | None = None,
-    ) -> int:
-        """Set the value if it equals `expected` (None for an absent key), and return the new version.
-
-        Otherwise raises ConditionFailed with the current value and version. `ttl` and `keep_ttl` work as in `put`.
-        """
-        condition = None if expected is None else bytes_of(expected, "value to compare with")
-        data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
-        return (await self._call(operations.CAS, key, data, condition, timeout, *expiry))[2]
-
-    async def incr(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> Counter:
-        """Add `by` to the value, a signed 64-bit decimal integer. An absent key counts as 0.
-
-        The key keeps its TTL unless `ttl` is given. Raises NotAnInteger or IntegerOverflow without changing the key.
-        """
-        lifetime_ms = lifetime_ms_of(ttl)
-        _, value, version, *_ = await self._call(operations.INCR, key, by, None, timeout, None, lifetime_ms)
-        assert type(value) is int
-        return Counter(value, version)
-
-    async def append(self, key: Data, suffix: Data, *, timeout: float | None = None) -> Appended:
-        """Add bytes at the end of the value (an absent key counts as empty). Raises ValueTooLarge."""
-        _, value, version, *_ = await self._call(operations.APPEND, key, bytes_of(suffix, "suffix"), None, timeout)
-        assert type(value) is int
-        return Appended(value, version)
-
-    async def swap(
-        self,
-        key: Data,
-        value: Data,
-        *,
-        ttl: float | None = None,
-        keep_ttl: bool = False,
-        timeout: float | None = None,
-    ) -> Swapped:
-        """Set the value and return the previous one. `ttl` and `keep_ttl` work as in `put`."""
-        data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
-        _, old, version, *_ = await self._call(operations.SWAP, key, data, None, timeout, *expiry)
-        assert not isinstance(old, int)
-        return Swapped(old, version)
 
     async def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
         """Return each key's entry or error, in order. The reads are independent, and `timeout` applies to each."""
@@ -351,24 +247,23 @@ class Client:
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
 
-    def _call(
-        self,
-        kind: int,
-        key: Data,
-        argument: Argument,
-        condition: Argument,
-        timeout: float | None,
-        expiry: Expiry = None,
-        lifetime_ms: int | None = None,
-    ) -> Awaitable[Answered]:
-        key = bytes_of(key, "key")
-        if kind not in _WELL_FORMED and not operations.is_well_formed(
-            kind, argument, condition, expiry if lifetime_ms is None else operations.EXPIRY_MAX
-        ):
-            # The node would close the connection, failing other calls too.
-            raise BadRequest(answers.MALFORMED[kind])
-        request_class = READ if kind == operations.GET else WRITE
-        return self._send(KeyRequest(request_class, kind, key, argument, condition, expiry, lifetime_ms), timeout)
+    async def _call(self, operands: Operands, timeout: float | None) -> Answered:
+        seconds = self._timeout if timeout is None else seconds_of(timeout)
+        loop = self._start()
+        waiter: asyncio.Future[Answered | Call] = loop.create_future()
+        attempt = self._first_attempts.send(operands, seconds, waiter)
+        if attempt is None:
+            return await new_call(self._router, loop, operands, seconds).run()
+        try:
+            outcome = await waiter
+        except BaseException:
+            attempt.abandon()
+            raise
+        if not isinstance(outcome, tuple):
+            return await outcome.run()
+        if outcome[0] >= CONDITION_FAILED:
+            raise error_of(*outcome[:3], attempt.link.address)
+        return outcome
 
     def _send(self, request: Request, timeout: float | None) -> Awaitable[tuple[Any, ...]]:
         seconds = self._timeout if timeout is None else seconds_of(timeout)

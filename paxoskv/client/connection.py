@@ -49,7 +49,7 @@ class CallsUnsupported(BadRequest):
 class Callback(Protocol):
     """Receives a reply: status, value, version, and the expiry fields of a key with a TTL."""
 
-    def __call__(self, status: int, value: Argument, version: int, *expiry: int) -> None: ...
+    def __call__(self, status: int, value: Argument, version: int, /, *expiry: int) -> None: ...
 
 
 PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]

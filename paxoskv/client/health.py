@@ -120,6 +120,10 @@ class Health:
         self.samples = True
         return False
 
+    def is_sound(self, is_read: bool) -> bool:
+        """Whether the node is neither overtaken nor slow."""
+        return not self._trial_s[is_read] and self._slow[is_read] < _SLOW_ANSWERS
+
     def should_avoid(self, is_read: bool) -> bool:
         """Whether to route around this node. Lets an occasional trial call through."""
         if self._trial_s[is_read]:

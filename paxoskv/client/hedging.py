@@ -7,6 +7,11 @@ WRITE: Final = 0
 READ: Final = 1
 SCAN: Final = 2
 
+SMALL_BYTES: Final = 4096
+"""Larger values are slow on every node. They are not sampled, and get BYTE_S for each byte before a hedge."""
+BYTE_S: Final = 2e-7
+SAMPLE_EVERY: Final = 8
+
 _DELAYS_S_MIN: Final = (0.025, 0.025, 0.25)
 # The estimate before any reply, high enough not to hedge every first call across regions.
 _LATENCY_S_FIRST: Final = 0.05

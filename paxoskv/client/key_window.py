@@ -19,9 +19,10 @@ class KeyWindow:
     def try_acquire(self, key: bytes) -> bool:
         """Take a place if one is free."""
         count = self._counts.get(key, 0)
-        if count < WRITES_MAX:
-            self._counts[key] = count + 1
-        return count < WRITES_MAX
+        if count >= WRITES_MAX:
+            return False
+        self._counts[key] = count + 1
+        return True
 
     async def wait(self, key: bytes, timeout: float) -> None:
         """Take the next place that is released, after `try_acquire` has failed. Raises Unavailable."""
@@ -39,7 +40,7 @@ class KeyWindow:
 
     def release(self, key: bytes) -> None:
         """Pass a place to the next waiter, or free it."""
-        if (waiters := self._waiters.get(key)) is not None:
+        if self._waiters and (waiters := self._waiters.get(key)) is not None:
             while waiters:
                 if not (waiter := waiters.popleft()).done():
                     waiter.set_result(None)

@@ -7,7 +7,7 @@
     fails in any other way      raise          raise, once all copies have    raise
 
 `core.retry` decides what the copies of a write prove. When every node has been tried, the call backs off exponentially
-and starts over, until its deadline.
+and starts over, until its deadline. Most operations never get here: see `first_attempt`.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from paxoskv.client import answers
 from paxoskv.client.connection import LOST, UNSENT, Connection
-from paxoskv.client.hedging import SCAN, WRITE
+from paxoskv.client.hedging import BYTE_S, SAMPLE_EVERY, SCAN, SMALL_BYTES, WRITE
 from paxoskv.client.link import Link, node_timeout_ms
 from paxoskv.client.requests import Request
 from paxoskv.client.routing import Router
@@ -33,10 +33,6 @@ _BACKOFF_S_MAX: Final = 0.5
 # A refused write is not retried with less time than this left.
 _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
-# Larger values are slow on every node. They are not sampled, and get extra time for each byte before a hedge.
-_SMALL_BYTES: Final = 4096
-_BYTE_S: Final = 2e-7
-_SAMPLE_EVERY: Final = 8
 # How long to wait for the copy that executed a write, when another reports only that it did.
 _VALUE_S: Final = 1.0
 
@@ -74,6 +70,8 @@ class Call:
     _copies: WriteCopies | None = None
     _timestamp = 0
     """The timestamp that a refusal has asked for."""
+    _is_in_window = False
+    """Whether the call holds a place in the key window."""
 
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop, request: Request, timeout: float) -> None:
         self._router = router
@@ -92,17 +90,41 @@ class Call:
         if not self._waiter.done():
             self._waiter.set_result(None)
 
+    def adopt(self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float) -> None:
+        """Take over a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
+        attempt = _Attempt(self, link, connection, sent_at)
+        attempt.identifier = identifier
+        if identifier in connection.in_flight:
+            connection.in_flight[identifier] = attempt.on_reply
+        self._attempts.append(attempt)
+        self._first, self._deadline = first, sent_at + self._timeout
+        self._is_in_window = not self._is_read
+        self.wake()
+
+    def on_first_reply(self, reply: Reply) -> None:
+        """Record the reply that has ended the adopted attempt."""
+        self._attempts[0].reply = reply
+
+    def abandon(self) -> None:
+        """Stop waiting for replies, and leave the key window. This may be repeated."""
+        self._abandon_attempts()
+        if self._is_in_window and self._router.key_window is not None:
+            self._is_in_window = False
+            self._router.key_window.release(self._request.key)
+
     async def run(self) -> Reply:
         """Return the first successful reply, or raise the error that ends the call."""
         router, loop, attempts = self._router, self._loop, self._attempts
-        now = loop.time()
-        self._deadline = now + self._timeout
-        key, window = self._request.key, None if self._is_read else router.key_window
-        if window is not None and not window.try_acquire(key):
-            await window.wait(key, self._timeout)
-            now = loop.time()
+        key, now = self._request.key, loop.time()
+        if not attempts:
+            self._deadline = now + self._timeout
+            if not self._is_read and router.key_window is not None:
+                if not router.key_window.try_acquire(key):
+                    await router.key_window.wait(key, self._timeout)
+                    now = loop.time()
+                self._is_in_window = True
         try:
-            link = router.pick_ready(key, self._is_read) if now < self._deadline else None
+            link = router.pick_ready(key, self._is_read) if not attempts and now < self._deadline else None
             while True:
                 if not attempts:
                     if link is None:
@@ -110,12 +132,13 @@ class Call:
                         now = loop.time()
                     self._send(link, now)
                     link = None
-                wake = self.wake
-                timer = router.timers[self._request.request_class].add(now, self._wait_s(now), wake)
-                try:
-                    await self._waiter
-                finally:
-                    timer.cancel(wake)
+                if not self._waiter.done():
+                    wake = self.wake
+                    timer = router.timers[self._request.request_class].add(now, self._wait_s(now), wake)
+                    try:
+                        await self._waiter
+                    finally:
+                        timer.cancel(wake)
                 for attempt in attempts:
                     if attempt.reply and 0 <= attempt.reply[0] < ERROR_STATUS_MIN:
                         return self._finish(attempt)
@@ -130,9 +153,7 @@ class Call:
             finally:
                 del final
         finally:
-            self._abandon_attempts()
-            if window is not None:
-                window.release(key)
+            self.abandon()
 
     def _send(self, link: Link, now: float) -> None:
         router, request, connection = self._router, self._request, link.connection
@@ -175,7 +196,7 @@ class Call:
         if attempt is not self._attempts[0]:
             self._attempts[0].link.health.record_overtaken(self._is_read)
         router.hedging.replies += 1
-        if attempt.link.health.samples or not router.hedging.replies % _SAMPLE_EVERY or request.request_class == SCAN:
+        if attempt.link.health.samples or not router.hedging.replies % SAMPLE_EVERY or request.request_class == SCAN:
             self._record_latency(attempt)
         if reply[0] >= CONDITION_FAILED:
             raise self._error_of(reply, attempt.link.address)
@@ -186,7 +207,7 @@ class Call:
 
     def _record_latency(self, attempt: _Attempt) -> None:
         request, health = self._request, attempt.link.health
-        if type(request.argument) is not bytes or len(request.argument) <= _SMALL_BYTES:
+        if type(request.argument) is not bytes or len(request.argument) <= SMALL_BYTES:
             seconds = self._loop.time() - attempt.sent_at
             self._router.hedging.record_latency(request.request_class, seconds)
             if health.samples and request.request_class != SCAN:
@@ -270,8 +291,8 @@ class Call:
             return left
         argument = self._request.argument
         delay_s = self._router.hedging.delays_s[self._request.request_class]
-        if type(argument) is bytes and len(argument) > _SMALL_BYTES:
-            delay_s += _BYTE_S * len(argument)
+        if type(argument) is bytes and len(argument) > SMALL_BYTES:
+            delay_s += BYTE_S * len(argument)
         if waited_s := now - self._attempts[0].sent_at:
             delay_s = max(delay_s, min(waited_s, _BACKOFF_S_MAX))
         return delay_s if 3 * delay_s < left else min(delay_s, _share_of(left))

@@ -185,8 +185,19 @@ class Router:
 
     def pick_ready(self, key: bytes, is_read: bool) -> Link | None:
         """Return the best link for a new request if it can take one right now."""
-        link = None if self.closed or self._conflict else self.pick(key, (), is_read)
+        if self.closed or self._conflict:
+            return None
+        link = self.pick_sound(key, is_read) or self.pick(key, (), is_read)
         return link if link is not None and link.is_ready else None
+
+    def pick_sound(self, key: bytes, is_read: bool) -> Link | None:
+        """Return what `pick` would, unless a slow node has to be considered. Any thread may call this."""
+        link = self._preferred or (None if is_read else self._leader)
+        for each in self._topology.order(key) if link is None else (link,):
+            connection = each.connection
+            if connection is not None and connection.verified and not connection.suspect:
+                return each if each.health.is_sound(is_read) else None
+        return None
 
     def pick(self, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
         """Return the best verified link outside `avoid`, if there is one."""

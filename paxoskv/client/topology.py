@@ -14,6 +14,9 @@ from paxoskv.core.cluster.placement import Placement, home_index
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
+Orders = list[list[Link]]
+"""An order of preference for each home."""
+
 _RETRY_S: Final = 0.2
 
 
@@ -32,17 +35,21 @@ class Topology:
         self._on_map = on_map
         self._placement: Placement | None = None
         # Without a map, address order is the best guess at node order.
-        self._ring = _rotations(sorted(endpoints, key=lambda link: (link.host, link.port)))
-        self._orders: dict[ReplicaSet, list[list[Link]]] = {}
+        self._orders: Orders | tuple[Placement, dict[ReplicaSet, Orders]] = _rotations(
+            sorted(endpoints, key=lambda link: (link.host, link.port))
+        )
+        """With several replica sets, each has its own. It is replaced as a whole, so any thread may read it."""
 
     @property
     def is_sharded(self) -> bool:
         """Whether the map has several replica sets."""
-        return len(self._orders) > 1
+        return isinstance(self._orders, tuple)
 
     def order(self, key: bytes) -> list[Link]:
         """Return the key's home, then its other replicas, then all other nodes."""
-        orders = self._ring if self._placement is None else self._orders[self._placement.replicas(key)]
+        orders = self._orders
+        if isinstance(orders, tuple):
+            orders = orders[1][orders[0].replicas(key)]
         return orders[home_index(key, len(orders))]
 
     def update(self) -> None:
@@ -83,9 +90,10 @@ class Topology:
         ranked = sorted(self.links, key=lambda link: (link.connection is not None, not link.is_discovered))
         self.by_node = {link.node: link for link in ranked if link.node}
         if self._placement is not None:
-            self._orders = {group: self._orders_of(group) for group in self._placement.groups}
+            orders = {group: self._orders_of(group) for group in self._placement.groups}
+            self._orders = (self._placement, orders) if len(orders) > 1 else orders[self._placement.groups[0]]
 
-    def _orders_of(self, group: ReplicaSet) -> list[list[Link]]:
+    def _orders_of(self, group: ReplicaSet) -> Orders:
         orders = []
         for home in range(len(group.new)):
             nodes = group.new[home:] + group.new[:home] + group.old
@@ -110,5 +118,5 @@ class Topology:
         self.links += [discover(address) for address in sorted(wanted) if address not in known]
 
 
-def _rotations(links: list[Link]) -> list[list[Link]]:
+def _rotations(links: list[Link]) -> Orders:
     return [links[first:] + links[:first] for first in range(len(links))]

@@ -1,0 +1,211 @@
+"""The first attempt of an operation on one key. Most calls need nothing more.
+
+A first attempt is one small object in its connection's `in_flight`, and all of a client's share one timer. A prompt
+result completes it. An error, a lost connection or an overdue reply *promotes* it to a `Call` that has the same copy in
+flight, so every decision about another copy is made in `retry`. A call that cannot be sent at once starts as a `Call`.
+"""
+
+import asyncio
+import math
+from typing import Any, Final, Protocol
+
+from msgspec import Struct
+
+from paxoskv.client.answers import FAILURES, TYPES, Answered
+from paxoskv.client.connection import Connection
+from paxoskv.client.deadlines import after
+from paxoskv.client.hedging import BYTE_S, READ, SAMPLE_EVERY, SMALL_BYTES, WRITE
+from paxoskv.client.link import Link, node_timeout_ms
+from paxoskv.client.requests import KeyRequest
+from paxoskv.client.retry import Call
+from paxoskv.client.routing import Router
+from paxoskv.core.operations import ABSENT, GET, OK, Argument, Expiry
+from paxoskv.core.retry import WriteIds
+
+Operands = tuple[int, bytes, Argument, Argument, Expiry, int | None]
+"""Kind, key, argument, condition, expiry and lifetime in milliseconds."""
+
+# The timer is this late, so that it finds several attempts overdue. It is moved only for one that is this much earlier.
+_SLACK_S: Final = 0.005
+
+
+class Waiter(Protocol):
+    """Like a future, it gets the reply, or else the `Call` that it must run."""
+
+    def done(self) -> bool: ...
+
+    def set_result(self, outcome: Any, /) -> None: ...
+
+
+class FirstAttempt(Struct, eq=False):
+    """The first copy of a request. It is the callback for its own reply."""
+
+    router: Router
+    link: Link
+    connection: Connection
+    operands: Operands
+    retry: bytes
+    """The operation id, if the write has one."""
+    timeout: float
+    sent_at: float
+    due_at: float
+    """When to hedge, or to time out if no other copy may be sent."""
+    waiter: Waiter | None = None
+    identifier: int = 0
+    outcome: Answered | Call | None = None
+
+    def __call__(self, *reply: Any) -> None:
+        if not self.accept(reply, self.router.write_ids, self.connection.heard_at):
+            self.promote().on_first_reply(reply)
+            return
+        self.outcome = reply
+        waiter = self.waiter
+        if waiter is not None and not waiter.done():
+            waiter.set_result(reply)
+        self._make_room()
+
+    def accept(self, reply: tuple[Any, ...], ids: WriteIds | None, now: float) -> bool:
+        """If the reply is the operation's result, acknowledge it, sample its latency and return True."""
+        kind, key, argument, _, _, _ = self.operands
+        if not (type(reply[1]) in TYPES[kind] if OK <= reply[0] <= ABSENT else reply[0] in FAILURES):
+            return False
+        if self.retry:
+            assert ids is not None
+            ids.acknowledge(key, self.retry)  # R8: this was the only copy.
+        hedging, health = self.router.hedging, self.link.health
+        hedging.replies += 1
+        if health.samples or not hedging.replies % SAMPLE_EVERY:
+            is_read = kind == GET
+            if type(argument) is not bytes or len(argument) <= SMALL_BYTES:
+                hedging.record_latency(READ if is_read else WRITE, now - self.sent_at)
+                if health.samples:
+                    health.record_latency(is_read, now - self.sent_at)
+            health.record_recovered(is_read)
+        return True
+
+    def promote(self) -> Call:
+        """Give the waiter a `Call`, which takes over this copy and its place in the key window."""
+        call = self.outcome = new_call(self.router, self.connection.loop, self.operands, self.timeout)
+        call.adopt(self.link, self.connection, self.identifier, self.retry, self.sent_at)
+        if self.waiter is not None and not self.waiter.done():
+            self.waiter.set_result(call)
+        return call
+
+    def abandon(self) -> None:
+        """Free what the attempt holds, because its caller has stopped waiting. This may be repeated."""
+        if isinstance(self.outcome, Call):
+            self.outcome.abandon()
+        elif self.connection.in_flight.get(self.identifier) is self:
+            self.connection.forget(self.identifier)
+            self._make_room()
+
+    def _make_room(self) -> None:
+        if self.link.waiting:
+            self.link.wake_next()
+        if self.operands[0] != GET and (window := self.router.key_window) is not None:
+            window.release(self.operands[1])
+
+
+def new_call(router: Router, loop: asyncio.AbstractEventLoop, operands: Operands, timeout: float) -> Call:
+    """Create the general form of a call."""
+    return Call(router, loop, KeyRequest(READ if operands[0] == GET else WRITE, *operands), timeout)
+
+
+def prepare(
+    router: Router,
+    link: Link,
+    connection: Connection,
+    ids: WriteIds | None,
+    operands: Operands,
+    timeout: float,
+    now: float,
+) -> FirstAttempt | None:
+    """Create an attempt, or return None if the request exceeds the node's limits or has little time for a hedge.
+
+    This changes nothing but `ids`, so any thread may call it with its own.
+    """
+    kind, key, argument, condition, _, _ = operands
+    hello = connection.hello
+    assert hello is not None
+    wait_s = router.hedging.delays_s[READ if kind == GET else WRITE]
+    if type(argument) is bytes:
+        if (size := len(argument)) > hello.value_bytes_max:
+            return None
+        if size > SMALL_BYTES:
+            wait_s += BYTE_S * size
+    if type(condition) is bytes and len(condition) > hello.value_bytes_max:
+        return None
+    if not 0 < len(key) <= hello.key_bytes_max or 3 * wait_s >= timeout:
+        return None
+    retry = b""
+    if kind != GET:
+        if ids is not None and connection.takes_ids:
+            retry = ids.issue(key, int(1000 * now + connection.clock_offset_ms))
+        else:
+            wait_s = timeout
+    return FirstAttempt(router, link, connection, operands, retry, timeout, now, now + wait_s)
+
+
+class FirstAttempts:
+    """Sends one client's first attempts, and promotes those that are overdue."""
+
+    def __init__(self, router: Router, loop: asyncio.AbstractEventLoop) -> None:
+        self.router = router
+        self.loop = loop
+        self._timer: asyncio.TimerHandle | None = None
+        self._covers_from = math.inf
+        """The timer is soon enough for the attempts that are due from this time on."""
+
+    def send(self, operands: Operands, timeout: float, waiter: Waiter) -> FirstAttempt | None:
+        """Send a request, or return None if it must start as a `Call`."""
+        router = self.router
+        kind, key, argument, condition, expiry, lifetime_ms = operands
+        window = None if kind == GET else router.key_window
+        if window is not None and not window.try_acquire(key):
+            return None
+        link = router.pick_ready(key, kind == GET)
+        if (
+            link is None
+            or (connection := link.connection) is None
+            or (attempt := prepare(router, link, connection, router.write_ids, operands, timeout, self.loop.time()))
+            is None
+        ):
+            if window is not None:
+                window.release(key)
+            return None
+        attempt.waiter = waiter
+        router.has_sent = True
+        attempt.identifier = connection.submit(
+            kind, key, argument, condition, node_timeout_ms(timeout), attempt, expiry, lifetime_ms, attempt.retry
+        )
+        if attempt.due_at < self._covers_from or link.health.watched is not connection:
+            self._watch(attempt)
+        return attempt
+
+    def _watch(self, attempt: FirstAttempt) -> None:
+        if attempt.link.health.watched is not attempt.connection:
+            attempt.link.health.watch(attempt.connection)
+        if attempt.due_at < self._covers_from:
+            self._set_timer(attempt.due_at)
+
+    def _set_timer(self, due_at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._covers_from = None, due_at - _SLACK_S
+        if due_at < math.inf:
+            now = self.loop.time()
+            at = max(due_at + _SLACK_S, now)
+            self._timer = after(at - now, self._promote_overdue, at)
+
+    def _promote_overdue(self, at: float) -> None:
+        """Promote the attempts that were due at `at`. The sockets have been read since then, but not since now."""
+        next_at = math.inf
+        for link in self.router.links:
+            if link.connection is not None:
+                for attempt in list(link.connection.in_flight.values()):
+                    if type(attempt) is FirstAttempt:
+                        if attempt.due_at <= at:
+                            attempt.promote()
+                        elif attempt.due_at < next_at:
+                            next_at = attempt.due_at
+        self._set_timer(next_at)
