@@ -89,7 +89,7 @@ def test_a_keys_only_scan_reads_only_record_headers() -> None:
         assert scan(cluster, number, keys_only=True) == [item._replace(value=None) for item in whole]
     cluster.scan(1, ScanOperation(b"", None, True, deadline=cluster.now + 100))
     deliver_all(cluster, Pages)
-    assert all([scan.heads for scan in node.scans] == [True] for node in cluster.nodes.values())
+    assert [scan.heads for node in cluster.nodes.values() for scan in node.scans] == [True, True]
 
 
 @pytest.mark.parametrize("checkpointed", [False, True])
@@ -207,6 +207,49 @@ def test_a_scan_without_a_majority_fails_definitely_and_on_time() -> None:
     result = cluster.result(operation)
     assert result is not None
     assert result.status == 18
+
+
+def begin_page(cluster: Cluster, limit: int | None = None) -> tuple[ScanOperation, list[int]]:
+    """Start a page on node 1. Return it and the peers that were asked."""
+    operation = ScanOperation(b"", None, deadline=cluster.now + 10, limit=limit)
+    cluster.scan(1, operation)
+    return operation, [packet.target for packet in cluster.packets if isinstance(packet.message, Pages)]
+
+
+def finish_page(cluster: Cluster, operation: ScanOperation, nodes: tuple[int, ...]) -> float:
+    """Run only these nodes until the page is complete, and return the simulated seconds that it took."""
+    began = cluster.now
+    while not operation.done:
+        if packets := [packet for packet in cluster.packets if packet.target in nodes]:
+            cluster.deliver(packets[0])
+        elif not any([cluster.load(node) for node in nodes]):
+            cluster.tick(0.01, *nodes)
+    assert [item.key for item in operation.items] == [b"k"]
+    cluster.packets.clear()
+    return cluster.now - began
+
+
+def test_long_pages_go_to_one_peer_and_a_paused_one_delays_only_one_of_them() -> None:
+    cluster = Cluster()
+    cluster.run(1, put(b"k"))
+    operation, asked = begin_page(cluster)
+    assert asked == [2, 3]
+    finish_page(cluster, operation, (1, 2))
+    operation, asked = begin_page(cluster)
+    assert asked == [2]
+    assert 0 < finish_page(cluster, operation, (1, 3)) < 0.03
+    operation, asked = begin_page(cluster)
+    assert asked == [3]
+    assert finish_page(cluster, operation, (1, 3)) == 0
+    assert begin_page(cluster, limit=10)[1] == [2, 3]
+
+
+def test_a_long_page_does_not_wait_for_a_disconnected_peer() -> None:
+    cluster = Cluster()
+    cluster.run(1, put(b"k"))
+    finish_page(cluster, begin_page(cluster)[0], (1, 2))
+    cluster.crash(2)
+    assert finish_page(cluster, begin_page(cluster)[0], (1, 3)) == 0
 
 
 def test_lost_pages_are_requested_again() -> None:

@@ -3,12 +3,15 @@
 Each node returns a page of its keys and accepted versions, and a page needs a quorum of every replica set. A version
 that a quorum of the key's replicas reports is chosen. Other keys, and expired ones, get a normal read. Every quorum
 includes a replica that has each key chosen before the scan began.
+
+A long page costs each node a read of its disk, so it is first requested only from the nodes that answered the last one.
+If one of them is late, the others are asked too, and take its place for the following pages.
 """
 
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
@@ -22,16 +25,31 @@ from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.messages import Page, Pages
 from paxoskv.paxos.records import head, parse
 
+# A long page is late once it takes this many times as long as the last, plus the timeout of a ping.
+_LATE_TIMES: Final = 2
+
 
 class _Scan:
     """One page that a client waits for."""
 
-    __slots__ = ("answers", "attempt", "began", "number", "operation", "others_at", "reads_own", "registers", "wake")
+    __slots__ = (
+        "answers",
+        "attempt",
+        "began",
+        "is_long",
+        "number",
+        "operation",
+        "others_at",
+        "reads_own",
+        "registers",
+        "wake",
+    )
 
     def __init__(self, number: int, operation: ScanOperation, began: float) -> None:
         self.number = number
         self.operation = operation
         self.began = began
+        self.is_long = operation.limit is None or operation.limit > FEW_KEYS
         self.answers: dict[int, tuple[dict[bytes, int], bytes | None]] = {}
         """By node: (versions, first key of the next page)."""
         self.registers: dict[int, Mapping[bytes, bytes]] = {}
@@ -41,6 +59,7 @@ class _Scan:
         """When a quorum replied, if that was before the local acceptor did."""
         self.wake = 0.0
         self.attempt = 0
+        """How many times all nodes have been asked."""
 
 
 class Scanner(Component):
@@ -56,6 +75,10 @@ class Scanner(Component):
         self._get = get
         self._scans: dict[int, _Scan] = {}
         self._restarts: dict[int, int] = {}
+        self._responsive: list[int] = []
+        """The nodes that answered the last long page, fastest first."""
+        self._page_s = 0.0
+        """How long that page took."""
         self.counters = dict.fromkeys(("scan_pages", "scan_reads", "scan_keys"), 0)
 
     def submit(self, operation: ScanOperation) -> None:
@@ -67,20 +90,42 @@ class Scanner(Component):
         scan = _Scan(context.next_batch(), operation, context.now)
         self._scans[scan.number] = scan
         self.counters["scan_pages"] += 1
-        self._ask(scan)
+        if scan.is_long and (quorum := self._fastest_quorum()):
+            timing = context.timing
+            late_s = min(timing.ping_timeout_s + _LATE_TIMES * self._page_s, timing.resend_s)
+            scan.wake = context.now + context.timeout(late_s)
+            self._ask(scan, quorum)
+        else:
+            self._ask_all(scan)
 
-    def _ask(self, scan: _Scan) -> None:
+    def _fastest_quorum(self) -> list[int]:
+        """Return a minimal quorum among the nodes that answered the last long page, or no nodes if there is none."""
         context = self._context
-        operation = scan.operation
+        nodes = [node for node in self._responsive if node == context.node or node in context.up]
+        groups = context.placement.groups
+        if not all([is_quorum(group, nodes) for group in groups]):
+            return []
+        for slowest in nodes[::-1]:
+            others = [node for node in nodes if node != slowest]
+            if slowest != context.node and all([is_quorum(group, others) for group in groups]):
+                nodes = others
+        return nodes
+
+    def _ask_all(self, scan: _Scan) -> None:
+        context = self._context
         scan.wake = context.now + context.timeout(context.timing.resend_s, scan.attempt)
         scan.attempt += 1
-        # Peers send only versions, but for large pages they read values too, to end where the local page ends.
-        is_short = operation.limit is not None and operation.limit <= FEW_KEYS
-        keys_only = operation.keys_only or (is_short and not context.is_partial)
+        self._ask(scan, context.placement.map.ids)
+
+    def _ask(self, scan: _Scan, nodes: Sequence[int]) -> None:
+        context = self._context
+        operation = scan.operation
+        # Peers send only versions, but for long pages they read values too, to end where the local page ends.
+        keys_only = operation.keys_only or not (scan.is_long or context.is_partial)
         request = Pages(
             scan.number, operation.key, operation.end, operation.limit, keys_only, context.epoch, context.is_partial
         )
-        for node in context.placement.map.ids:
+        for node in nodes:
             if node != context.node and node not in scan.answers:
                 context.send(node, request)
         self._ask_own(scan)
@@ -95,7 +140,7 @@ class Scanner(Component):
 
     def map_changed(self) -> None:
         """Discard all pages after a change of map, and ask again under the new one (M3)."""
-        scans, self._scans = self._scans, {}
+        scans, self._scans, self._responsive = self._scans, {}, []
         for scan in scans.values():
             self.submit(scan.operation)
 
@@ -198,6 +243,8 @@ class Scanner(Component):
             if context.now < scan.others_at + max(took, context.timeout(context.timing.load_timeout_s)):
                 return
         del self._scans[scan.number]
+        if scan.is_long:
+            self._responsive, self._page_s = list(scan.answers), context.now - scan.began
         ends = [following for _, following in scan.answers.values() if following is not None]
         following = min(ends, default=None)
         pages = [versions for versions, _ in scan.answers.values()]
@@ -239,7 +286,7 @@ class Scanner(Component):
             if scan.number in self._scans:
                 self._proceed(scan)
             if scan.number in self._scans and scan.wake <= now:
-                self._ask(scan)
+                self._ask_all(scan)
 
     @property
     def waiting(self) -> bool:
