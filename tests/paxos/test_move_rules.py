@@ -13,12 +13,14 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, ballot_of, make_ballot
 from paxoskv.paxos.messages import Accepted, MapStatus, Proposals, SyncPage, SyncRequest
+from paxoskv.paxos.move.merge import merge_pages
 
 ABC, BCD = (1, 2, 3), (2, 3, 4)
 COORDINATOR = "paxos.move.coordinator:MoveCoordinator."
 SYNC = "paxos.move.sync:Sync."
 STORE = "paxos.move.store:MapStore."
 MERGE = "paxos.move.merge:merge_pages"
+COLUMNS = "paxos.move.merge:_columns"
 INSTALL = "paxos.engine:PaxosEngine._install_map"
 FENCE = "paxos.move.fence:Fence.admits"
 IMPORTERS = {
@@ -55,6 +57,18 @@ def inject(cluster, nodes, message):
         cluster.end_iteration(node)
         while cluster.commit(node):
             pass
+
+
+def request_page(cluster, source, receiver, start=b""):
+    """Return the source's reply to a request, without delivering it."""
+    cluster.packets.clear()
+    cluster.engine(source).receive(receiver, [SyncRequest(1, start, cluster.map(source).epoch)], cluster.now)
+    cluster.end_iteration(source)
+    while cluster.commit(source) or cluster.load(source):
+        pass
+    page = cluster.of(source, receiver, SyncPage)[-1].message
+    cluster.packets.clear()
+    return page
 
 
 def collect(cluster, nodes, key=KEY, drop=()):
@@ -174,6 +188,7 @@ def test_neither_replica_set_serves_alone_during_a_move():
 
 @catches("M5", SYNC + "on_sync_page", "is_majority(group.old, self._received)", "3 in self._received")
 @catches("M5", MERGE, "disputed.append(key)", "pass")
+@catches("M5", "paxos.move.merge:_differing_keys", "symmetric_difference", "intersection")
 @catches("M6", COORDINATOR + "tick", " and self._is_synced()", "")
 def test_a_write_on_a_bare_majority_survives_a_move():
     cluster = MovingCluster()
@@ -185,7 +200,7 @@ def test_a_write_on_a_bare_majority_survives_a_move():
     assert cluster.get((4, 5)) == b"x"
 
 
-@catches("M5", MERGE, "rows.append((key, promised,", "rows.append((key, version >> 20,")
+@catches("M5", MERGE, "[row for row in", "[(row[0], row[2] >> 20, *row[2:]) for row in")
 def test_new_replicas_keep_the_promises_of_the_old():
     cluster = MovingCluster()
     cluster.put(ABC, b"0")
@@ -195,6 +210,30 @@ def test_new_replicas_keep_the_promises_of_the_old():
     cluster.finish_move((1, 2, 4, 5))
     cluster.put((4, 5), b"acknowledged")
     assert cluster.get((3, 4)) == b"acknowledged"
+
+
+@catches("M5", MERGE, "rows.append((key, promised,", "rows.append((key, version >> 20,")
+@catches("M5", COLUMNS, " page.promised[:count],", "")
+def test_a_promise_that_only_one_source_reports_is_kept():
+    cluster = MovingCluster()
+    cluster.put(ABC, b"0")
+    promise(cluster, (2, 3), 9)
+    vote(cluster, (3,), 9, b"unchosen")
+    cluster.begin_move((1, 2), (3, 4, 5))
+    cluster.finish_move((1, 2, 4, 5))
+    assert min(cluster.record(node).promised for node in (4, 5)) >= make_ballot(9, 9)
+
+
+@catches("M5", COLUMNS, ", page.versions[:count]", "")
+def test_pages_that_differ_only_in_a_version_are_disputed():
+    cluster = MovingCluster()
+    cluster.put(ABC, b"old")
+    cluster.put((1, 3), b"new")
+    cluster.begin_move(ABC, (4,))
+    pages = {node: request_page(cluster, node, 4) for node in (2, 1)}
+    merged, disputed = merge_pages(cluster.engine(4).context.placement, 4, pages)
+    assert KEY in disputed
+    assert merged.versions[merged.keys.index(KEY)] == 0
 
 
 @catches("M5", "paxos.move.source:PageSource._build", "self._acceptor.floor,", "0,")

@@ -1,6 +1,8 @@
 """Rule M5: decides what a replica may store from the pages of the old replicas."""
 
-from collections.abc import Mapping
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
 
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.cluster.quorum import majority
@@ -16,13 +18,14 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
     has superseded it.
     """
     shortest = min(pages.values(), key=lambda page: (page.following is None, page.following or b""))
-    end = shortest.following
+    differing = _differing_keys(pages.values(), shortest)
     reports: dict[bytes, list[tuple[int, int, bytes, int]]] = {}
-    for sender, page in pages.items():
-        for key, ballot, version, register in zip(page.keys, page.promised, page.versions, page.registers, strict=True):
-            if end is None or key < end:
+    for sender, page in pages.items() if differing else ():
+        for key, ballot, version, register in _rows(page):
+            if key in differing:
                 reports.setdefault(key, []).append((version, ballot, register, sender))
-    rows: list[tuple[bytes, int, int, bytes]] = []
+    # What all senders report is chosen, and each of them has it already.
+    rows = [] if node in pages else [row for row in _rows(shortest) if row[0] not in differing]
     disputed: list[bytes] = []
     for key, reported in reports.items():
         version, promised, register, _ = max(reported)
@@ -43,10 +46,31 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
         tuple([row[1] for row in rows]),
         tuple([row[2] for row in rows]),
         tuple([row[3] for row in rows]),
-        end,
+        shortest.following,
         max([page.floor for page in pages.values()]),
         epoch=shortest.epoch,
         fraction=shortest.fraction,
         time_floor=max([page.time_floor for page in pages.values()]),
     )
     return merged, disputed
+
+
+def _rows(page: SyncPage) -> Iterator[tuple[bytes, int, int, bytes]]:
+    return zip(page.keys, page.promised, page.versions, page.registers, strict=True)
+
+
+def _differing_keys(pages: Iterable[SyncPage], shortest: SyncPage) -> set[bytes]:
+    """Return the keys in the range of `shortest` that are not the same in all pages."""
+    differing: set[bytes] = set()
+    expected = _columns(shortest, shortest.following)
+    for page in pages:
+        if (columns := _columns(page, shortest.following)) != expected:
+            unmatched = set(zip(*columns, strict=True)).symmetric_difference(zip(*expected, strict=True))
+            differing.update([row[0] for row in unmatched])
+    return differing
+
+
+def _columns(page: SyncPage, end: bytes | None) -> list[tuple[Any, ...]]:
+    """Return the columns to compare, up to key `end`. A version determines its register (A3)."""
+    count = len(page.keys) if end is None else bisect_left(page.keys, end)
+    return [page.keys[:count], page.promised[:count], page.versions[:count]]
