@@ -16,7 +16,7 @@ from harness.shared import delete_all_keys
 import paxoskv.sync
 from paxoskv.client.calls import call
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.tools.backup import export, restore, retrying
+from paxoskv.tools.backup import export, loader, restore, retrying
 from paxoskv.wire import backup as wire
 
 YEAR_9999_MS = 253402300799000
@@ -85,12 +85,12 @@ def test_a_refused_restore_writes_nothing(cluster, tmp_path):
 
 @pytest.mark.extended
 def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr(restore, "_BATCH_BLOCKS", 1)
+    monkeypatch.setattr(loader, "_WINDOW_BLOCKS", 1)
     value = bytes(200_000)  # One block for each key.
     path = write_backup(tmp_path / "backup", [(key, value, 1, 0) for key in (b"a", b"b", b"c")])
 
     def interrupt(progress):
-        if progress.startswith("restored"):
+        if progress.startswith("restored 2"):
             raise InterruptedError
 
     async def begin(verified):
@@ -107,9 +107,38 @@ def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_p
         asyncio.run(begin(restore.Restore(stream, "backup", interrupt)))
     assert "another file" in run(cluster, "restore", write_backup(tmp_path / "other", []), code=2).stderr
     assert "unfinished" in run(cluster, "backup", path, code=2).stderr
-    assert json.loads(run(cluster, "restore", path, "--json").stdout)["resumed_at"] == 1
+    assert json.loads(run(cluster, "restore", path, "--json").stdout)["resumed_at"] < 3
     assert contents(cluster) == {b"a": value, b"b": value, b"c": b"newer"}
     assert "already been restored" in run(cluster, "restore", path, code=2).stderr
+
+
+@pytest.mark.extended
+async def test_a_restore_resumes_at_the_oldest_incomplete_block(cluster, tmp_path, monkeypatch):
+    keys = [b"%d" % number for number in range(5)]
+    path = write_backup(tmp_path / "backup", [(key, bytes(200_000), 1, 0) for key in keys])  # One block for each key.
+    completed = asyncio.Queue()
+
+    async def call_but_hold_the_second_block(kv, name, request, *arguments, **options):
+        if name == wire.RESTORE_BLOCK and request.entries[0][0] == keys[1]:
+            await asyncio.Event().wait()
+        result = await call(kv, name, request, *arguments, **options)
+        if name != "map":
+            completed.put_nowait(name)
+        return result
+
+    async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+        with path.open("rb") as stream:
+            verified = restore.Restore(stream, "backup", print)
+            with monkeypatch.context() as patch:
+                patch.setattr(loader, "call", call_but_hold_the_second_block)
+                running = asyncio.create_task(verified.run(kv))
+                names = [await completed.get() for _ in keys]
+                running.cancel()
+                await asyncio.wait([running])
+            assert sorted(names) == [wire.RESTORE_BLOCK] * 4 + [wire.SAVE_PROGRESS]
+            assert [found.key async for found in kv.scan(keys_only=True)] == [keys[0], *keys[2:]]
+            assert (await verified.run(kv)).resumed_at == 1
+        assert [found.key async for found in kv.scan(keys_only=True)] == keys
 
 
 @pytest.mark.extended

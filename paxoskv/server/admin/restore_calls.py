@@ -12,16 +12,16 @@ import msgspec
 
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import RESTORE_KEY, is_system_key
 from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import backup as wire
 
 _OPERATION_S: Final = 10.0
 _IF_ABSENT: Final = 0
-_CONCURRENT_PUTS: Final = 256
-"""For each block. Keeps engine iterations short, so that the node stays responsive."""
 
 
 async def read_progress(dispatcher: Dispatcher) -> tuple[wire.RestoreProgress | None, int]:
@@ -30,6 +30,27 @@ async def read_progress(dispatcher: Dispatcher) -> tuple[wire.RestoreProgress | 
     if not isinstance(result.value, bytes):
         return None, 0
     return msgspec.msgpack.decode(result.value, type=wire.RestoreProgress), result.version
+
+
+class _BlockReply:
+    """The reply target of all puts of one block. `done` ends with the last result or the first error."""
+
+    def __init__(self, puts: int) -> None:
+        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._left = puts
+
+    def completed(self, token: None, result: Result) -> bool:
+        """Count a result. A failed condition means that the key exists already."""
+        self._left -= 1
+        if result.status >= operations.ERROR_STATUS_MIN:
+            if not self.done.done():
+                self.done.set_exception(error_of(result))
+        elif not self._left and not self.done.done():
+            self.done.set_result(None)
+        return False
+
+    def flush(self) -> None:
+        """Do nothing: results are not buffered."""
 
 
 class RestoreCalls:
@@ -76,8 +97,12 @@ class RestoreCalls:
                 raise errors.BadRequest("a restore cannot write the cluster's own records")
             if not 0 < expires_at <= now_ms:
                 puts.append(Operation(operations.PUT, key, value, _IF_ABSENT, deadline, expiry=expires_at or None))
-        for start in range(0, len(puts), _CONCURRENT_PUTS):
-            await asyncio.gather(*map(self._dispatcher.execute, puts[start : start + _CONCURRENT_PUTS]))
+        if puts:
+            target = _BlockReply(len(puts))
+            for put in puts:
+                put.reply = (target, None)
+            self._dispatcher.submit_now(puts, caller)
+            await target.done
         return len(request.entries) - len(puts)
 
     async def _save_progress(self, caller: Caller, request: wire.RestoreProgress) -> int:

@@ -1,23 +1,17 @@
 """Verifies a backup and sends it to a cluster. `server.admin.restore_calls` is the other side."""
 
-import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import cycle
 from typing import BinaryIO, Final, NamedTuple
 
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client
-from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import NotReached, OutcomeUnknown, StorageError
+from paxoskv.core.errors import OutcomeUnknown, StorageError
 from paxoskv.tools.backup import file, versions
-from paxoskv.tools.backup.retrying import TRANSIENT, with_retries
+from paxoskv.tools.backup.loader import CALL_TIMEOUT_S, Loader
+from paxoskv.tools.backup.retrying import TRANSIENT
 from paxoskv.wire import backup as wire
 
-# The blocks of a batch are sent concurrently, and progress is saved after each batch.
-_BATCH_BLOCKS: Final = 6
-_BATCH_BYTES: Final = 4 << 20
-_CALL_TIMEOUT_S: Final = 15.0
 _STATUS_TIMEOUT_S: Final = 2.0
 
 
@@ -41,8 +35,6 @@ class Restore:
         self._stream = stream
         self._name = name
         self._report = report
-        self._nodes: list[int] = []
-        """The members that get blocks. They are probed again after a failure."""
         self.contents = file.Reader(stream, name)
         for _ in self.contents.blocks():
             report(f"verified {stream.tell() // 10**6:,} MB")
@@ -53,7 +45,7 @@ class Restore:
         age_ms = versions.current_time_ms(await kv.status(timeout=_STATUS_TIMEOUT_S)) - contents.header.created_ms
         version_floor = versions.choose_version_floor(contents.trailer.highest_version, age_ms, version_floor_min)
         begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value)
-        resumed_at = await _call(kv, wire.BEGIN_RESTORE, begin)
+        resumed_at = await call(kv, wire.BEGIN_RESTORE, begin, int, timeout=CALL_TIMEOUT_S)
         try:
             expired = await self._send_entries(kv, resumed_at)
         except TRANSIENT as error:
@@ -62,62 +54,28 @@ class Restore:
 
     async def _send_entries(self, kv: Client, done: int) -> int:
         """Send all but the first `done` entries, and return how many had expired."""
-        digest, expired = self.contents.digest, 0
+        digest = self.contents.digest
         reader = file.Reader(self._stream, self._name)
-        for batch in _batches(reader.blocks(), done):
-            expired += await with_retries(partial(self._send_batch, kv, batch))
-            done += sum(map(len, batch))
-            await _call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, done))
-            self._report(f"restored {done:,} of {self.contents.trailer.keys:,} keys")
-        if reader.digest != digest:
-            raise StorageError(f"{self._name} was overwritten during the restore; start again with a new cluster")
-        await _call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, done, finished=True))
-        return expired
+        with contextlib.closing(Loader(kv, digest, done)) as loader:
+            for block in _blocks_after(reader.blocks(), done):
+                while loader.is_full:
+                    await self._advance(loader)
+                loader.send(block)
+            while loader.is_sending:
+                await self._advance(loader)
+            if reader.digest != digest:
+                raise StorageError(f"{self._name} was overwritten during the restore; start again with a new cluster")
+            await loader.finish()
+        return loader.expired
 
-    async def _send_batch(self, kv: Client, batch: list[list[wire.Entry]]) -> int:
-        """Spread the blocks over the members, and return how many entries had expired.
-
-        Each call names its node. Failing over from a node that is merely busy would make two compete for the same keys.
-        """
-        self._nodes = self._nodes or await _reachable_members(kv)
-        calls = [
-            _call(kv, wire.RESTORE_BLOCK, wire.RestoreBlock(self.contents.digest, block), node)
-            for block, node in zip(batch, cycle(self._nodes))
-        ]
-        expired = 0
-        for result in await asyncio.gather(*calls, return_exceptions=True):
-            if isinstance(result, BaseException):
-                self._nodes = []
-                raise result
-            expired += result
-        return expired
+    async def _advance(self, loader: Loader) -> None:
+        await loader.wait_for_oldest()
+        self._report(f"restored {loader.done:,} of {self.contents.trailer.keys:,} keys")
 
 
-async def _reachable_members(kv: Client) -> list[int]:
-    members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
-    replies = await asyncio.gather(
-        *[call(kv, "map", None, bytes, node=node) for node in members], return_exceptions=True
-    )
-    if reachable := [node for node, reply in zip(members, replies, strict=True) if isinstance(reply, bytes)]:
-        return reachable
-    raise NotReached("no member answers")
-
-
-async def _call(kv: Client, name: str, request: object, node: int | None = None) -> int:
-    return await call(kv, name, request, int, node=node, timeout=_CALL_TIMEOUT_S)
-
-
-def _batches(blocks: Iterable[list[wire.Entry]], skip: int) -> Iterator[list[list[wire.Entry]]]:
-    """Group the blocks that follow the first `skip` entries."""
-    batch, size = [], 0
+def _blocks_after(blocks: Iterable[list[wire.Entry]], skip: int) -> Iterator[list[wire.Entry]]:
+    """Yield the blocks that follow the first `skip` entries."""
     for block in blocks:
         skip -= len(block)
-        if skip >= 0:
-            continue
-        batch.append(block)
-        size += sum([len(key) + len(value) for key, value, _, _ in block])
-        if len(batch) == _BATCH_BLOCKS or size >= _BATCH_BYTES:
-            yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch
+        if skip < 0:
+            yield block

@@ -1,0 +1,149 @@
+"""Sends the blocks of a restore, several at a time, and saves its progress.
+
+Blocks complete in any order. The progress counts only those before the oldest incomplete one, so a resumed restore may
+repeat blocks but never skips one.
+"""
+
+import asyncio
+from collections import deque
+from functools import partial
+from typing import Final, NamedTuple
+
+from paxoskv.client.calls import call
+from paxoskv.client.client import Client
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.errors import NotReached
+from paxoskv.tools.backup.retrying import with_retries
+from paxoskv.wire import backup as wire
+
+CALL_TIMEOUT_S: Final = 15.0
+# Limits on the blocks in flight. They keep the nodes' iterations short and their memory bounded.
+_WINDOW_BLOCKS: Final = 6
+_WINDOW_BYTES: Final = 4 << 20
+
+
+class _InFlight(NamedTuple):
+    """A block that has been sent. The task returns how many of its entries had expired."""
+
+    task: asyncio.Task[int]
+    keys: int
+    size: int
+
+
+class Loader:
+    """A sliding window of blocks. `close` abandons whatever is in flight."""
+
+    def __init__(self, kv: Client, digest: bytes, done: int) -> None:
+        self.done = done
+        """The first `done` entries of the file have been written."""
+        self.expired = 0
+        self._kv = kv
+        self._digest = digest
+        self._window: deque[_InFlight] = deque()
+        self._saving: asyncio.Task[int] | None = None
+        self._routes: _Routes | None = None
+        """Discarded after a failure, so that the members are probed again."""
+        self._probing = asyncio.Lock()
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether any block is in flight."""
+        return bool(self._window)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next block must wait."""
+        return len(self._window) >= _WINDOW_BLOCKS or sum([each.size for each in self._window]) >= _WINDOW_BYTES
+
+    def send(self, block: list[wire.Entry]) -> None:
+        """Start writing the file's next block."""
+        size = sum([len(key) + len(value) for key, value, _, _ in block])
+        task = asyncio.create_task(with_retries(partial(self._write, block)))
+        self._window.append(_InFlight(task, len(block), size))
+
+    async def wait_for_oldest(self) -> None:
+        """Wait until the oldest block is written, and start saving the progress unless a save is running."""
+        self.expired += await self._window[0].task
+        self.done += self._window.popleft().keys
+        if self._saving is None or self._saving.done():
+            await self._wait_for_save()
+            self._saving = asyncio.create_task(self._save(finished=False))
+
+    async def finish(self) -> None:
+        """Record that the whole file is restored."""
+        assert not self._window
+        await self._wait_for_save()
+        await self._save(finished=True)
+
+    def close(self) -> None:
+        """Cancel the calls in flight."""
+        for task in filter(None, [self._saving, *[each.task for each in self._window]]):
+            # Only the first error is reported, and asyncio would log the others unless they are retrieved.
+            if not task.cancel() and not task.cancelled():
+                task.exception()
+
+    async def _wait_for_save(self) -> None:
+        if self._saving is not None:
+            await self._saving
+
+    async def _save(self, finished: bool) -> int:
+        progress = wire.RestoreProgress(self._digest, self.done, finished)
+        return await call(self._kv, wire.SAVE_PROGRESS, progress, int, timeout=CALL_TIMEOUT_S)
+
+    async def _write(self, block: list[wire.Entry]) -> int:
+        """Write a block, and return how many of its entries had expired.
+
+        Each call names its node. Failing over from a node that is merely busy would make two compete for the same keys.
+        """
+        async with self._probing:
+            routes = self._routes = self._routes or await _find_routes(self._kv)
+        calls = [
+            call(
+                self._kv,
+                wire.RESTORE_BLOCK,
+                wire.RestoreBlock(self._digest, share),
+                int,
+                node=node,
+                timeout=CALL_TIMEOUT_S,
+            )
+            for node, share in routes.split(block).items()
+        ]
+        expired = 0
+        for result in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(result, BaseException):
+                if self._routes is routes:
+                    self._routes = None
+                raise result
+            expired += result
+        return expired
+
+
+class _Routes(NamedTuple):
+    """The cluster's placement, and the members that answer."""
+
+    placement: Placement
+    reachable: list[int]
+
+    def split(self, block: list[wire.Entry]) -> dict[int, list[wire.Entry]]:
+        """Group entries by their key's home, so that the node that clients will use already owns the key."""
+        shares: dict[int, list[wire.Entry]] = {}
+        for entry in block:
+            node = self.placement.home(entry[0])
+            if node not in self.reachable:
+                replicas = [each for each in self.placement.replicas(entry[0]).nodes if each in self.reachable]
+                candidates = replicas or self.reachable
+                node = candidates[node % len(candidates)]
+            shares.setdefault(node, []).append(entry)
+        return shares
+
+
+async def _find_routes(kv: Client) -> _Routes:
+    cluster_map = ClusterMap.decode(await call(kv, "map", None, bytes))
+    members = cluster_map.ids
+    replies = await asyncio.gather(
+        *[call(kv, "map", None, bytes, node=node) for node in members], return_exceptions=True
+    )
+    if reachable := [node for node, reply in zip(members, replies, strict=True) if isinstance(reply, bytes)]:
+        return _Routes(Placement(cluster_map), reachable)
+    raise NotReached("no member answers")
