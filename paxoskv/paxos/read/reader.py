@@ -11,6 +11,7 @@ from typing import Any
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally, is_quorum
 from paxoskv.core.operations import Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
@@ -20,6 +21,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
+from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.read.write_back import WriteBack
 
 # Failed write-backs after which a read goes through the proposer.
@@ -29,6 +31,8 @@ _EXPIRED_PAUSES = 4
 _NEVER = (0, True, 0.0, 0)
 # Approximate message overhead per key.
 _KEY_BYTES = 16
+
+_SPARES_REPLICAS = Probe("read asks only a quorum", "paxos")
 
 
 def _fetch_size(item: Fetch) -> int:
@@ -57,6 +61,7 @@ class ReadBatch:
         "attempt",
         "attempts",
         "deadline",
+        "fastest",
         "floor",
         "found",
         "group",
@@ -65,6 +70,7 @@ class ReadBatch:
         "own",
         "partial",
         "sent_at",
+        "unasked",
         "wake",
         "wanted",
     )
@@ -84,6 +90,10 @@ class ReadBatch:
         """The highest floor in the replies."""
         self.partial: dict[int, KeyRead | None] | None = None
         """Keys still unanswered after a quorum has replied, by index, with their read repair if started."""
+        self.fastest: FastestQuorum | None = None
+        """Set if the replicas probably have to load these keys."""
+        self.unasked: Sequence[int] = ()
+        """The replicas that are asked only if the others are late or disagree."""
         self.sent_at = now
         self.wake = 0.0
         self.attempt = 0
@@ -173,6 +183,8 @@ class Reader(Component):
         """Recently expired keys, oldest first: (attempts, whether to propose next time, time found, version)."""
         self._pausing: list[tuple[float, Operation]] = []
         """Reads of expired keys that are backing off."""
+        self._fastest: dict[ReplicaSet, FastestQuorum] = {}
+        self._loads_seen = 0
         self._fetches: dict[int, KeyRead] = {}
         self.fetch_items: dict[int, list[Fetch]] = {}
         self.counters = dict.fromkeys(
@@ -215,23 +227,31 @@ class Reader(Component):
         if self.pending:
             everything = self.pending
             self.pending = {}
+            # If this node has just loaded most of the keys, the other replicas will have to load them too.
+            loads = self._acceptor.records.loads
+            is_uncached = loads > self._loads_seen and 2 * (loads - self._loads_seen) >= sum(
+                [len(pending.wanted) for pending in everything.values()]
+            )
+            self._loads_seen = loads
             for (group, local), pending in everything.items():
-                self._send(group, local, pending)
+                self._send(group, local, pending, is_uncached)
         if self.fetch_items:
             for node, items in self.fetch_items.items():
                 for part in split_by_size(items, _fetch_size, self._context.capacity.message_bytes):
                     self._context.send(node, Fetches(part, self._context.epoch))
             self.fetch_items = {}
 
-    def _send(self, group: ReplicaSet, local: bool, pending: _Pending) -> None:
+    def _send(self, group: ReplicaSet, local: bool, pending: _Pending, is_uncached: bool = False) -> None:
         context = self._context
         batch = ReadBatch(context.next_batch(), group, pending, context.now)
         batch.wake = context.now + context.timeout(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
         message = Reads(batch.number, batch.keys, context.epoch)
+        if is_uncached and local and not pending.attempts:
+            self._spare_slow_replicas(batch)
         for node in group.nodes:
-            if node != context.node:
+            if node != context.node and node not in batch.unasked:
                 context.send(node, message)
         if context.node not in group.nodes or context.joining:
             return
@@ -240,6 +260,17 @@ class Reader(Component):
         else:
             self._without_own[batch.number] = batch
             self._load(batch.keys)
+
+    def _spare_slow_replicas(self, batch: ReadBatch) -> None:
+        """Ask only the fastest quorum at first, which saves the other replicas their loads."""
+        fastest = self._fastest.get(batch.group)
+        if fastest is None:
+            fastest = self._fastest[batch.group] = FastestQuorum(self._context, (batch.group,))
+        batch.fastest = fastest
+        if quorum := fastest.choose():
+            _SPARES_REPLICAS.hit()
+            batch.unasked = [node for node in batch.group.nodes if node not in quorum and node != self._context.node]
+            batch.wake = fastest.late_at()
 
     def _answer_own(self, batch: ReadBatch) -> None:
         if batch.found:
@@ -282,10 +313,14 @@ class Reader(Component):
             return
         own = answers.get(self._context.node)
         if batch.partial is None:
+            if batch.fastest is not None:
+                batch.fastest.record_answers(answers, batch.sent_at)
             if own is None:
                 batch.partial = dict.fromkeys(range(len(batch.keys)))
             elif not self._answer_agreed(batch, own):
                 return
+            for node in batch.unasked:
+                self._context.send(node, Reads(batch.number, batch.keys, self._context.epoch))
         assert batch.partial is not None
         for index, key_read in list(batch.partial.items()):
             if key_read is not None:
@@ -504,6 +539,7 @@ class Reader(Component):
                     self._poll_replicas(batch, late)
             elif batch.wake <= now:
                 batch.attempt += 1
+                batch.unasked = ()
                 batch.wake = now + context.timeout(context.timing.resend_s, batch.attempt)
                 if batch.number in self._without_own:
                     self._load([key for key in batch.keys if key not in batch.found])
@@ -560,6 +596,7 @@ class Reader(Component):
         for batch in self._batches.values():
             unanswered += batch.wanted if batch.partial is None else [batch.wanted[index] for index in batch.partial]
         self.pending, self._batches, self._without_own, self._fetches, self.fetch_items = {}, {}, {}, {}, {}
+        self._fastest = {}
         for operation in [operation for wanted in unanswered for operation in wanted if not operation.done]:
             self.submit(operation, self._acceptor.records.has((operation.key,)))
 

@@ -1,0 +1,53 @@
+"""Chooses the replicas to ask first when each one must read its disk to answer.
+
+Any quorum gives a correct answer, so this affects only cost and latency. The caller asks the other replicas once a
+reply is late, and those that answer take the place of the late one.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
+from paxoskv.paxos.context import Context
+
+# A reply is late once it takes this many times as long as the last, plus the timeout of a ping.
+_LATE_TIMES: Final = 2
+# Interval at which all replicas are asked again, so that one that has become faster is found.
+_COMPARE_S: Final = 1.0
+
+
+class FastestQuorum:
+    """Remembers which nodes answered the last request for these replica sets."""
+
+    def __init__(self, context: Context, groups: Sequence[ReplicaSet]) -> None:
+        self._context = context
+        self._groups = groups
+        self._nodes: list[int] = []
+        """Fastest first."""
+        self._took_s = 0.0
+        self._compare_at = 0.0
+
+    def record_answers(self, nodes: Iterable[int], sent_at: float) -> None:
+        """Note the nodes that have completed a request, in the order of their replies."""
+        self._nodes, self._took_s = list(nodes), self._context.now - sent_at
+
+    def choose(self) -> list[int]:
+        """Return a minimal quorum to ask, or no nodes if all should be asked."""
+        context = self._context
+        nodes = [node for node in self._nodes if node == context.node or node in context.up]
+        if self._compare_at <= context.now or not self._is_quorum(nodes):
+            self._compare_at = context.now + _COMPARE_S
+            return []
+        for slowest in nodes[::-1]:
+            others = [node for node in nodes if node != slowest]
+            if slowest != context.node and self._is_quorum(others):
+                nodes = others
+        return nodes
+
+    def late_at(self) -> float:
+        """Return when to ask the other replicas about a request that is sent now."""
+        context, timing = self._context, self._context.timing
+        return context.now + context.timeout(min(timing.ping_timeout_s + _LATE_TIMES * self._took_s, timing.resend_s))
+
+    def _is_quorum(self, nodes: Sequence[int]) -> bool:
+        return all([is_quorum(group, nodes) for group in self._groups])
