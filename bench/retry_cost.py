@@ -3,6 +3,7 @@
 Sockets, disks and clients are left out, so a real cluster loses a smaller share of its throughput.
 """
 
+import itertools
 import statistics
 import time
 from typing import Final
@@ -15,16 +16,22 @@ from paxoskv.core.retry import WriteIds
 
 BATCH: Final = 64
 WALL_MS: Final = 1_800_000_000_000
-WORKLOADS: Final = {"put": (PUT, BATCH), "incr": (INCR, BATCH), "incr, one hot key": (INCR, 1)}
+# The kind of write, the number of keys, and the number of clients that take turns.
+WORKLOADS: Final = {
+    "put": (PUT, BATCH, 1),
+    "put, four clients": (PUT, BATCH, 4),
+    "incr": (INCR, BATCH, 1),
+    "incr, one hot key": (INCR, 1, 1),
+}
 
 
 class Writes:
-    """One workload on its own cluster. A call returns the microseconds of CPU per write."""
+    """One workload on its own cluster. A call returns the microseconds of CPU per write. 0 clients means no ids."""
 
-    def __init__(self, kind: int, keys: int, has_ids: bool, batches: int) -> None:
+    def __init__(self, kind: int, keys: int, clients: int, batches: int) -> None:
         self.kind = kind
         self.keys = [b"key%d" % (number % keys) for number in range(BATCH)]
-        self.ids = WriteIds(0) if has_ids else None
+        self.clients = itertools.cycle([WriteIds(number << 64) for number in range(clients)])
         self.batches = batches
         self.cluster = Cluster(packed=True, cold=False)
         for node in self.cluster.nodes.values():
@@ -35,17 +42,18 @@ class Writes:
         seconds = 0.0
         for _ in range(self.batches):
             writes = [Operation(self.kind, key, argument) for key in self.keys]
-            if self.ids is not None:
+            ids = next(self.clients, None)
+            if ids is not None:
                 for write in writes:
-                    write.retry = self.ids.issue(write.key, WALL_MS)
+                    write.retry = ids.issue(write.key, WALL_MS)
             began = time.process_time()
             self.cluster.submit(1, writes)
             self.cluster.settle()
             seconds += time.process_time() - began
             assert all(write.done for write in writes)
-            if self.ids is not None:
+            if ids is not None:
                 for write in writes:
-                    self.ids.acknowledge(write.key, write.retry)
+                    ids.acknowledge(write.key, write.retry)
         return seconds * 1e6 / self.batches / BATCH
 
     def register_bytes(self) -> int:
@@ -57,8 +65,8 @@ def run(quick: bool) -> Figures:
     """Measure each workload with and without ids, interleaved."""
     batches, rounds = (2, 1) if quick else (40, 9)
     figures: Figures = {}
-    for name, (kind, keys) in WORKLOADS.items():
-        variants = {"no ids": Writes(kind, keys, False, batches), "ids": Writes(kind, keys, True, batches)}
+    for name, (kind, keys, clients) in WORKLOADS.items():
+        variants = {"no ids": Writes(kind, keys, 0, batches), "ids": Writes(kind, keys, clients, batches)}
         samples = measuring.interleave(dict(variants), rounds)
         figures[name] = {
             label: {

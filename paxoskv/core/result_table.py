@@ -14,7 +14,15 @@ import msgspec
 
 from paxoskv.core.limits import Retention
 from paxoskv.core.results import Result
-from paxoskv.core.retry import HEADER_BYTES, ID_BYTES, TIMESTAMP_BYTES, refusal, timestamp_of, without_value
+from paxoskv.core.retry import (
+    HEADER_BYTES,
+    ID_BYTES,
+    TIMESTAMP_BYTES,
+    TIMESTAMP_MAX,
+    refusal,
+    timestamp_of,
+    without_value,
+)
 
 VALUE_BYTES_MAX: Final = 64
 """A longer returned value is not stored (R17)."""
@@ -25,8 +33,8 @@ _WATERMARK_BYTES: Final = 2 * TIMESTAMP_BYTES
 _ZERO: Final = bytes(TIMESTAMP_BYTES)
 # The msgpack bytes before the id in a table with one entry.
 _ONE_ENTRY: Final = b"\x92\x81\xc4\x10"
-_ID_START: Final = _WATERMARK_BYTES + len(_ONE_ENTRY)
-_ID_END: Final = _ID_START + ID_BYTES
+_ID_END: Final = _WATERMARK_BYTES + len(_ONE_ENTRY) + ID_BYTES
+_UNDECIDED: Final = (b"", 0)
 _NO_WATERMARKS: Final = bytes(_WATERMARK_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, Result], list[bytes]]).decode
@@ -37,37 +45,52 @@ def starting_at(time_floor: int) -> bytes:
     return time_floor.to_bytes(TIMESTAMP_BYTES, "big") * 2 if time_floor else b""
 
 
-class SoleResult:
-    """Updates an encoded table without decoding it, when a write leaves its own result as the only entry.
+def latest_timestamp(now_ms: int) -> bytes:
+    """Return the highest timestamp that is accepted at this time, whatever the watermarks (R13)."""
+    return min(now_ms + FUTURE_MS, TIMESTAMP_MAX).to_bytes(TIMESTAMP_BYTES, "big")
 
-    That is the usual case on an uncontended key. The bytes equal those from `ResultTable` at the same time.
+
+class FirstCopies:
+    """Updates an encoded table in one call, for a first copy on a key without resends. Nearly every write is one.
+
+    It only ever lets a copy execute, and leaves all other decisions to `ResultTable`, whose bytes it reproduces.
     """
 
-    __slots__ = ("_expired", "_latest")
+    __slots__ = ("_expired", "_latest", "_retention")
 
     def __init__(self, now_ms: int, retention: Retention) -> None:
         self._expired = max(now_ms - retention.age_ms, 0).to_bytes(TIMESTAMP_BYTES, "big")
-        self._latest = (now_ms + FUTURE_MS).to_bytes(TIMESTAMP_BYTES, "big") if retention.entries else _ZERO
+        self._latest = latest_timestamp(now_ms) if retention.entries else _ZERO
+        self._retention = retention
 
-    def record(self, encoded: bytes, retry: bytes, result: Result) -> bytes | None:
-        """Return the table after executing this copy, or None if `ResultTable` has to decide."""
+    def record(self, encoded: bytes, retry: bytes, result: Result) -> tuple[bytes, int]:
+        """Return the table after executing this copy and its number of entries, or 0 if `ResultTable` has to decide."""
         timestamp = retry[:TIMESTAMP_BYTES]
         if not self._expired < timestamp <= self._latest or retry[ID_BYTES] or type(result.value) is bytes:
-            return None
+            return _UNDECIDED
         watermarks = encoded[:_WATERMARK_BYTES] or _NO_WATERMARKS
-        evicted_resent = watermarks[TIMESTAMP_BYTES:]
-        if timestamp <= evicted_resent:
-            return None
-        if len(encoded) > _WATERMARK_BYTES:
-            previous = encoded[_ID_START:_ID_END]
-            # The id of an entry that a resend created is repeated at the end.
-            if encoded[_WATERMARK_BYTES:_ID_START] != _ONE_ENTRY or encoded[-ID_BYTES:] == previous:
-                return None
-            if retry[HEADER_BYTES:] != previous:
-                if len(retry) > HEADER_BYTES or previous[:TIMESTAMP_BYTES] > self._expired:
-                    return None
-                watermarks = max(watermarks, previous[:TIMESTAMP_BYTES] + evicted_resent)
-        return watermarks + _encode(({retry[:ID_BYTES]: result}, ()))
+        if timestamp <= watermarks[TIMESTAMP_BYTES:]:
+            return _UNDECIDED
+        operation_id, acknowledged = retry[:ID_BYTES], retry[HEADER_BYTES:]
+        # A key with one writer needs no decoding. The id of an entry that a resend created is repeated at the end.
+        if len(encoded) <= _WATERMARK_BYTES or (
+            encoded[_WATERMARK_BYTES:_ID_END] == _ONE_ENTRY + acknowledged and encoded[-ID_BYTES:] != acknowledged
+        ):
+            return watermarks + _encode(({operation_id: result}, ())), 1
+        results, resent = _decode(encoded[_WATERMARK_BYTES:])
+        if resent or operation_id in results:
+            return _UNDECIDED
+        while acknowledged:
+            results.pop(acknowledged[:ID_BYTES], None)
+            acknowledged = acknowledged[ID_BYTES:]
+        results[operation_id] = result
+        while (earliest := next(iter(results)))[:TIMESTAMP_BYTES] <= self._expired:
+            del results[earliest]
+            watermarks = max(watermarks, earliest[:TIMESTAMP_BYTES] + watermarks[TIMESTAMP_BYTES:])
+        encoded = watermarks + _encode((results, resent))
+        if len(results) > self._retention.entries or len(encoded) > self._retention.table_bytes:
+            return _UNDECIDED
+        return encoded, len(results)
 
 
 class ResultTable:
@@ -121,6 +144,34 @@ class ResultTable:
         if retry[ID_BYTES]:
             self.resent.append(retry[:ID_BYTES])
 
+    def record_first_copy(self, retry: bytes, result: Result, latest: bytes) -> bool:
+        """Do `check` and `record` at once, for a write whose small result is known before it executes.
+
+        Returns False, having changed nothing, unless this is a first copy that must execute and has at most one
+        acknowledgement. `latest` is the `latest_timestamp` of the present time.
+        """
+        results, operation_id, acknowledged = self.results, retry[:ID_BYTES], retry[HEADER_BYTES:]
+        if retry[ID_BYTES] or operation_id in results or not self.evicted_resent < retry[:TIMESTAMP_BYTES] <= latest:
+            return False
+        if acknowledged:
+            if len(acknowledged) > ID_BYTES or acknowledged in self.resent:
+                return False
+            results.pop(acknowledged, None)
+        results[operation_id] = result
+        return True
+
+    def evict_earliest(self, count: int) -> None:
+        """Evict this many entries, in order of execution."""
+        results = self.results
+        earliest = dict.fromkeys(islice(results, count))
+        for operation_id in [each for each in self.resent if each in earliest]:
+            self.evict(operation_id)
+        # Ids start with their timestamp, so evicting the highest one covers the others.
+        if (highest := max(earliest)) in results:
+            self.evict(highest)
+        for operation_id in earliest:
+            results.pop(operation_id, None)
+
     def evict(self, operation_id: bytes) -> None:
         """Remove an entry and raise the watermarks over it (R7)."""
         del self.results[operation_id]
@@ -152,8 +203,7 @@ class ResultTable:
         encoded = self.encode()
         while len(encoded) > retention.table_bytes and self.results:
             count = len(self.results)
-            for operation_id in list(islice(self.results, count - count * retention.table_bytes // len(encoded))):
-                self.evict(operation_id)
+            self.evict_earliest(count - count * retention.table_bytes // len(encoded))
             encoded = self.encode()
         return encoded
 

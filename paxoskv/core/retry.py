@@ -28,7 +28,7 @@ REFUSED: Final = errors.TimestampRefused.status
 VALUE_UNAVAILABLE: Final = errors.ValueUnavailable.status
 
 _SERIAL_BITS: Final = 80
-_BYTES_MAX: Final = HEADER_BYTES + ACKNOWLEDGEMENTS_MAX * ID_BYTES
+_SIZES: Final = frozenset([HEADER_BYTES + count * ID_BYTES for count in range(ACKNOWLEDGEMENTS_MAX + 1)])
 _UNSENT_BYTES_MAX: Final = 8 * 1024 * 1024
 # Memory overhead per key with unsent acknowledgements.
 _KEY_BYTES: Final = 128
@@ -36,10 +36,7 @@ _KEY_BYTES: Final = 128
 
 def is_well_formed(retry: object) -> bool:
     """Whether this is a valid `Operation.retry`. Empty bytes are valid and mean no id."""
-    if type(retry) is not bytes:
-        return False
-    size = len(retry)
-    return not size or (HEADER_BYTES <= size <= _BYTES_MAX and size % ID_BYTES == 1 and retry[ID_BYTES] <= 1)
+    return type(retry) is bytes and (retry[ID_BYTES] <= 1 if len(retry) in _SIZES else not retry)
 
 
 def timestamp_of(retry: bytes) -> int:

@@ -19,6 +19,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.limits import Retention
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.records.cache import DIRTY
+from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
 from paxoskv.raft.configuration import POSITION_BITS, Configuration
 from paxoskv.raft.entry import Batch, Entry
@@ -185,6 +186,7 @@ class StateMachine:
         resident = records.resident
         scratch = self._scratch
         retries = self.retries
+        latest = latest_timestamp(wall_ms) if batch.retries else b""
         size = 0
         first = version + 1
         version += begin
@@ -206,6 +208,14 @@ class StateMachine:
                 assert records.complete, "stored records must be loaded before they are evaluated"
                 record = records.add(Record(key))
             record.used = True
+            is_plain = kind == operations.PUT and condition is None and expiry is None
+            if (
+                retry
+                and is_plain
+                and record.version < version
+                and retries.record_first_copy(key, retry, version, Result(operations.OK, None, version), latest)
+            ):
+                retry = b""  # The table has its result already.
             answer = retries.check(key, retry, version, wall_ms) if retry else None
             if answer is None and record.version >= version:
                 answer = ALREADY_APPLIED
@@ -220,7 +230,7 @@ class StateMachine:
                 continue
             old = record.value
             expires_at = 0
-            if kind == operations.PUT and condition is None and expiry is None:
+            if is_plain:
                 # Fast path for the common unconditional PUT, equivalent to `evaluate`.
                 assert type(argument) is bytes
                 value: bytes | None = argument

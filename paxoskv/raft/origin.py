@@ -179,8 +179,8 @@ class Origin:
                 bytes([operation.kind for operation in operations_]),
                 [operation.key for operation in operations_],
                 [operation.argument for operation in operations_],
-                conditions if any([condition is not None for condition in conditions]) else (),
-                expiries if any([expiry is not None for expiry in expiries]) else (),
+                conditions if conditions.count(None) < len(conditions) else (),
+                expiries if expiries.count(None) < len(expiries) else (),
                 retries=retries if any(retries) else (),
             )
             self._number += 1

@@ -8,7 +8,6 @@ Results may differ between replicas in one way: a replica that skipped the execu
 the base, stores "outcome unknown". Eviction counts entries rather than bytes, so that it does not depend on results.
 """
 
-from itertools import islice
 from typing import Final
 from zlib import crc32
 
@@ -60,8 +59,17 @@ class Retries:
         table = self._tables[crc32(key) % _TABLES]
         table.record(retry, result)
         if len(table.results) > self._entries_max:
-            for operation_id in list(islice(table.results, self._entries_max // 8 + 1)):
-                table.evict(operation_id)
+            table.evict_earliest(self._entries_max // 8 + 1)
+
+    def record_first_copy(self, key: bytes, retry: bytes, version: int, result: Result, latest: bytes) -> bool:
+        """Do `check` and `record` at once, or return False and change nothing. See `ResultTable.record_first_copy`."""
+        table = self._tables.get(crc32(key) % _TABLES)
+        if table is None or version <= self.version or not table.record_first_copy(retry, result, latest):
+            return False
+        self.version = version
+        if len(table.results) > self._entries_max:
+            table.evict_earliest(self._entries_max // 8 + 1)
+        return True
 
     def encode(self) -> bytes:
         """Return the state for a base. It is empty until the first retryable write."""

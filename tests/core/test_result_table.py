@@ -4,10 +4,11 @@ import random
 from collections import Counter
 
 import pytest
+from harness.mutants import Mutant, planted
 
 from paxoskv.core import retry
 from paxoskv.core.limits import Retention
-from paxoskv.core.result_table import ResultTable, SoleResult, starting_at
+from paxoskv.core.result_table import FirstCopies, ResultTable, latest_timestamp, starting_at
 from paxoskv.core.results import Result
 from paxoskv.core.retry import WriteCopies, WriteIds
 
@@ -60,26 +61,106 @@ def test_no_order_of_copies_clocks_evictions_and_collections_executes_a_write_tw
     assert set(executions.values()) == {1}
 
 
-def test_the_shortcut_for_a_sole_result_gives_the_same_bytes_as_the_table():
-    rng, ids, result = random.Random(0), WriteIds(0), Result(0, 7, 1)
-    encoded, now_ms, shortcuts, late = b"", 10_000, 0, []
-    for _ in range(5000):
-        now_ms += rng.choice((0, 1, 5000, -1000))
-        retention = Retention(entries=rng.choice((0, 1, 2, 512)))
-        copy = ids.issue(b"k", now_ms + rng.choice((0, 0, 0, -5000, -4999, 1000, 1001)))
+def random_copies():
+    """Yield copies of three clients' writes on one key, with the time: late, repeated, resent and with odd clocks."""
+    rng, now_ms, late = random.Random(0), 10_000, []
+    clients = [WriteIds(number << 32) for number in range(3)]
+    for _ in range(4000):
+        now_ms += rng.choice((0, 0, 1, 5000, -1000))
+        ids = clients[rng.choice((0, 0, 0, 1, 2))]
+        copy = ids.issue(b"k", now_ms + rng.choice((0, 0, 0, 0, -5000, -4999, 1000, 1001)))
         if rng.random() < 0.2:
             late.append(copy)
-            copy = WriteCopies(copy).resend()
-        elif late and rng.random() < 0.5:
+            copy = rng.choice((copy, WriteCopies(copy).resend()))
+        elif late and rng.random() < 0.3:
             copy = late.pop()
-        shortcut = SoleResult(now_ms, retention).record(encoded, copy, result)
+        yield copy, now_ms, rng
+        if rng.random() < 0.7:
+            ids.acknowledge(b"k", copy)
+
+
+def test_the_shortcut_for_encoded_tables_gives_the_same_bytes_as_the_table():
+    encoded, shortcuts = b"", Counter()
+    for copy, now_ms, rng in random_copies():
+        result = Result(0, rng.choice((7, 7, 7, None, bytes(65))), 1)
+        retention = Retention(entries=rng.choice((0, 1, 2, 512, 512)), table_bytes=rng.choice((70, 16_384)))
+        shortcut, entries = FirstCopies(now_ms, retention).record(encoded, copy, result)
         table = ResultTable(encoded)
         executes = table.check(copy, now_ms) is None
         if executes:
             table.record(copy, result)
         encoded = table.trim_and_encode(now_ms, retention)
-        assert shortcut is None or (executes and shortcut == encoded)
-        shortcuts += shortcut is not None
-        if rng.random() < 0.5:
-            ids.acknowledge(b"k", copy)
+        assert not entries or (executes and (shortcut, entries) == (encoded, len(table.results)))
+        shortcuts[min(entries, 2)] += 1
+    assert min(shortcuts[1], shortcuts[2]) > 100
+
+
+def test_recording_a_first_copy_at_once_equals_checking_and_recording_it():
+    table, shortcuts = ResultTable(), 0
+    for version, (copy, now_ms, rng) in enumerate(random_copies()):
+        before, result = table.encode(), Result(0, None, version)
+        quick = ResultTable(before)
+        is_recorded = quick.record_first_copy(copy, result, latest_timestamp(now_ms))
+        executes = table.check(copy, now_ms) is None
+        if executes:
+            table.record(copy, result)
+        assert executes or not is_recorded
+        assert quick.encode() == (table.encode() if is_recorded else before)
+        shortcuts += is_recorded
+        table.trim(now_ms, Retention(entries=rng.choice((0, 2, 512))))
     assert shortcuts > 500
+
+
+def test_evicting_several_entries_equals_evicting_each():
+    table = ResultTable()
+    for copy, now_ms, rng in random_copies():
+        if table.check(copy, now_ms) is None:
+            table.record(copy, Result(0, None, 1))
+        if len(table.results) > 6:
+            count, expected = rng.randint(1, 7), ResultTable(table.encode())
+            for operation_id in list(expected.results)[:count]:
+                expected.evict(operation_id)
+            table.evict_earliest(count)
+            assert table.encode() == expected.encode()
+
+
+def mutants(where, test, *conditions):
+    """Each mutant removes one condition."""
+    where = f"paxoskv.core.result_table:{where}"
+    return [pytest.param(Mutant(old, rule, where, old, new), test, id=old) for rule, old, new in conditions]
+
+
+@pytest.mark.parametrize(
+    ("mutant", "test"),
+    [
+        *mutants(
+            "FirstCopies.record",
+            test_the_shortcut_for_encoded_tables_gives_the_same_bytes_as_the_table,
+            ("R1", "or retry[ID_BYTES]", ""),
+            ("R3", "or operation_id in results", ""),
+            ("R4", "timestamp <= watermarks[TIMESTAMP_BYTES:]", "False"),
+            ("R7", "if resent or", "if"),
+            ("R7", "watermarks = max(", "max("),
+            ("R8", "and encoded[-ID_BYTES:] != acknowledged", ""),
+            ("R13", "<= self._latest", ""),
+        ),
+        *mutants(
+            "ResultTable.record_first_copy",
+            test_recording_a_first_copy_at_once_equals_checking_and_recording_it,
+            ("R1", "retry[ID_BYTES] or", ""),
+            ("R3", "operation_id in results or", ""),
+            ("R4", "self.evicted_resent <", ""),
+            ("R8", "or acknowledged in self.resent", ""),
+            ("R13", "<= latest", ""),
+        ),
+        *mutants(
+            "ResultTable.evict_earliest",
+            test_evicting_several_entries_equals_evicting_each,
+            ("R7", "self.evict(highest)", "pass"),
+            ("R7", "self.evict(operation_id)", "self.resent.remove(operation_id)"),
+        ),
+    ],
+)
+def test_each_condition_of_the_shortcuts_is_needed(mutant, test):
+    with planted(mutant), pytest.raises(AssertionError):
+        test()

@@ -7,7 +7,7 @@ from harness.cluster import Cluster
 
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.result_table import SoleResult
+from paxoskv.core.result_table import FirstCopies
 from paxoskv.core.results import Result
 from paxoskv.core.retry import WriteIds
 from paxoskv.paxos import ballot as ballots
@@ -46,8 +46,8 @@ def test_the_shortcut_for_a_single_write_agrees_with_a_draft(seed):
         expiry = rng.choice((None, None, context.wall_ms, context.wall_ms + 3)) if kind == operations.PUT else None
         operation = Operation(kind, b"k", argument, expiry=expiry, retry=retry)
         draft = Draft(version, register)
-        sole = SoleResult(context.wall_ms, context.capacity.retention)
-        version, register, result = apply_single(context, operation, version, register, sole)
+        first_copies = FirstCopies(context.wall_ms, context.capacity.retention)
+        version, register, result = apply_single(context, operation, version, register, first_copies)
         expected = draft.apply(1, operation, context.value_bytes_max, context.wall_ms)
         draft.expire(context.wall_ms)
         assert (version, register, result) == (draft.version, draft.encode(context, b"k"), expected)

@@ -12,6 +12,7 @@ from paxoskv.core.limits import Limits, Retention
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import REFUSED, WriteCopies, WriteIds
+from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.raft.entry import Batch, Entry, decode_batch
 from paxoskv.raft.machine import Base, StateMachine
 from paxoskv.raft.messages import Install
@@ -62,7 +63,7 @@ def test_result_survives_a_snapshot_a_purge_and_a_restart():
     assert cluster.run(3, get()).value is None
 
 
-def random_batches(rng):
+def random_batches(rng, kind):
     ids, copies = WriteIds(0), []
     for serial in range(20):
         key = rng.choice((b"a", b"b"))
@@ -72,7 +73,7 @@ def random_batches(rng):
     copies.sort()
     for number in range(10):
         _, keys, values, retries = zip(*copies[4 * number : 4 * number + 4], strict=True)
-        yield Batch(1, 1, number + 1, bytes([operations.APPEND]) * 4, keys, values, (), (), retries=retries)
+        yield Batch(1, 1, number + 1, bytes([kind]) * 4, keys, values, (), (), retries=retries)
 
 
 def apply_stepwise(machine, batches):
@@ -86,10 +87,41 @@ def apply_stepwise(machine, batches):
     return states
 
 
+def apply_each_prefix(machine, batches):
+    """Return the base and the records after every entry."""
+    states = []
+    for index, batch in enumerate(batches, 1):
+        machine.apply(index, Entry(1, 1000, 0, [batch]))
+        records = sorted((each.key, each.value, each.version) for each in machine.records.resident.values())
+        states.append((machine.base(), records))
+    return states
+
+
+def test_plain_puts_leave_the_same_state_as_puts_that_are_evaluated():
+    """Replicas of different releases must agree on the tables. An expiry of NEVER avoids the shortcut."""
+    for seed in range(30):
+        plain = list(random_batches(random.Random(seed), operations.PUT))
+        never = [operations.NEVER] * 4
+        evaluated = [
+            Batch(1, 1, each.number, each.kinds, each.keys, each.arguments, (), never, retries=each.retries)
+            for each in plain
+        ]
+        # A node that replays over newer records, or from a base within an entry, skips some executions.
+        for saved_version, newer in ((0, 0), (5 << POSITION_BITS | 2, 0), (0, 5 << POSITION_BITS | 2)):
+            states = []
+            for batches in (plain, evaluated):
+                machine = StateMachine(2, 1, Records(1 << 20, 0), Retention(entries=seed % 4))
+                machine.records.add(Record(b"a", b"newer", newer))
+                machine.retries.check(b"a", FIRST, 1, 0)
+                machine.retries.version = saved_version
+                states.append(apply_each_prefix(machine, batches))
+            assert states[0] == states[1]
+
+
 def test_replay_from_any_base_over_newer_records_reaches_the_same_state():
     for seed in range(30):
         rng = random.Random(seed)
-        batches, retention = list(random_batches(rng)), Retention(entries=seed % 4)
+        batches, retention = list(random_batches(rng, operations.APPEND)), Retention(entries=seed % 4)
         states = apply_stepwise(StateMachine(1, 1, Records(1 << 20, 0), retention), batches)
         final = states[-1][1]
         assert all(len(set(value)) == len(value) for _, value, _ in final), "a write executed twice"
@@ -142,6 +174,16 @@ MUTANTS = {
     Mutant(
         "partial entry is checked twice", "L11", _RETRIES + "Retries.check", "version <= self.version", "False"
     ): _REPLAY,
+    Mutant(
+        "partial entry's puts are recorded twice",
+        "L11",
+        _RETRIES + "Retries.record_first_copy",
+        "version <= self.version",
+        "False",
+    ): test_plain_puts_leave_the_same_state_as_puts_that_are_evaluated,
+    Mutant(
+        "a skipped put records a result", "L12", _MACHINE + "_evaluate", "and record.version < version", ""
+    ): test_plain_puts_leave_the_same_state_as_puts_that_are_evaluated,
     Mutant("base omits resent marks", "L11", _RETRIES + "_save", "set(table.resent)", "set()"): _REPLAY,
 }
 

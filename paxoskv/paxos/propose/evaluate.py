@@ -11,7 +11,7 @@ from typing import Final
 
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import OK, PUT, Operation
-from paxoskv.core.result_table import ResultTable, SoleResult
+from paxoskv.core.result_table import FirstCopies, ResultTable
 from paxoskv.core.results import Result
 from paxoskv.core.retry import VALUE_UNAVAILABLE
 from paxoskv.paxos import ballot as ballots
@@ -129,7 +129,7 @@ def apply_queued(
 
 
 def apply_single(
-    context: Context, operation: Operation, before: int, base: bytes, sole: SoleResult
+    context: Context, operation: Operation, before: int, base: bytes, first_copies: FirstCopies
 ) -> tuple[int, bytes, Result]:
     """Apply one new local write to the register `base` of version `before`. Returns the version, register and result.
 
@@ -150,7 +150,11 @@ def apply_single(
         old = registers.table_of(base)
         table: bytes | None = old
         if old or operation.retry:
-            table = sole.record(old, operation.retry, result) or _table_after(context, old, operation, result)
+            table, entries = first_copies.record(old, operation.retry, result)
+            if entries > 1:
+                context.schedule_trim(operation.key, entries)
+            elif not entries:
+                table = _table_after(context, old, operation, result)
         if table is not None:
             register = registers.successor(base, node, operation.number, version, value, expires_at, wall_ms, table)
             if register is not None:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Final, Protocol
 
 from paxoskv.core.cluster.quorum import ReplicaSet
-from paxoskv.core.result_table import SoleResult
+from paxoskv.core.result_table import FirstCopies
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
@@ -201,7 +201,7 @@ class FastPath:
         node = context.node
         initial = ballots.initial_ballot(node)
         placement = context.placement
-        sole = SoleResult(context.wall_ms, context.capacity.retention)
+        copies = FirstCopies(context.wall_ms, context.capacity.retention)
         count = 0
         batch_bytes_max, iteration_bytes_max = context.capacity.batch_bytes, context.capacity.iteration_bytes
         outbox: Outbox | None = None
@@ -220,7 +220,7 @@ class FastPath:
             # An owned key continues from its last step, and a newly acquired one from step 0 of its ballot.
             is_owned = record.owned
             before = record.accepted if is_owned else (record.promised or initial) << ballots.STEP_BITS
-            version, register, result = apply_single(context, operation, before, record.register or absent, sole)
+            version, register, result = apply_single(context, operation, before, record.register or absent, copies)
             if not is_owned and kind == PARALLEL:
                 fast.prepared = operation.number
             record.disown()
