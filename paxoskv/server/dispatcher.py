@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Protocol
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
@@ -170,7 +170,14 @@ class Dispatcher:
 
     def check(self, operation: Operation, session: Session) -> Result | None:
         """Return the error with which `submit` would refuse an operation, if any."""
-        return self.policy.check_session(session, Access.USER) or self.policy.check_operation(operation, session)
+        refused = self._refused((operation,), session)
+        return refused[0][1] if refused else None
+
+    def _refused(self, operations: Sequence[Operation], session: Session) -> list[tuple[Operation, Result]]:
+        error = self.policy.check_session(session, Access.USER)
+        if error is None:
+            return self.policy.check_operations(operations, session)
+        return [(operation, error) for operation in operations]
 
     def submit(self, operations: Sequence[Operation], session: Session) -> None:
         """Check and execute operations. Each `ReplyTarget` gets exactly one result, never before this call returns."""
@@ -193,21 +200,13 @@ class Dispatcher:
         """Like `submit`, but ignore reservations."""
         if self.stats is not None:
             self.stats.record_start(operations)
-        policy = self.policy
-        session_error = policy.check_session(session, Access.USER)
-        admitted: list[Operation] = []
-        refused: list[tuple[Operation, Result]] = []
-        for operation in operations:
-            error = session_error or policy.check_operation(operation, session)
-            if error is None:
-                admitted.append(operation)
-            else:
-                refused.append((operation, error))
-        if not session.may_read(b""):
-            self._blind_retries.update([each for each in admitted if each.retry and not session.may_read(each.key)])
-        if refused:
+        if refused := self._refused(operations, session):
             self._context.loop.call_soon(self.deliver, refused)
-        self._driver.submit(admitted)
+            refusals = dict(refused)
+            operations = [each for each in operations if each not in refusals]
+        if not session.may_read(b""):
+            self._blind_retries.update([each for each in operations if each.retry and not session.may_read(each.key)])
+        self._driver.submit(operations)
 
     def scan(self, operation: ScanOperation, session: Session) -> None:
         """Read one page of the keys that the session may read. The result is delivered as for `submit`."""
@@ -268,7 +267,8 @@ class Dispatcher:
             answers = [(operation, self._redact(operation, result)) for operation, result in answers]
         unflushed: list[ReplyTarget] = []
         for operation, result in answers:
-            target, token = cast("tuple[ReplyTarget, object]", operation.reply)
+            reply: Any = operation.reply
+            target, token = reply
             if target.completed(token, result):
                 unflushed.append(target)
         for target in unflushed:

@@ -200,7 +200,7 @@ MUTANTS = [
     ),
     (
         RequestPolicy,
-        "check_operation",
+        "check_operations",
         "key.startswith(SYSTEM_PREFIX)",
         test_not_even_an_admin_can_touch_or_see_system_keys,
     ),

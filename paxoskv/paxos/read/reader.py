@@ -5,7 +5,7 @@ quorum reports the local version, the local register is the answer. Otherwise th
 writes it back to a quorum first. If that keeps failing, the read goes through the proposer.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from paxoskv.core import errors, operations
@@ -14,7 +14,6 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
@@ -23,6 +22,7 @@ from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
 from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.read.write_back import WriteBack
+from paxoskv.paxos.register import EMPTY, user_view
 
 # Failed write-backs after which a read goes through the proposer.
 _ATTEMPTS_MAX = 3
@@ -193,29 +193,50 @@ class Reader(Component):
 
     def submit(self, operation: Operation, local: bool, attempt: int = 0) -> None:
         """Queue a get. `local` means that the key's record is in memory."""
-        self.submit_all((operation,), local, attempt)
+        key = operation.key
+        group = self._context.placement.replicas(key)
+        if attempt:
+            attempts = self._pending_for(group, local).attempts
+            attempts[key] = max(attempt, attempts.get(key, 0))
+        self._queue((operation,), group, local)
 
-    def submit_all(self, gets: Sequence[Operation], local: bool, attempt: int = 0) -> None:
+    def submit_all(self, gets: Sequence[Operation], local: bool) -> None:
         """Queue several gets."""
         placement = self._context.placement
-        group: ReplicaSet | None = None
+        if len(placement.groups) == 1:
+            self._queue(gets, placement.groups[0], local)
+            return
+        by_group: dict[ReplicaSet, list[Operation]] = {}
         for operation in gets:
-            key = operation.key
-            if (replicas := placement.replicas(key)) is not group:
-                group = replicas
-                pending = self.pending.setdefault((group, local), _Pending())
-            if key in pending.wanted:
-                pending.wanted[key].append(operation)
-            else:
-                pending.wanted[key] = [operation]
-                pending.bytes += len(key) + _KEY_BYTES
+            by_group.setdefault(placement.replicas(operation.key), []).append(operation)
+        for group, part in by_group.items():
+            self._queue(part, group, local)
+
+    def _pending_for(self, group: ReplicaSet, local: bool) -> _Pending:
+        pending = self.pending.get((group, local))
+        if pending is None:
+            pending = self.pending[group, local] = _Pending()
+        return pending
+
+    def _queue(self, gets: Sequence[Operation], group: ReplicaSet, local: bool) -> None:
+        """Queue gets of one replica set, and send each batch that becomes full."""
+        bytes_max = self._context.capacity.message_bytes
+        pending: _Pending | None = None
+        for operation in gets:
+            if pending is None:
+                pending = self._pending_for(group, local)
+                wanted = pending.wanted
             if operation.deadline < pending.deadline:
                 pending.deadline = operation.deadline
-            if attempt:
-                pending.attempts[key] = max(attempt, pending.attempts.get(key, 0))
-            if pending.bytes > self._context.capacity.message_bytes:
-                group = None
-                self._send(replicas, local, self.pending.pop((replicas, local)))
+            key = operation.key
+            if key in wanted:
+                wanted[key].append(operation)
+                continue
+            wanted[key] = [operation]
+            pending.bytes = size = pending.bytes + len(key) + _KEY_BYTES
+            if size > bytes_max:
+                pending = None
+                self._send(group, local, self.pending.pop((group, local)))
 
     @property
     def busy(self) -> bool:
@@ -339,7 +360,7 @@ class Reader(Component):
             highest = max(column)
             if highest == 0:
                 del batch.partial[index]
-                self._answer(batch.wanted[index], registers.EMPTY)
+                self._answer([(batch.wanted[index], EMPTY)])
                 continue
             key_read = KeyRead(self, batch, index)
             key_read.version = highest
@@ -360,19 +381,16 @@ class Reader(Component):
     def _answer_agreed(self, batch: ReadBatch, own: tuple[int, ...]) -> bool:
         """Answer the keys for which a quorum reports the local version. Returns whether any key remains."""
         others = [versions for versions in batch.answers.values() if versions != own]
-        left: dict[int, KeyRead | None] = {}
-        if others:
-            # Under write load most large batches have a mismatch, which should not delay the other keys.
-            differing = [
-                index for versions in others for index, version in enumerate(versions) if version != own[index]
-            ]
-            left = batch.partial = dict.fromkeys(sorted(differing))
-        else:
+        rows = zip(batch.wanted, batch.own, strict=True)
+        if not others:
             del self._batches[batch.number]
-        for index, register in enumerate(batch.own):
-            if index not in left:
-                self._answer(batch.wanted[index], register)
-        return bool(left)
+            self._answer(rows)
+            return False
+        # Under write load most large batches have a mismatch, which should not delay the other keys.
+        differing = [index for versions in others for index, version in enumerate(versions) if version != own[index]]
+        left = batch.partial = dict.fromkeys(sorted(differing))
+        self._answer([row for index, row in enumerate(rows) if index not in left])
+        return True
 
     def _close_if_done(self, batch: ReadBatch) -> None:
         if batch.partial is not None and not batch.partial:
@@ -389,7 +407,7 @@ class Reader(Component):
             return
         if key_read.holders.has_quorum():
             self._finish(key_read)
-            self._answer(batch.wanted[key_read.index], key_read.register)
+            self._answer([(batch.wanted[key_read.index], key_read.register)])
             self._close_if_done(batch)
             return
         if not key_read.asked:
@@ -465,16 +483,19 @@ class Reader(Component):
         assert key_read.batch.partial is not None
         key_read.batch.partial.pop(key_read.index, None)
 
-    def _answer(self, wanted: list[Operation], register: bytes) -> None:
-        value, version, expires_at = registers.user_view(register)
-        if expires_at and expires_at <= self._context.wall_ms:
-            # The expiry must be chosen like a write, or a node with a slower clock could still return the value.
-            self.counters["expired_reads"] += 1
-            self._propose_expiry([operation for operation in wanted if not operation.done], version)
-            return
-        result = Result(operations.OK, value, version, expires_at)
-        for operation in wanted:
-            self._context.answer(operation, result)
+    def _answer(self, rows: Iterable[tuple[list[Operation], bytes]]) -> None:
+        """Answer the gets of each key from its chosen register."""
+        answer = self._context.answer
+        for wanted, register in rows:
+            value, version, expires_at = user_view(register)
+            if expires_at and expires_at <= self._context.wall_ms:
+                # The expiry must be chosen like a write, or a node with a slower clock could still return the value.
+                self.counters["expired_reads"] += 1
+                self._propose_expiry([operation for operation in wanted if not operation.done], version)
+                continue
+            result = Result(operations.OK, value, version, expires_at)
+            for operation in wanted:
+                answer(operation, result)
 
     def _propose_expiry(self, operations_: list[Operation], version: int) -> None:
         """Propose the deletion of an expired value.

@@ -21,6 +21,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
+from paxoskv.wire.client import Answer
 from paxoskv.wire.handshake import validate
 from paxoskv.wire.net.client_socket import ClientSocket
 
@@ -55,7 +56,9 @@ class ClientConnection(asyncio.Protocol):
         self._in_flight = 0
         self._scans = 0
         """Number of scans in flight."""
-        self._answers: list[wire.Answer] = []
+        self._answers: list[Answer] = []
+        self._answers_bytes = 0
+        """Size of the values in `_answers`."""
         self._client_hello: wire.ClientHello | None = None
         self._node_hello: wire.NodeHello | None = None
         self._version = 0
@@ -297,29 +300,22 @@ class ClientConnection(asyncio.Protocol):
 
     def completed(self, identifier: int, result: Result) -> bool:
         """Queue an operation's result. Return True if it is the first since the last flush."""
-        self._in_flight -= 1
-        expires_at = result.expires_at
+        answers, value, expires_at = self._answers, result.value, result.expires_at
         left_ms = max(expires_at - self._context.clocks.estimate_ms(), 0) if expires_at else 0
-        self._answers.append(wire.Answer(identifier, result.status, result.value, result.version, expires_at, left_ms))
-        return len(self._answers) == 1
+        answers.append(Answer(identifier, result.status, value, result.version, expires_at, left_ms))
+        if type(value) is bytes:
+            self._answers_bytes += len(value)
+        return len(answers) == 1
 
     def flush(self) -> None:
         """Write this iteration's results, in one frame if they fit."""
-        answers = self._answers
-        self._answers = []
-        if self._socket.is_closed():
-            return
-        size = start = 0
-        for index, answer in enumerate(answers):
-            value = answer.value
-            if type(value) is bytes:
-                size += len(value)
-                if size > _ANSWERS_BYTES_MAX and index > start:
-                    if self._socket.is_closed():
-                        return
-                    self._write(wire.pack_answers(answers[start:index]))
-                    size, start = len(value), index
-        self._write(wire.pack_answers(answers[start:] if start else answers))
+        answers, size = self._answers, self._answers_bytes
+        self._answers, self._answers_bytes = [], 0
+        self._in_flight -= len(answers)
+        for part in [answers] if size <= _ANSWERS_BYTES_MAX else _split_answers(answers):
+            if self._socket.is_closed():
+                return
+            self._write(wire.pack_answers(part))
         if not self._socket.wants_input:
             self._throttle()
 
@@ -345,6 +341,21 @@ class ClientConnection(asyncio.Protocol):
     def close(self) -> None:
         """Send the buffered replies, then close."""
         self._socket.close()
+
+
+def _split_answers(answers: list[Answer]) -> list[list[Answer]]:
+    """Divide answers into parts that each fit a frame."""
+    parts: list[list[Answer]] = [[]]
+    size = 0
+    for answer in answers:
+        value = answer.value
+        if type(value) is bytes:
+            size += len(value)
+            if size > _ANSWERS_BYTES_MAX and parts[-1]:
+                parts.append([])
+                size = len(value)
+        parts[-1].append(answer)
+    return parts
 
 
 class PageReply:

@@ -1,10 +1,12 @@
-"""Decides whether a client's request may run. Each check returns the error result, or None to admit it."""
+"""Decides whether a client's request may run. A check returns the error result, or nothing to admit the request."""
 
+from collections.abc import Sequence
 from typing import Final
 
-from paxoskv.core import errors, features, operations, retry
-from paxoskv.core.operations import Operation
+from paxoskv.core import errors, features, operations
+from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
+from paxoskv.core.retry import is_well_formed
 from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.clients.calls import Access
@@ -74,30 +76,46 @@ class RequestPolicy:
             return refusal(errors.PermissionDenied, f"user {session.user} lacks the admin right")
         return None
 
-    def check_operation(self, operation: Operation, session: Session) -> Result | None:
-        """Check one operation of a session that has passed `check_session`."""
-        key, argument, condition = operation.key, operation.argument, operation.condition
-        if not 0 < len(key) <= self._key_bytes_max:
-            return refusal(errors.BadRequest, f"a key has 1 to {self._key_bytes_max} bytes, this one {len(key)}")
-        limit = self._value_bytes_max
-        overhead = operations.OFFSET_BYTES if operation.kind == operations.SETRANGE else 0
-        if (type(argument) is bytes and len(argument) > limit + overhead) or (
-            type(condition) is bytes and len(condition) > limit
-        ):
-            return refusal(errors.BadRequest, f"a value has at most {limit} bytes")
-        if key.startswith(SYSTEM_PREFIX):
-            return refusal(errors.PermissionDenied, "this key is reserved for the cluster")
-        if operation.retry and (operation.kind == operations.GET or not retry.is_well_formed(operation.retry)):
-            return refusal(errors.BadRequest, "the operation id is malformed, or is attached to a read")
-        if not self._has_retries and operation.retry:
-            self._has_retries = features.RETRYABLE_WRITES in self._cluster.features
-            if not self._has_retries:
-                return refusal(errors.Unavailable, "retryable writes are not enabled until all nodes are upgraded")
-        return None if session.is_admin else _check_rights(operation, session)
+    def check_operations(self, batch: Sequence[Operation], session: Session) -> list[tuple[Operation, Result]]:
+        """Check operations of a session that has passed `check_session`. Returns the refused ones with their errors."""
+        key_bytes_max, limit, is_admin = self._key_bytes_max, self._value_bytes_max, session.is_admin
+        refused: list[tuple[Operation, Result]] = []
+        error: Result | None
+        for operation in batch:
+            key, argument = operation.key, operation.argument
+            if not key or len(key) > key_bytes_max:
+                error = refusal(errors.BadRequest, f"a key has 1 to {key_bytes_max} bytes, this one {len(key)}")
+            elif (operation.condition is not None or (type(argument) is bytes and len(argument) > limit)) and (
+                _has_larger_value(operation, limit)
+            ):
+                error = refusal(errors.BadRequest, f"a value has at most {limit} bytes")
+            elif key.startswith(SYSTEM_PREFIX):
+                error = refusal(errors.PermissionDenied, "this key is reserved for the cluster")
+            elif operation.retry and (operation.kind == GET or not is_well_formed(operation.retry)):
+                error = refusal(errors.BadRequest, "the operation id is malformed, or is attached to a read")
+            elif operation.retry and not (self._has_retries or self._enables_retries()):
+                error = refusal(errors.Unavailable, "retryable writes are not enabled until all nodes are upgraded")
+            elif is_admin or (error := _check_rights(operation, session)) is None:
+                continue
+            refused.append((operation, error))
+        return refused
+
+    def _enables_retries(self) -> bool:
+        """Whether the cluster has enabled retryable writes. That is permanent, so the answer is remembered."""
+        self._has_retries = features.RETRYABLE_WRITES in self._cluster.features
+        return self._has_retries
+
+
+def _has_larger_value(operation: Operation, limit: int) -> bool:
+    argument, condition = operation.argument, operation.condition
+    overhead = operations.OFFSET_BYTES if operation.kind == operations.SETRANGE else 0
+    return (type(argument) is bytes and len(argument) > limit + overhead) or (
+        type(condition) is bytes and len(condition) > limit
+    )
 
 
 def _check_rights(operation: Operation, session: Session) -> Result | None:
-    if operation.kind != operations.GET and not session.may_write(operation.key):
+    if operation.kind != GET and not session.may_write(operation.key):
         return refusal(errors.PermissionDenied, f"user {session.user} lacks the write right for this key")
     is_blind = operation.kind in _BLIND_WRITES and operation.condition is None
     if not is_blind and not session.may_read(operation.key):
