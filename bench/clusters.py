@@ -1,11 +1,14 @@
 """Runs clusters and scenarios of `paxoskv compare` for the benchmarks that need real nodes."""
 
+import asyncio
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
+from paxoskv.client.connection import Connection
+from paxoskv.core.address import Address
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
@@ -13,6 +16,7 @@ from paxoskv.tools.compare.scenarios.more_nodes import CLIENTS_PER_NODE
 from paxoskv.tools.compare.system import Layout, node_folders
 
 MODES: Final = {"paxos": Leaderless, "raft": Raft}
+_CONNECT_S: Final = 60.0
 
 RunScenario = Callable[[Scenario, Mode, Pace, Load], list[Measurement]]
 """Runs one trial with a workload, and returns its samples."""
@@ -54,6 +58,17 @@ def running(system: Mode, nodes: int = 3) -> Iterator[Mode]:
             yield system
         finally:
             system.stop()
+
+
+def stall_disk(system: Mode, node: int, active: bool) -> None:
+    """Hang or release the disk of a node that runs with --fault-injection."""
+
+    async def call() -> None:
+        address = Address.parse(system.endpoints([node]))
+        with contextlib.closing(await Connection.open(*address, _CONNECT_S, lambda *_: None)) as connection:
+            await connection.inject_fault("disk-stall", active)
+
+    asyncio.run(call())
 
 
 def write_load(nodes: int, keys: int, seconds: float) -> Load:

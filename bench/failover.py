@@ -5,17 +5,13 @@ counters through one client with default settings. The fault hits the Raft leade
 Partitions use proxies in this process, which add latency.
 """
 
-import asyncio
-import contextlib
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import paxoskv.sync
-from bench.clusters import MODES, scenario_runner
+from bench.clusters import MODES, scenario_runner, stall_disk
 from bench.measuring import Figures, command, show
-from paxoskv.client.connection import Connection
-from paxoskv.core.address import Address
 from paxoskv.core.cluster.placement import home_index
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Mode
@@ -60,15 +56,10 @@ def _set_fault(system: Mode, fault: str, active: bool, node: int) -> None:
     elif fault == "SIGSTOP":
         (system.pause if active else system.resume)(node)
     elif fault == "hung disk":
-        asyncio.run(_stall_disk(Address.parse(system.endpoints([node])), active))
+        stall_disk(system, node, active)
     elif fault == "partition":
         # The hardest kind to detect: no connection breaks, and the node still answers the client's pings.
         system.layout.links.set_stalled(node, active)
-
-
-async def _stall_disk(address: Address, active: bool) -> None:
-    with contextlib.closing(await Connection.open(*address, _TIMEOUT_S, lambda *_: None)) as connection:
-        await connection.inject_fault("disk-stall", active)
 
 
 def _summarize(sample: Measurement) -> dict[str, float]:

@@ -210,3 +210,13 @@ def test_a_benchmark_that_runs_a_scenario_keeps_its_json_keys(
     for cell in (cell for columns in figures.values() for cell in columns.values()):
         assert next(iter(cell.values())) > 0
         assert cell.get("errors") or not cell.get("miscounted")
+
+
+@pytest.mark.slow
+def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
+    run("bench.beyond_cache", "--quick", "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert {"warm page cache", "cold page cache", "one disk hangs"} <= set(figures)
+    for columns in figures.values():
+        assert list(columns) == ["paxos", "raft"]
+        assert all(cell["per s"] > 0 and cell["errors"] == 0 for cell in columns.values())
