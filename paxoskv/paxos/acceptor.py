@@ -78,8 +78,8 @@ class Acceptor:
         resident, store = self.records.resident, self.store
         refusals: list[Refusal] = []
         wait = 0
-        for index, key in enumerate(keys):
-            record, version, register = resident[key], versions[index], registers[index]
+        for key, version, register in zip(keys, versions, registers, strict=True):
+            record = resident[key]
             ballot = version >> ballots.STEP_BITS
             if ballot < record.promised:
                 if version <= record.accepted and ballot == ballots.ballot_of(record.accepted) and not begin:

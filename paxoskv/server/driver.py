@@ -136,7 +136,7 @@ class Driver:
     def _feed_engine(self) -> None:
         engine = self.engine
         now = self._context.now()
-        engine.wall(self._context.wall_ms())
+        engine.wall(self._context.clocks.time_ms())
         if self.backlogs:
             engine.set_output_backlog(sum([backlog.waiting_bytes for backlog in self.backlogs]))
         if self._committed > self._committed_reported:

@@ -126,15 +126,16 @@ class Node:
 
     def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:
         """Deliver results to clients and react to the engine's new state."""
-        driver = self.driver
+        driver, peers = self.driver, self.peers
+        engine = driver.engine
         if answers:
             self.dispatcher.deliver(answers)
-        self.clients.announce_leader(driver.engine.leader_hint)
-        self.peers.follow_map()
-        self.peers.join_if_ready()
-        if driver.draining and (
-            self.peers.is_isolated() or (driver.engine.retired and not driver.operations_in_flight())
-        ):
+        self.clients.announce_leader(engine.leader_hint)
+        if engine.cluster_map is not self.context.cluster_map:
+            peers.follow_map()
+        if peers.is_waiting_to_join:
+            peers.join_if_ready()
+        if driver.draining and (peers.is_isolated() or (engine.retired and not driver.operations_in_flight())):
             self._drained.set()
 
     def _on_cluster_change(self) -> None:

@@ -122,14 +122,16 @@ class Journal:
     def add(self, size: int) -> None:
         """Account for a record that is now durable at the offset from `place`."""
         self.last_id += 1
-        self._count(size)
+        self._at += self._count(size)
         self._newest[self._extent] = self.last_id
-        self._at += _padded_size(size)
 
-    def _count(self, size: int) -> None:
+    def _count(self, size: int) -> int:
+        """Count a live record, and return its space on disk."""
+        padded = _padded_size(size)
         self._sizes.append(size)
         self.bytes += size
-        self._blocks_bytes += _padded_size(size)
+        self._blocks_bytes += padded
+        return padded
 
     def trim(self, last: int) -> None:
         """Release the records up to id `last`. The database must already record this."""

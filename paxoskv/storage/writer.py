@@ -86,7 +86,7 @@ class Writer:
         self._sequences.append(sequence)
         self._rows_bytes += len(row)
         if not self._busy:
-            self._start_next()
+            self._commit()
 
     @property
     def writing_s(self) -> float:
@@ -118,7 +118,6 @@ class Writer:
             return
         while self.boundary < moved and self._health.failed is None and not self._health.closing:
             if not self._busy:
-                self._busy = True
                 self._commit()  # An empty group.
             await asyncio.sleep(_REWIND_POLL_S)
 
@@ -137,10 +136,10 @@ class Writer:
         if self._health.failed is not None or (self._health.closing and not self._rows):
             self._drained.set()
         elif self._rows:
-            self._busy = True
             self._commit()
 
     def _commit(self) -> None:
+        self._busy = True
         rows, sequences, size = self._rows, self._sequences, self._rows_bytes
         count = len(rows)
         if size > GROUP_BYTES_MAX and count > 1:

@@ -5,7 +5,7 @@ A connection carries messages in one direction. The dialing node sends ``[PEER_H
 `Heartbeat`. Versions before 10 had no negotiation and are refused.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Generic, TypeVar
 
@@ -178,8 +178,10 @@ def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
     return version, validate(body[3:], PeerHello, "peer HELLO")
 
 
-def pack_frames(header: Header, encoded: Sequence[bytes], frame_bytes_max: int) -> list[bytes]:
+def pack_frames(header: Header, encoded: list[bytes], frame_bytes_max: int) -> list[bytes]:
     """Pack the messages, in order, into as few frames as the size limit allows."""
+    if len(encoded) == 1:
+        return [framing.pack(Frame(header, encoded))]
     frames = []
     part: list[bytes] = []
     size = _HEADER_BYTES

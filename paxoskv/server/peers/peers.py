@@ -54,7 +54,7 @@ class Peers:
         """Each peer's latest heartbeat."""
         self.newest_file_epoch = config.epoch
         """The highest file epoch of this node or a peer."""
-        self._waiting_to_join = storage.membership.joining
+        self.is_waiting_to_join = storage.membership.joining
         self._hello = peer.PeerHello(
             mode=config.mode,
             cluster=config.cluster,
@@ -207,12 +207,12 @@ class Peers:
 
     def join_if_ready(self) -> None:
         """Become a voter once the membership rules allow it."""
-        if not self._waiting_to_join:
+        if not self.is_waiting_to_join:
             return
         # The cluster id is part of the state that a new member must copy; see `core.cluster.id_agreement`.
         caught_up = self._driver.engine.caught_up and self._cluster.has_stored_id
         if self.registry.may_vote(caught_up, self._context.uptime_s()):
-            self._waiting_to_join = False
+            self.is_waiting_to_join = False
             self._context.spawn(self._join())
 
     async def _join(self) -> None:
@@ -265,8 +265,8 @@ class Peers:
 
     def on_id_taken(self) -> None:
         """Give up the id if that is allowed and loses no votes."""
-        if self._context.options.rejoin and self._waiting_to_join:
-            self._waiting_to_join = False
+        if self._context.options.rejoin and self.is_waiting_to_join:
+            self.is_waiting_to_join = False
             self._context.request_exit(Superseded())
 
     def on_connected(self, hello: peer.PeerHello) -> None:
@@ -311,7 +311,7 @@ class Peers:
 
     def on_data(self, node: int) -> None:
         """Reset a peer's failure detector."""
-        link = self.links[node]
+        link = self._links.by_node[node]
         if link.silent_checks:
             link.record_activity()
 
