@@ -50,6 +50,7 @@ class Driver:
         self._operations: list[Operation] = []
         self._scans: list[ScanOperation] = []
         self._messages: list[tuple[int, list[Any]]] = []
+        self._appended = 0
         self._committed = 0
         self._committed_reported = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -117,7 +118,10 @@ class Driver:
         if self._context.stopped:
             return
         self._committed = sequence
-        if not self._scheduled:
+        if sequence < self._appended:
+            # Under load, share an iteration with this pass's other input, so that replies and proposals share frames.
+            self.wake()
+        elif not self._scheduled:
             self._iterate()
         self.checkpointer.record_commit(sequence)
 
@@ -177,6 +181,7 @@ class Driver:
             self._output.send(target, messages)
         if effects.journal:
             row = framing.encode([context.codec.encode(message) for message in effects.journal])
+            self._appended = effects.sequence
             self._storage.append(effects.sequence, row)
         self._output.finish_iteration(effects.answers)
         if effects.hints:

@@ -207,10 +207,11 @@ class Writer:
         self._parts = ()
         self.is_full = False
         self._busy = False
-        if self._rows or self._health.closing:
-            self._start_next()
         if sequences:
             self.on_committed(sequences[-1])
+        if self._rows or self._health.closing:
+            # Work that is already scheduled runs first. Its row would otherwise just miss the next write.
+            self._loop.call_soon(self._start_next)
 
     def _wait(self) -> None:
         self.is_blocked = True

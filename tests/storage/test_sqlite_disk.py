@@ -149,6 +149,23 @@ async def test_the_boundary_is_never_within_a_group(sqlite_kit: Any, record_call
     assert storage.boundary() == 4
 
 
+async def test_a_row_that_a_commit_gives_rise_to_shares_the_next_write(sqlite_kit: Any, record_callbacks: Any) -> None:
+    storage = await sqlite_kit.open()
+    callbacks = record_callbacks(storage)
+    record = storage.on_committed
+
+    def schedule_a_row(sequence: int) -> None:
+        if sequence == 1:
+            asyncio.get_running_loop().call_soon(storage.append, 3, b"third")
+        record(sequence)
+
+    storage.on_committed = schedule_a_row
+    storage.append(1, b"first")
+    storage.append(2, b"second")
+    await callbacks.until_committed(3)
+    assert callbacks.committed == [1, 3]
+
+
 async def test_a_commit_does_not_wait_for_database_writes(sqlite_kit: Any, record_callbacks: Any) -> None:
     """The journal is written independently of SQLite."""
     storage = await sqlite_kit.open()
