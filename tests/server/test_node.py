@@ -114,7 +114,10 @@ async def test_operation_numbers_increase_across_a_restart_after_long_uptime(
     await storage.close()
     successor = MODES["paxos"].build(node.context.config, 1, node.context.options, storage)
     assert isinstance(successor, PaxosEngine)
-    assert successor.context.next_operation() > engine.context.next_operation()
+    old, new = operations.Operation(operations.DELETE, b"k"), operations.Operation(operations.DELETE, b"k")
+    engine.context.expose(old, 1)
+    successor.context.expose(new, 1)
+    assert new.number > old.number
 
 
 async def test_a_node_exits_before_it_uses_unreserved_operation_numbers(node: Node) -> None:
