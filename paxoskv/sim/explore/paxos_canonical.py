@@ -104,6 +104,7 @@ _IGNORED: Final = frozenset(
         "_propose_read",
         "_states",
         "_tick_at",
+        "_polled_at",
         "_iteration_bytes",
         "_unordered",
         "_vote",
