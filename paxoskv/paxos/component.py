@@ -16,7 +16,10 @@ class Component:
         return False
 
     def deadline(self) -> float:
-        """Return when background work needs the next tick."""
+        """Return when background work needs the next tick.
+
+        A busy engine may notice an earlier deadline up to `Timing.tick_s` late. `Context.wake_by` has no such delay.
+        """
         return inf
 
     def tick(self) -> None:

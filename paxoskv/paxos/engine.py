@@ -204,7 +204,9 @@ class PaxosEngine:
         ]
         self._effects: Effects[Message] = Effects()
         self._tick_at = _NEVER
-        """Cached result of `_next_tick`."""
+        """When the next tick is due, apart from requests through `Context.wake_by`."""
+        self._polled_at = -_NEVER
+        """When the components were last asked for their deadlines."""
         self._is_loading_map = False
         self._incarnations: dict[int, int] = {}
         self._handlers: dict[type, Callable[[int, Any], None]] = {
@@ -581,16 +583,19 @@ class PaxosEngine:
         return f"unknown command {name!r}; the leaderless engine takes none"
 
     def deadline(self) -> float | None:
-        # This runs in every iteration, so reuse a deadline that is at most one tick away.
+        # Asking every component costs more than the rest of a small iteration. A busy engine therefore ticks whether
+        # or not it needs to, and asks only after each tick.
         context = self.context
-        if self._tick_at > context.now + context.timing.tick_s:
-            self._tick_at = self._next_tick()
+        latest = context.now + context.timing.tick_s
+        if self._tick_at > latest:
+            is_busy = 0 < context.now - self._polled_at < context.timing.tick_s
+            self._tick_at = latest if is_busy else self._next_tick()
         soonest = self._tick_at if self._tick_at < context.wake_at else context.wake_at
         return None if soonest == _NEVER else soonest
 
     def _next_tick(self) -> float:
         """Return when timeouts must next be checked."""
-        now = self.context.now
+        now = self._polled_at = self.context.now
         soonest = min([component.deadline() for component in self._components])
         if any([component.waiting for component in self._components]):
             soonest = min(soonest, now + self.context.timing.tick_s)

@@ -164,3 +164,25 @@ def test_a_waiting_message_is_processed_only_after_its_last_load() -> None:
     engine.loaded({wanted[-1]: disk[wanted[-1]]}, cluster.now)
     cluster.end_iteration(2)
     assert len(asked) > first
+
+
+@pytest.mark.interpreted
+def test_a_busy_engine_asks_for_deadlines_once_per_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster()
+    cluster.settle()
+    engine = cluster.engine(2)
+    tick_s = engine.context.timing.tick_s
+    polls: list[float] = []
+    next_tick = PaxosEngine._next_tick
+    monkeypatch.setattr(PaxosEngine, "_next_tick", lambda self: polls.append(self.context.now) or next_tick(self))
+    start = cluster.now + 1
+    deadlines = []
+    for step in range(5):
+        engine.receive(1, [], start + step * tick_s / 10)
+        engine.take_effects()
+        deadlines.append(engine.deadline())
+    assert polls == [start]
+    assert deadlines == [None] + [pytest.approx(start + 1.1 * tick_s)] * 4, "a tick stands in for the skipped polls"
+    engine.tick(start + 1.1 * tick_s)
+    engine.take_effects()
+    assert engine.deadline() is None
