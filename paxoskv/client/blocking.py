@@ -12,6 +12,7 @@ from typing import Any, Literal, TypeVar, overload
 from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
+from paxoskv.client.caller import Caller
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.credentials import Tls
@@ -60,7 +61,7 @@ class BlockingClient:
             user=user,
             password=password,
         )
-        self._threads = {os.getpid(): LoopThread(self._new_client())}
+        self._callers = {os.getpid(): Caller(LoopThread(self._new_client()))}
         """By process. A child keeps its parent's entry, because finalizing it could disturb the shared sockets."""
         self._is_closed = False
         try:
@@ -70,17 +71,21 @@ class BlockingClient:
             raise
 
     @property
-    def _thread(self) -> LoopThread:
-        thread = self._threads.get(os.getpid())
-        if thread is None:
+    def _caller(self) -> Caller:
+        caller = self._callers.get(os.getpid())
+        if caller is None:
             if self._is_closed:
                 raise ClientClosed(CLOSED)
             # A new asyncio client also has new operation ids.
-            started = LoopThread(self._new_client())
-            thread = self._threads.setdefault(os.getpid(), started)
-            if thread is not started:
-                started.begin_close()
-        return thread
+            started = Caller(LoopThread(self._new_client()))
+            caller = self._callers.setdefault(os.getpid(), started)
+            if caller is not started:
+                started.thread.begin_close()
+        return caller
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._caller.thread
 
     @property
     def _client(self) -> asynchronous.Client:
@@ -95,13 +100,13 @@ class BlockingClient:
         On the client's own thread this does not wait. If interrupted, closing continues; call it again to wait.
         """
         self._is_closed = True
-        if (thread := self._threads.get(os.getpid())) is not None:
-            thread.begin_close()
-            thread.join()
+        if (caller := self._callers.get(os.getpid())) is not None:
+            caller.thread.begin_close()
+            caller.thread.join()
 
     def __del__(self) -> None:
         is_open = not getattr(self, "_is_closed", True)  # Missing if __init__ raised.
-        if is_open and not sys.is_finalizing() and os.getpid() in self._threads:
+        if is_open and not sys.is_finalizing() and os.getpid() in self._callers:
             warnings.warn("a paxoskv client was never closed", ResourceWarning, source=self, stacklevel=2)
             self._thread.begin_close()
 
@@ -115,7 +120,7 @@ class BlockingClient:
 
     def get(self, key: Data, *, timeout: float | None = None) -> Entry:
         """See `Client.get`."""
-        return self._run(self._client.get(key, timeout=timeout))
+        return _complete(self._caller.get(key, timeout=timeout))
 
     def put(
         self,
@@ -128,21 +133,21 @@ class BlockingClient:
         timeout: float | None = None,
     ) -> int:
         """See `Client.put`."""
-        return self._run(
-            self._client.put(key, value, ttl=ttl, keep_ttl=keep_ttl, if_version=if_version, timeout=timeout)
+        return _complete(
+            self._caller.put(key, value, ttl=ttl, keep_ttl=keep_ttl, if_version=if_version, timeout=timeout)
         )
 
     def expire(self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None) -> int:
         """See `Client.expire`."""
-        return self._run(self._client.expire(key, ttl, if_version=if_version, timeout=timeout))
+        return _complete(self._caller.expire(key, ttl, if_version=if_version, timeout=timeout))
 
     def persist(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> int:
         """See `Client.persist`."""
-        return self._run(self._client.persist(key, if_version=if_version, timeout=timeout))
+        return _complete(self._caller.persist(key, if_version=if_version, timeout=timeout))
 
     def ttl(self, key: Data, *, timeout: float | None = None) -> float | None:
         """See `Client.ttl`."""
-        return self._run(self._client.ttl(key, timeout=timeout))
+        return _complete(self._caller.ttl(key, timeout=timeout))
 
     @overload
     def scan(
@@ -191,7 +196,7 @@ class BlockingClient:
 
     def delete(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> bool:
         """See `Client.delete`."""
-        return self._run(self._client.delete(key, if_version=if_version, timeout=timeout))
+        return _complete(self._caller.delete(key, if_version=if_version, timeout=timeout))
 
     def cas(
         self,
@@ -204,15 +209,15 @@ class BlockingClient:
         timeout: float | None = None,
     ) -> int:
         """See `Client.cas`."""
-        return self._run(self._client.cas(key, expected, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
+        return _complete(self._caller.cas(key, expected, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
 
     def incr(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> Counter:
         """See `Client.incr`."""
-        return self._run(self._client.incr(key, by, ttl=ttl, timeout=timeout))
+        return _complete(self._caller.incr(key, by, ttl=ttl, timeout=timeout))
 
     def append(self, key: Data, suffix: Data, *, timeout: float | None = None) -> Appended:
         """See `Client.append`."""
-        return self._run(self._client.append(key, suffix, timeout=timeout))
+        return _complete(self._caller.append(key, suffix, timeout=timeout))
 
     def swap(
         self,
@@ -224,7 +229,7 @@ class BlockingClient:
         timeout: float | None = None,
     ) -> Swapped:
         """See `Client.swap`."""
-        return self._run(self._client.swap(key, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
+        return _complete(self._caller.swap(key, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
 
     def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
         """See `Client.get_many`."""
@@ -276,6 +281,16 @@ class BlockingClient:
     def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
         """See `Client.status`."""
         return self._run(self._client.status(timeout=timeout))
+
+
+def _complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine of `Caller`, which never suspends."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError("a blocking call has suspended")
 
 
 async def _next_batch(found: AsyncIterator[Found[Any]]) -> tuple[list[Found[Any]], PaxosKVError | None]:

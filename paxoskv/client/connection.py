@@ -24,6 +24,7 @@ from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.net.sockets import discard_unsent, keep_alive
 from paxoskv.wire.security.tls import explain_failure
+from paxoskv.wire.security.tls_stream import TlsStream
 
 ResultT = TypeVar("ResultT")
 
@@ -37,7 +38,10 @@ _FRAME_BYTES: Final = 256 * 1024
 # Maximum encoded size of a request, excluding its key and values.
 _REQUEST_BYTES: Final = 69
 _BUFFER_BYTES: Final = 1024 * 1024
-_PAUSE_S: Final = 0.01
+PAUSE_S: Final = 0.01
+"""After this long without running or reading, a request may have expired or its connection may have closed."""
+# How often a connection in use asks for the node's time.
+_CLOCK_S: Final = 10.0
 # A node hashes passwords one at a time, so a login may have to queue.
 _LOGIN_S: Final = 10.0
 
@@ -54,6 +58,10 @@ class Callback(Protocol):
 
 PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]
 """Receives a scan page: status, error message, items and next cursor."""
+
+
+class _TlsStream(TlsStream, ReceivingProtocol):
+    """Unlike asyncio's TLS transport, this lets a borrower of the connection use its session."""
 
 
 class Connection(ReceivingProtocol):
@@ -88,6 +96,8 @@ class Connection(ReceivingProtocol):
         """Called when `suspect` ends."""
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
+        self.on_needed: Callable[[], object] | None = None
+        """Set while the connection is lent. It is called before any use, to get the connection back."""
         self.leaving = False
         """Whether the node is draining. Further requests would delay it and risk an unknown outcome."""
         self._on_lost = on_lost
@@ -100,6 +110,7 @@ class Connection(ReceivingProtocol):
         self._requests: list[wire.Request] = []
         self._requests_bytes = 0
         self._flushing = False
+        self._is_paused = False
         self._has_given_up = False
         """Whether any request was abandoned before its reply."""
         self._waiting_since = 0.0
@@ -138,10 +149,19 @@ class Connection(ReceivingProtocol):
         address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
 
         async def dial(hello: bytes) -> Connection:
-            hostname = None if tls is None else server_name or host
-            _, dialed = await loop.create_connection(
-                lambda: cls(address, on_lost, hello), host, port, ssl=tls, server_hostname=hostname
-            )
+            dialed = cls(address, on_lost, hello)
+            if tls is None:
+                await loop.create_connection(lambda: dialed, host, port)
+                return dialed
+            stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
+            await loop.create_connection(lambda: stream, host, port)
+            try:
+                failure = await stream.handshake
+            except BaseException:
+                stream.abort()
+                raise
+            if failure:
+                raise NotReached(f"{address}: {failure if 'TLS failed' in failure else f'TLS failed: {failure}'}")
             return dialed
 
         connection: Connection | None = None
@@ -166,8 +186,7 @@ class Connection(ReceivingProtocol):
             advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
             raise NotReached(f"{address}: {error}{advice}") from None
         except OSError as error:
-            is_tls = tls is not None and isinstance(error, ssl.SSLError | ConnectionResetError)
-            raise NotReached(f"{address}: {explain_failure(error) if is_tls else explain(error)}") from None
+            raise NotReached(f"{address}: {explain(error)}") from None
         except asyncio.CancelledError:
             if connection is not None:
                 connection.close()
@@ -205,6 +224,8 @@ class Connection(ReceivingProtocol):
         `lifetime_ms` replaces `expiry` and counts from when the node receives the request.
         """
         assert not self.closed
+        if self.on_needed is not None:
+            self.on_needed()
         # Ids wrap after 2^32 operations, which takes longer than the maximum timeout of one hour.
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
         self.in_flight[identifier] = callback
@@ -222,7 +243,7 @@ class Connection(ReceivingProtocol):
             now = self.loop.time()
             if len(self._requests) == 1:
                 self._waiting_since = now
-            if len(self.in_flight) == 1 and now - self.heard_at > _PAUSE_S:
+            if len(self.in_flight) == 1 and now - self.heard_at > PAUSE_S:
                 # After an idle period, poll the socket once before writing. If the connection has closed meanwhile, the
                 # request fails definitely instead of having an unknown outcome.
                 self.loop.call_soon(self.loop.call_soon, self.flush)
@@ -244,7 +265,8 @@ class Connection(ReceivingProtocol):
     ) -> int:
         """Request a page of at most `limit` keys. Returns the request id, for `forget`."""
         assert self._transport is not None
-        identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
+        self._reclaim()
+        identifier = self.next_id()
         frame = framing.pack((wire.SCAN, identifier, start, end, cursor, keys_only, timeout_ms, limit))
         self._scans[identifier] = callback
         self._transport.write(frame)
@@ -270,7 +292,7 @@ class Connection(ReceivingProtocol):
             self._requests = []
             self._requests_bytes = 0
             waited_s = self.loop.time() - self._waiting_since
-            if waited_s > _PAUSE_S:
+            if waited_s > PAUSE_S:
                 requests = self._without_expired(requests, waited_s)
             if requests:
                 self._transport.write((wire.pack_legacy_requests if self._is_legacy else wire.pack_requests)(requests))
@@ -329,9 +351,10 @@ class Connection(ReceivingProtocol):
                 future.set_exception(NotReached(f"{self.address}: the node is unresponsive"))
 
     async def _ask(self, head: tuple[int], *rest: object, fails_over: bool = False) -> Any:
+        self._reclaim()
         if self._transport is None or self._transport.is_closing():
             raise NotReached(f"{self.address}: {self._reason}")
-        identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
+        identifier = self.next_id()
         future = self._asked[identifier] = self.loop.create_future()
         self._transport.write(framing.pack((*head, identifier, *rest)))
         if fails_over:
@@ -344,22 +367,73 @@ class Connection(ReceivingProtocol):
                 self._write((wire.CANCEL, identifier))
 
     def _write(self, frame: tuple[object, ...]) -> None:
+        self._reclaim()
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(framing.pack(frame))
 
     def probe(self) -> None:
         """Send a liveness probe. Any reply clears `suspect`."""
+        self._reclaim()
+        self._write((wire.STATUS if self._is_legacy else wire.PING, self.next_id()))
+
+    def refresh_clock(self) -> None:
+        """Ask for the node's time if the connection has been in use for long since the last report."""
+        if self.heard_at > self.clock_read_at + _CLOCK_S:
+            self.probe()
+
+    def next_id(self) -> int:
+        """Return a new request id."""
         self._last_id = (self._last_id + 1) & wire.ID_MAX
-        self._write((wire.STATUS if self._is_legacy else wire.PING, self._last_id))
+        return self._last_id
 
     def close(self, reason: str = "this client closed the connection") -> None:
         """Close the connection; pending callbacks get LOST or UNSENT, with the reason."""
+        self._reclaim()
         if self._transport is not None:
             self._reason = reason
             if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
                 # An abandoned write must not arrive much later and overwrite newer data.
                 discard_unsent(self._transport)
             self._transport.abort()
+
+    # Lending (see `loan`).
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        """The transport of an open connection."""
+        assert self._transport is not None
+        return self._transport
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the connection is open, awaits no reply, and is between frames in both directions."""
+        if self._transport is None or self._transport.is_closing() or self._transport.get_write_buffer_size():
+            return False
+        return not (self._is_paused or self.has_pending or self._requests or self._frames)
+
+    def pause(self, on_needed: Callable[[], object]) -> None:
+        """Stop reading. `on_needed` must call `resume` or `close`."""
+        self.on_needed, self._is_paused = on_needed, True
+        self.transport.pause_reading()
+
+    def resume(self, data: bytes) -> None:
+        """Read again, beginning with `data`."""
+        if data:
+            # Not now, since this may run in the middle of any use of any connection.
+            self.loop.call_soon(self._resume_with, data)
+        else:
+            self._is_paused = False
+            if self._transport is not None and not self._transport.is_closing():
+                self._transport.resume_reading()
+
+    def _resume_with(self, data: bytes) -> None:
+        if not self.closed:
+            self.data_received(data)
+        self.resume(b"")
+
+    def _reclaim(self) -> None:
+        if self.on_needed is not None:
+            self.on_needed()
 
     # asyncio.Protocol callbacks.
 
@@ -463,6 +537,7 @@ class Connection(ReceivingProtocol):
             self._transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._reclaim()
         self.closed = True
         self._transport = None
         if exc is not None:
@@ -486,7 +561,9 @@ class Connection(ReceivingProtocol):
 
 
 def explain(error: OSError) -> str:
-    """Describe why a connection attempt failed."""
+    """Describe why a connection, or an attempt to open one, has failed."""
+    if isinstance(error, ssl.SSLError):
+        return explain_failure(error)
     if isinstance(error, socket.gaierror):
         return f"the host's name cannot be resolved ({error.strerror})"
     if error.errno:

@@ -182,6 +182,14 @@ class FirstAttempts:
             self._watch(attempt)
         return attempt
 
+    def adopt(self, attempt: FirstAttempt) -> None:
+        """Wait for the reply to an attempt that may have been sent on a lent connection."""
+        if attempt.operands[0] != GET and self.router.key_window is not None:
+            self.router.key_window.force(attempt.operands[1])
+        attempt.connection.in_flight[attempt.identifier] = attempt
+        if not attempt.connection.closed:
+            self._watch(attempt)
+
     def _watch(self, attempt: FirstAttempt) -> None:
         if attempt.link.health.watched is not attempt.connection:
             attempt.link.health.watch(attempt.connection)

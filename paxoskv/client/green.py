@@ -80,8 +80,10 @@ class Signal:
             self._relay.post(self._release)
 
     def _release(self) -> None:
-        with contextlib.suppress(RuntimeError):  # Already released.
+        try:  # noqa: SIM105  # `contextlib.suppress` would slow every call down.
             self._lock.release()
+        except RuntimeError:
+            pass  # Already released.
 
 
 def _own_relay() -> _Relay:

@@ -20,8 +20,6 @@ _SLOW_S: Final = 0.005
 _RETRY_S: Final = 1.0
 # A node that a hedge has overtaken gets its first trial call this soon. The interval doubles up to _RETRY_S.
 _TRIAL_S_MIN: Final = 0.05
-# How often a connection in use asks for the node's time.
-_CLOCK_S: Final = 10.0
 
 
 class Health:
@@ -61,8 +59,8 @@ class Health:
         if self.watched is not connection:
             return
         self.samples = True
-        if connection.takes_ids and connection.heard and connection.heard_at > connection.clock_read_at + _CLOCK_S:
-            connection.probe()
+        if connection.takes_ids and connection.heard:
+            connection.refresh_clock()
         if connection.closed or not connection.has_pending:
             self.watched = None
             return

@@ -24,6 +24,10 @@ class KeyWindow:
         self._counts[key] = count + 1
         return True
 
+    def force(self, key: bytes) -> None:
+        """Take a place for a write that has been sent already."""
+        self._counts[key] = self._counts.get(key, 0) + 1
+
     async def wait(self, key: bytes, timeout: float) -> None:
         """Take the next place that is released, after `try_acquire` has failed. Raises Unavailable."""
         waiter = asyncio.get_running_loop().create_future()

@@ -7,8 +7,10 @@ from typing import Any, Final
 
 from paxoskv.check.history import Answer
 from paxoskv.client.client import Client
+from paxoskv.client.key_operations import KeyOperations
 from paxoskv.core import operations
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
+from paxoskv.sim.system.borrower import Borrower
 from paxoskv.sim.system.history import LEDGER_PREFIX
 from paxoskv.sim.system.world import World, new_client
 from paxoskv.sim.workload import Request, Workload
@@ -16,6 +18,7 @@ from paxoskv.sim.workload import Request, Workload
 DATA_PREFIX: Final = b"data/"
 COLD_PREFIX: Final = b"cold/"
 LEDGERS: Final = (LEDGER_PREFIX + b"a", LEDGER_PREFIX + b"b")
+_BORROWER_SHARE: Final = 0.4
 _BURSTS: Final = (1, 1, 1, 2, 4, 12)
 _TIMEOUTS_S: Final = (0.02, 0.3, 2.0, 5.0, 5.0)
 
@@ -56,6 +59,8 @@ class RecordedClient:
         self._history = world.history
         self._name = name
         self._kv = kv
+        self.operations: KeyOperations = kv
+        """What makes the calls on one key."""
         self._on_state = on_state
 
     async def execute(self, request: Request, timeout: float) -> bool:
@@ -88,7 +93,7 @@ class RecordedClient:
         return False
 
     async def _send(self, request: Request, timeout: float) -> tuple[Answer, int]:
-        kv = self._kv
+        kv = self.operations
         kind, key = request[:2]
         argument: Any = request[2]
         condition: Any = request[3]
@@ -157,6 +162,8 @@ class NativeWorkload:
         self._workload = workload
         self._rng = world.new_rng(f"{name} calls")
         self._client = RecordedClient(world, name, kv, self._record_state)
+        if (rng := world.new_rng(f"{name} loans")).random() < _BORROWER_SHARE:
+            self._client.operations = Borrower(world, kv, rng)
 
     def _record_state(self, key: bytes, value: bytes | None, version: int) -> None:
         if key.startswith(DATA_PREFIX):

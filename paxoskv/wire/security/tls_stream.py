@@ -3,6 +3,7 @@
 asyncio's own TLS transport does not suit a node. It hides failed handshakes from the server, cannot answer a plain-text
 client or half-close, allocates 256 KiB per connection, and leaves the socket's buffer out of `get_write_buffer_size`,
 on which flow control depends. This layer buffers no output, so flow control stays with the TCP transport.
+The client uses it too, because the blocking client needs `encrypt` and `decrypt`.
 """
 
 import asyncio
@@ -24,22 +25,27 @@ _CHUNK_BYTES: Final = 8 * _RECORD_BYTES
 class TlsStream(asyncio.Transport, asyncio.Protocol):
     """The protocol of a TCP transport, and the transport of an application protocol."""
 
-    _tcp: asyncio.Transport
+    tcp: asyncio.Transport
 
     def __init__(
         self,
         context: ssl.SSLContext,
         factory: Callable[[], asyncio.Protocol],
         plain_text_reply: Callable[[bytes], bytes] | None = None,
+        server_name: str | None = None,
     ) -> None:
-        """`factory` is called after the handshake. A server answers plain-text input with `plain_text_reply`."""
+        """`factory` is called after the handshake. A server answers plain-text input with `plain_text_reply`.
+
+        A client whose context checks host names needs `server_name`.
+        """
         super().__init__()
         self.handshake: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Resolves to the cause of a failure, or to an empty string."""
         self.remote_host = "?"
         self.has_received = False
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, context.protocol == ssl.PROTOCOL_TLS_SERVER)
+        is_server = server_name is None and context.protocol == ssl.PROTOCOL_TLS_SERVER
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
         self._factory = factory
         self._timer: asyncio.TimerHandle | None = None
         """The handshake timeout. None until there is a TCP transport."""
@@ -51,18 +57,18 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
     # Called by the TCP transport.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._tcp = cast(asyncio.Transport, transport)
+        self.tcp = cast(asyncio.Transport, transport)
         self.remote_host = (transport.get_extra_info("peername") or "?")[0]
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S_MAX, self.fail, "the TLS handshake timed out")
         if self._error is None:
             self._advance()
         else:
-            self._tcp.abort()
+            self.tcp.abort()
 
     def data_received(self, data: bytes) -> None:
         is_first, self.has_received = not self.has_received, True
         if is_first and self._plain_text_reply is not None and data[0] != HANDSHAKE_RECORD:
-            self._tcp.write(self._plain_text_reply(data))
+            self.tcp.write(self._plain_text_reply(data))
             self.fail("it sent plain text to a TLS port")
         elif not self._input_ended:
             self._incoming.write(data)
@@ -98,7 +104,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         self._end_handshake(reason)
         if self._timer is not None:
             self._flush()
-            self._tcp.abort()
+            self.tcp.abort()
 
     def _end_handshake(self, failure: str) -> None:
         if self._timer is not None:
@@ -125,7 +131,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         except ssl.SSLError as error:
             self.fail(explain_failure(error))
         self._flush()
-        if self._application is not None and not self._tcp.is_closing() and (data := b"".join(records)):
+        if self._application is not None and not self.tcp.is_closing() and (data := b"".join(records)):
             self._application.data_received(data)
         if has_ended:
             self.eof_received()
@@ -133,8 +139,29 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
     def _flush(self) -> None:
         if self._outgoing.pending:
             data = self._outgoing.read()
-            if not self._tcp.is_closing():
-                self._tcp.write(data)
+            if not self.tcp.is_closing():
+                self.tcp.write(data)
+
+    # For a thread that uses the socket itself, while the TCP transport is idle. Both may raise SSLError.
+
+    def encrypt(self, data: bytes) -> bytes:
+        """Return the bytes to send."""
+        records = []
+        for start in range(0, len(data), _CHUNK_BYTES):
+            self._tls.write(data[start : start + _CHUNK_BYTES])
+            records.append(self._outgoing.read())
+        return b"".join(records)
+
+    def decrypt(self, data: bytes) -> bytes:
+        """Return the content of the records that these received bytes complete."""
+        self._incoming.write(data)
+        content = b""
+        try:
+            while self._incoming.pending and (record := self._tls.read(_RECORD_BYTES)):
+                content += record
+        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+            pass
+        return content
 
     # Called by the application protocol.
 
@@ -157,28 +184,28 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
 
     def close(self) -> None:
         self.write_eof()
-        self._tcp.close()
+        self.tcp.close()
 
     def abort(self) -> None:
-        self._tcp.abort()
+        self.tcp.abort()
 
     def is_closing(self) -> bool:
-        return self._tcp.is_closing()
+        return self.tcp.is_closing()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return self._tls.getpeercert() if name == "peercert" else self._tcp.get_extra_info(name, default)
+        return self._tls.getpeercert() if name == "peercert" else self.tcp.get_extra_info(name, default)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._application = cast(asyncio.Protocol, protocol)
 
     def pause_reading(self) -> None:
-        self._tcp.pause_reading()
+        self.tcp.pause_reading()
 
     def resume_reading(self) -> None:
-        self._tcp.resume_reading()
+        self.tcp.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        self._tcp.set_write_buffer_limits(high, low)
+        self.tcp.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        return self._tcp.get_write_buffer_size()
+        return self.tcp.get_write_buffer_size()

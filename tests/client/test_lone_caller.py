@@ -1,0 +1,415 @@
+"""A lone caller of the blocking client does its own I/O on lent connections. These tests use real nodes."""
+
+import concurrent.futures
+import contextlib
+import itertools
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import threading
+import time
+from dataclasses import dataclass
+
+import pytest
+from click.testing import CliRunner
+from harness.native import wait_until
+from harness.processes import running_cluster, started
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.cli import main
+from paxoskv.client import caller, loan
+from paxoskv.client.hedging import Hedging
+from paxoskv.core.cluster.placement import home_index
+from paxoskv.tools.local import launcher
+
+pytestmark = pytest.mark.extended
+WAIT_S = 60
+
+
+@dataclass
+class Access:
+    endpoints: list[str]
+    options: dict
+
+    def connect(self, **options):
+        return paxoskv.sync.connect(self.endpoints, **{"timeout": WAIT_S, **self.options, **options})
+
+
+@pytest.fixture(scope="module")
+def cluster(shared_cluster):
+    return shared_cluster("paxos")
+
+
+@pytest.fixture(scope="module")
+def plain(cluster):
+    return Access(list(cluster.endpoints), {})
+
+
+@pytest.fixture(scope="module")
+def variables(tmp_path_factory):
+    """The environment for the administrator of a cluster with TLS and logins."""
+    path = tmp_path_factory.mktemp("secure")
+    command = [sys.executable, "-m", "paxoskv", "cluster", "--secure", "--dir", str(path)]
+    with started([*command, "--base-port", str(launcher.free_base_port(3))], stdout=subprocess.PIPE) as process:
+        assert any("client.env" in line for line in process.stdout)
+        yield dict(shlex.split(line)[1].split("=", 1) for line in (path / "client.env").read_text().splitlines())
+        process.terminate()
+
+
+@pytest.fixture(scope="module")
+def secure(variables):
+    options = {"tls": variables["PAXOSKV_TLS_CA"], "user": "admin", "password": variables["PAXOSKV_PASSWORD"]}
+    return Access(variables["PAXOSKV_ENDPOINTS"].split(","), options)
+
+
+@pytest.fixture(params=["plain", "secure"])
+def access(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def key(request):
+    return request.node.name.encode()
+
+
+@pytest.fixture
+def steady(monkeypatch):
+    """Keep a slow machine from ending loans: they do not expire, and no reply is overdue or counts as slow."""
+    monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
+    monkeypatch.setattr(caller, "TERM_S", 10 * WAIT_S)
+    monkeypatch.setattr("paxoskv.client.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 3)
+    monkeypatch.setattr("paxoskv.client.health._SLOW_S", WAIT_S)
+
+
+def borrow(kv, key):
+    """Read until the connection for `key` is lent, and return the loan."""
+
+    def is_lent():
+        kv.get(key)
+        current, router = kv._thread.loan, kv._client._router
+        if current is None or current.has_ended:
+            return False
+        if all(router.pick_sound(key, is_read) in current._lent for is_read in (False, True)):
+            return True
+        kv._thread.post(current.end)  # It began while the connection was down or busy.
+        return False
+
+    deadline = time.monotonic() + WAIT_S
+    while not is_lent():
+        assert time.monotonic() < deadline, "the connection was never lent"
+    return kv._thread.loan
+
+
+def assert_nothing_is_held(kv):
+    kv.status()
+    router = kv._client._router
+    assert not router.key_window._counts
+    assert not any(link.connection.in_flight for link in router.links if link.connection)
+
+
+@contextlib.contextmanager
+def loop_blocked(kv):
+    """Keep the client's thread from doing anything."""
+    blocked, released = threading.Event(), threading.Event()
+    kv._thread.post(lambda: (blocked.set(), released.wait(WAIT_S)))
+    blocked.wait()
+    try:
+        yield
+    finally:
+        released.set()
+
+
+@contextlib.contextmanager
+def paused(cluster, node):
+    cluster.signal(node, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        cluster.signal(node, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def at_step(number, handler):
+    """Run `handler` as a signal handler might, before this line of the client. Yields a list that says if it ran."""
+    steps, ran = itertools.count(), []
+
+    def trace(frame, event, argument):
+        if f"{os.sep}paxoskv{os.sep}" not in frame.f_code.co_filename or frame.f_code.co_name == "__del__":
+            return None
+        if event == "line" and next(steps) == number:
+            ran.append(True)
+            handler()
+        return trace
+
+    former = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        yield ran
+    finally:
+        sys.settrace(former)
+
+
+def test_a_lone_caller_needs_neither_the_clients_thread_nor_more_connections(access, key, steady):
+    with access.connect() as kv:
+        wait_until(lambda: all(link.usable for link in kv._client._router.links))
+        connections = [link.connection for link in kv._client._router.links]
+        current = borrow(kv, key)
+        with loop_blocked(kv):
+            version = kv.put(key, "5", ttl=900)
+            assert kv.get(key) == (b"5", version)
+            assert 0 < kv.ttl(key) <= 900
+            assert kv.incr(key).value == 6
+            with pytest.raises(paxoskv.ConditionFailed) as failed:
+                kv.cas(key, "5", "7")
+            assert failed.value.value == b"6"
+            assert kv.delete(key)
+            assert not kv.delete(key)
+            assert not current.has_ended
+        assert [link.connection for link in kv._client._router.links] == connections
+        assert_nothing_is_held(kv)
+
+
+@pytest.mark.parametrize("size", [20_000, 200_000, 1024 * 1024])
+def test_large_values_pass_in_both_directions(access, key, steady, size):
+    value = os.urandom(size)
+    with access.connect() as kv:
+        borrow(kv, key + b"%d" % size)
+        kv.put(key + b"%d" % size, value)
+        borrow(kv, key)
+        assert kv.get(key + b"%d" % size).value == value
+        with pytest.raises(paxoskv.OutOfLimits):
+            kv.put(key, bytes(2 * 1024 * 1024))
+
+
+def test_the_loop_sends_the_rest_of_a_partial_write(access, key, steady):
+    with access.connect(prefer=0) as kv:
+        lent = borrow(kv, key)._lent[kv._client._router.links[0]]
+        send = lent.channel.send
+        lent.channel.send = lambda data: send(data[:10])
+        assert kv.incr(key).value == 1
+        assert not lent.connection.closed
+
+
+def test_calls_stay_exact_while_loans_expire_and_other_threads_interfere(access, key, monkeypatch):
+    monkeypatch.setattr(loan, "TERM_S", 0.003)
+    monkeypatch.setattr(caller, "LONE_CALLS", 0)
+    with access.connect() as kv, concurrent.futures.ThreadPoolExecutor(3) as pool:
+
+        def count(number):
+            return [kv.incr(key + b"%d" % number, number).value for _ in range(100 * number)]
+
+        for number, values in enumerate(pool.map(count, (1, 2, 3)), 1):
+            assert values == list(range(number, 100 * number * number + 1, number))
+        assert_nothing_is_held(kv)
+
+
+def test_a_watch_and_a_lock_keep_working_beside_a_lone_caller(plain, key):
+    with plain.connect() as kv, concurrent.futures.ThreadPoolExecutor(1) as pool, kv.lock(key + b"/lock") as lock:
+        seen = pool.submit(lambda: next(event for event in kv.watch(key) if event.value == b"50"))
+        versions = [kv.incr(key).version for _ in range(50)]
+        assert seen.result(WAIT_S).version == versions[-1]
+        assert lock.held
+
+
+def test_a_paused_node_costs_one_hedge_and_the_write_counts_once(cluster, plain, key, monkeypatch):
+    monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
+    monkeypatch.setattr(Hedging, "record_latency", lambda *_: None)
+    with plain.connect(prefer=0) as kv:
+        current = borrow(kv, key)
+        with paused(cluster, 1):
+            assert [kv.incr(key).value for _ in range(30)] == list(range(1, 31))
+            assert current.has_ended
+            assert not current.has_expired
+        wait_until(lambda: kv._client._router.links[0].usable)
+        assert kv.incr(key).value == 31
+
+
+def test_a_late_reply_still_counts_when_there_is_no_other_node(cluster, key, monkeypatch):
+    monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
+    with (
+        paxoskv.sync.connect(cluster.endpoints[0], discover=False, timeout=WAIT_S) as kv,
+        concurrent.futures.ThreadPoolExecutor(1) as pool,
+    ):
+        kv.put(key, bytes(1000))  # Too long to be kept for a resend.
+        current = borrow(kv, key)
+        with paused(cluster, 1):
+            swap = pool.submit(kv.swap, key, "new")
+            wait_until(lambda: current.has_ended)
+        assert swap.result(WAIT_S).old == bytes(1000)
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+def test_close_from_another_thread_ends_a_waiting_call(cluster, plain, key, steady, is_read):
+    descriptors = len(os.listdir("/dev/fd"))
+    kv = plain.connect(prefer=0)
+    lent = borrow(kv, key)._lent[kv._client._router.links[0]]
+    with paused(cluster, 1), concurrent.futures.ThreadPoolExecutor(1) as pool:
+        call = pool.submit(kv.get if is_read else kv.incr, key)
+        wait_until(lambda unanswered=lent._unanswered: unanswered)
+        kv.close()
+        assert type(call.exception(WAIT_S)) is (paxoskv.ClientClosed if is_read else paxoskv.OutcomeUnknown)
+    del call, lent
+    assert len(os.listdir("/dev/fd")) <= descriptors + 2, "the error's traceback may still hold one pipe"
+
+
+def interrupt():
+    raise KeyboardInterrupt
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("path", ["own I/O", "handed over", "queued"])
+def test_ctrl_c_at_any_line_leaves_the_client_exact(access, key, steady, monkeypatch, path):
+    monkeypatch.setattr(caller, "LONE_CALLS", 10**9 if path == "queued" else 0)
+    monkeypatch.setattr("paxoskv.client.link._BACKOFF_S_MAX", 0.002)
+    if path == "handed over":
+        monkeypatch.setattr(loan.LentConnection, "_settle", lambda *_: None)
+    with access.connect() as kv:
+        for step in itertools.count():
+            own = key + b"%d" % step
+            if path == "own I/O":
+                borrow(kv, own)
+            with contextlib.suppress(KeyboardInterrupt), at_step(step, interrupt) as ran:
+                kv.incr(own)
+            assert kv.incr(own, 10).value in (10, 11)
+            assert kv.get(own).value in (b"10", b"11")
+            if not ran:
+                break
+        assert step > 40
+        assert_nothing_is_held(kv)
+
+
+def test_a_signal_handler_may_call_the_client_at_any_line(access, key, steady, monkeypatch):
+    monkeypatch.setattr(caller, "LONE_CALLS", 0)
+    monkeypatch.setattr("paxoskv.client.link._BACKOFF_S_MAX", 0.002)
+    with access.connect() as kv:
+        for step in itertools.count():
+            own, inner = key + b"%d" % step, []
+            borrow(kv, own)
+            with at_step(step, lambda own=own, inner=inner: inner.append(kv.incr(own, 10).value)) as ran:
+                outer = kv.incr(own).value
+            if not ran:
+                break
+            assert (outer, *inner) in ((1, 11), (11, 10))
+            assert kv.get(own).value == b"11"
+        assert step > 40
+        assert_nothing_is_held(kv)
+
+
+def test_a_signal_handler_may_close_the_client_at_any_line(plain, key, steady, monkeypatch):
+    monkeypatch.setattr(caller, "LONE_CALLS", 0)
+    outcomes = {}
+    for step in itertools.count():
+        own = key + b"%d" % step
+        with plain.connect() as kv:
+            borrow(kv, own)
+            with at_step(step, kv.close) as ran:
+                try:
+                    outcomes[own] = {b"%d" % kv.incr(own).value}
+                except paxoskv.PaxosKVError as error:
+                    outcomes[own] = {None} if error.definite else {None, b"1"}
+        if not ran:
+            break
+    assert {None} in outcomes.values()
+    assert {None, b"1"} in outcomes.values()
+    with plain.connect() as kv:
+        assert all(kv.get(own).value in possible for own, possible in outcomes.items())
+
+
+def test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(cluster, key, steady):
+    with (
+        paxoskv.sync.connect(cluster.endpoints[0], discover=False, timeout=WAIT_S) as kv,
+        concurrent.futures.ThreadPoolExecutor(1) as pool,
+    ):
+        [lent] = borrow(kv, key)._lent.values()
+        send = lent.channel.send
+        lent.channel.send = lambda data: (send(data), pool.submit(kv.incr, key, 10).result(WAIT_S))[0]
+        assert kv.incr(key).value in (1, 11)
+        assert kv.get(key).value == b"11"
+        assert lent.connection.closed
+
+
+FORKING = """
+import os, sys, paxoskv.sync
+kv, key = paxoskv.sync.connect(sys.argv[1], timeout=60), sys.argv[2]
+while kv._thread.loan is None:
+    kv.get(key)
+child = os.fork()
+values = [kv.incr(f"{key}/{bool(child)}", 2 if child else 1).value for _ in range(100)]
+shared = [kv.incr(key) for _ in range(100)]
+assert values == list(range(values[0], 101 * values[0], values[0]))
+if not child:
+    os._exit(0)
+print(os.waitpid(child, 0)[1], kv.get(key).value.decode())
+kv.close()
+"""
+
+
+def test_a_child_that_is_forked_during_a_loan_shares_neither_sockets_nor_ids(variables, key):
+    command = [sys.executable, "-c", FORKING, variables["PAXOSKV_ENDPOINTS"], key.decode()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, env={**os.environ, **variables})
+    assert done.stdout == "0 200\n", done.stderr
+
+
+GREEN = """
+import sys, paxoskv.sync
+with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv:
+    print([kv.incr(sys.argv[2]).value for _ in range(30)][-1], kv._thread.loan)
+"""
+
+
+@pytest.mark.parametrize(
+    "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
+)
+def test_a_greenlet_never_borrows_because_it_would_block_the_others(variables, key, patch):
+    command = [sys.executable, "-W", "ignore", "-c", patch + GREEN, variables["PAXOSKV_ENDPOINTS"], key.decode()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, env={**os.environ, **variables})
+    assert done.stdout == "30 None\n", done.stderr
+
+
+def test_revoked_rights_and_a_changed_password_apply_to_a_lone_caller(variables, secure, steady):
+    def administer(line, stdin=None):
+        done = CliRunner().invoke(main, shlex.split(line), input=stdin, env={"PAXOSKV_TIMEOUT": "30", **variables})
+        assert done.exit_code == 0, done.output
+
+    administer("user add shop --read shop/ --write shop/", "first\n")
+    with secure.connect(user="shop", password="first", prefer=0) as kv:
+        borrow(kv, b"shop/k")
+        kv.put("shop/k", "v")
+        administer("user revoke shop --write shop/")
+        with pytest.raises(paxoskv.PermissionDenied):
+            wait_until(lambda: not kv.put("shop/k", "v"))
+        borrow(kv, b"shop/k")
+        administer("user passwd shop", "second\n")
+        with pytest.raises(paxoskv.AuthenticationFailed):
+            wait_until(lambda: not kv.get("shop/k"))
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=["kill", "stop"])
+def test_a_lone_caller_follows_the_cluster_when_its_node_goes_down_and_returns(tmp_path, mode, stop):
+    with running_cluster(tmp_path, mode=mode) as cluster, paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as kv:
+        router, values = kv._client._router, [kv.incr("n").value]
+
+        def count_until(condition):
+            while not condition():
+                values.append(kv.incr("n").value)
+
+        count_until(lambda: kv._thread.loan is not None and (mode == "paxos" or router._leader is not None))
+        link = router._leader or router.links[home_index(b"n", 3)]
+        cluster.signal(link.node, stop)
+        count_until(lambda: link.connection is None)
+        cluster.kill(link.node)
+        borrow(kv, b"n")
+        cluster.start(link.node)
+        count_until(lambda: link.usable and link in getattr(kv._thread.loan, "_lent", ()))
+        assert values == list(range(1, len(values) + 1))
+
+
+def test_writes_without_ids_go_through_the_loop(plain, key, steady):
+    with plain.connect(retry_writes=False) as kv:
+        current = borrow(kv, key)
+        assert [kv.incr(key).value for _ in range(20)] == list(range(1, 21))
+        assert current.has_ended
