@@ -296,6 +296,7 @@ class PaxosEngine:
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
+        self.reader.record_loads(records)
         for key, blob in records.items():
             if key == FLOOR_KEY:
                 self.recovery.restore_floor(blob)

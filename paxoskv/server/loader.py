@@ -8,13 +8,16 @@ from paxoskv.core.engine import Persistence, Scan
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 
-# How long the event loop waits for an iteration's records. From the page cache, one takes about 10 microseconds.
-_WAIT_S: Final = 0.004
-_WAIT_S_PER_KEY: Final = 30e-6
+# An upper estimate of the CPU time for a record in the page cache. The event loop would lose that time anyway.
+_KEY_S: Final = 30e-6
+# How much longer the event loop waits for an iteration's records, and the limit on the whole wait.
+_EXTRA_S: Final = 0.004
 _WAIT_S_MAX: Final = 0.02
-# After consecutive late reads, it stops waiting for a time that doubles between these bounds.
-_PAUSE_S_MIN: Final = 0.01
-_PAUSE_S_MAX: Final = 1.0
+# Waiting for the disk delays the cached keys too. These are the shares of time that the event loop may lose to waits
+# that succeed and to waits that fail, over a window that is long enough to absorb a briefly busy CPU.
+_SLOW_SHARE: Final = 0.3
+_LATE_SHARE: Final = 0.05
+_WINDOW_S: Final = 0.25
 
 
 class Loader:
@@ -30,20 +33,19 @@ class Loader:
         self._queued: list[bytes] = []
         self._loading = False
         self._listing = False
-        self._pause_s = 0.0
-        self._paused_until = -math.inf
+        self._paid_at = -math.inf
+        """When earlier waits will have shrunk to their share of the time."""
 
     def preload(self, keys: Sequence[bytes], now: float) -> None:
         """Give the engine these records now if the disk is fast. It asks for those that it then still lacks."""
-        if now < self._paused_until:
+        if self._paid_at > now + _WINDOW_S:
             return
-        records = self._storage.load_within(keys, min(_WAIT_S + _WAIT_S_PER_KEY * len(keys), _WAIT_S_MAX))
-        if records is None:
-            # Waiting for a slow disk would delay the cached keys too. One late read may be just a busy CPU.
-            self._paused_until = self._context.now() + self._pause_s
-            self._pause_s = min(max(2 * self._pause_s, _PAUSE_S_MIN), _PAUSE_S_MAX)
-        else:
-            self._pause_s = 0.0
+        expected_s = _KEY_S * len(keys)
+        records = self._storage.load_within(keys, min(expected_s + _EXTRA_S, _WAIT_S_MAX))
+        waited_s = min(self._context.now() - now, _WAIT_S_MAX)  # The process may have been paused.
+        debt_s = waited_s / _LATE_SHARE if records is None else max(waited_s - expected_s, 0.0) / _SLOW_SHARE
+        self._paid_at = max(self._paid_at, now) + debt_s
+        if records:
             self._engine.loaded(records, now)
 
     def load(self, keys: list[bytes]) -> None:

@@ -58,6 +58,18 @@ def test_a_disconnected_replica_delays_no_read(cluster):
     assert 2 in start_read(cluster, KEYS[1])[1]
 
 
+def test_a_read_moves_on_as_soon_as_its_replica_disconnects(cluster):
+    start_read(cluster, KEYS[1])
+    cluster.crash(3)
+    cluster.tick(0.0)
+    assert 2 in asked(cluster)
+
+
+def test_loads_of_other_keys_do_not_make_a_cached_read_spare_a_replica(cluster):
+    cluster.put(ABC, b"new", KEYS[1])
+    assert start_read(cluster, KEYS[0])[1] == [2, 3]
+
+
 def test_all_replicas_are_compared_again_every_second(cluster):
     cluster.run_among(ABC, 1.0)
     assert start_read(cluster, KEYS[1])[1] == [2, 3]

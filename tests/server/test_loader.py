@@ -13,7 +13,7 @@ class Node:
 
     def __init__(self):
         self.time = self.waited = 0.0
-        self.is_slow = False
+        self.read_s = 0.0
         self.cached = {}
         self.loader = Loader(self, self, self, lambda: None)
 
@@ -21,38 +21,45 @@ class Node:
         return self.time
 
     def load_within(self, keys, seconds):
-        if not self.is_slow:
-            return dict.fromkeys(keys, b"record")
-        self.time += seconds
-        self.waited += seconds
-        return None
+        self.time += min(self.read_s, seconds)
+        self.waited += min(self.read_s, seconds)
+        return dict.fromkeys(keys, b"record") if self.read_s <= seconds else None
 
     def loaded(self, records, now):
         self.cached.update(records)
 
     def run(self, seconds, key, count=1):
-        end = self.time + seconds
+        end, keys = self.time + seconds, [key] * count
         while self.time < end:
-            self.loader.preload([key] * count, self.time)
+            self.loader.preload(keys, self.time)
             self.time += 0.001
 
 
 @pytest.mark.parametrize("count", [1, 100_000])
 def test_a_slow_disk_takes_little_of_the_event_loops_time(count):
     node = Node()
-    node.is_slow = True
+    node.read_s = 1.0
     node.run(0.0001, b"key", count)
     assert 0 < node.waited <= 0.02
     node.run(60, b"key", count)
-    assert node.waited < 0.03 * 60
+    assert node.waited < 0.06 * 60
     assert not node.cached
+
+
+@pytest.mark.parametrize(("count", "read_s"), [(1, 0.0035), (32, 0.0045)])
+def test_a_disk_that_is_just_in_time_leaves_the_event_loop_most_of_its_time(count, read_s):
+    node = Node()
+    node.read_s = read_s
+    node.run(60, b"key", count)
+    assert node.cached
+    assert node.waited < 0.4 * 60
 
 
 def test_preloading_resumes_within_a_second_after_the_disk_recovers():
     node = Node()
-    node.is_slow = True
+    node.read_s = 1.0
     node.run(60, b"slow")
-    node.is_slow = False
+    node.read_s = 0.0
     node.run(1.01, b"fast")
     assert list(node.cached) == [b"fast"]
 
@@ -60,9 +67,9 @@ def test_preloading_resumes_within_a_second_after_the_disk_recovers():
 def test_one_late_read_does_not_pause_preloading():
     node = Node()
     for key in (b"a", b"b"):
-        node.is_slow = True
+        node.read_s = 1.0
         node.run(0.0001, b"late")
-        node.is_slow = False
+        node.read_s = 0.0
         node.run(0.0001, key)
     assert list(node.cached) == [b"a", b"b"]
 

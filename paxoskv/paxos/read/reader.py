@@ -184,7 +184,7 @@ class Reader(Component):
         self._pausing: list[tuple[float, Operation]] = []
         """Reads of expired keys that are backing off."""
         self._fastest: dict[ReplicaSet, FastestQuorum] = {}
-        self._loads_seen = 0
+        self._just_loaded: tuple[bytes, ...] = ()
         self._fetches: dict[int, KeyRead] = {}
         self.fetch_items: dict[int, list[Fetch]] = {}
         self.counters = dict.fromkeys(
@@ -248,28 +248,24 @@ class Reader(Component):
         if self.pending:
             everything = self.pending
             self.pending = {}
-            # If this node has just loaded most of the keys, the other replicas will have to load them too.
-            loads = self._acceptor.records.loads
-            is_uncached = loads > self._loads_seen and 2 * (loads - self._loads_seen) >= sum(
-                [len(pending.wanted) for pending in everything.values()]
-            )
-            self._loads_seen = loads
             for (group, local), pending in everything.items():
-                self._send(group, local, pending, is_uncached)
+                self._send(group, local, pending)
+            self._just_loaded = ()
         if self.fetch_items:
             for node, items in self.fetch_items.items():
                 for part in split_by_size(items, _fetch_size, self._context.capacity.message_bytes):
                     self._context.send(node, Fetches(part, self._context.epoch))
             self.fetch_items = {}
 
-    def _send(self, group: ReplicaSet, local: bool, pending: _Pending, is_uncached: bool = False) -> None:
+    def _send(self, group: ReplicaSet, local: bool, pending: _Pending) -> None:
         context = self._context
         batch = ReadBatch(context.next_batch(), group, pending, context.now)
         batch.wake = context.now + context.timeout(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
         message = Reads(batch.number, batch.keys, context.epoch)
-        if is_uncached and local and not pending.attempts:
+        # If this node has just loaded most of the keys, the other replicas will have to load them too.
+        if local and self._just_loaded and 2 * len(pending.wanted.keys() & self._just_loaded) >= len(batch.keys):
             self._spare_slow_replicas(batch)
         for node in group.nodes:
             if node != context.node and node not in batch.unasked:
@@ -300,6 +296,10 @@ class Reader(Component):
             versions, batch.own = self._acceptor.store.read(batch.keys)
         batch.floor = max(batch.floor, self._acceptor.floor)
         self._answered(batch, self._context.node, tuple(versions))
+
+    def record_loads(self, keys: Iterable[bytes]) -> None:
+        """Note the keys that storage has just returned."""
+        self._just_loaded = tuple(keys)
 
     def loaded(self) -> None:
         """Add the local answer to batches whose records have now been loaded."""
@@ -626,6 +626,13 @@ class Reader(Component):
         for batch in self._batches.values():
             if peer not in batch.answers:
                 batch.wake = self._context.now
+
+    def peer_lost(self, peer: int) -> None:
+        """Ask the remaining replicas at once about the reads that counted on the peer."""
+        for batch in self._batches.values():
+            if batch.unasked and peer not in batch.unasked:
+                batch.wake = self._context.now
+                self._context.wake_by(batch.wake)
 
     def _expire(self, batch: ReadBatch) -> None:
         now = self._context.now

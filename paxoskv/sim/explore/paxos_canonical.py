@@ -88,6 +88,7 @@ _IGNORED: Final = frozenset(
         "_accepts_by_key",
         "_flushing",
         "_handlers",
+        "_just_loaded",
         "_last_sent",
         "_load",
         "_open",
