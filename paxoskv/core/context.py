@@ -11,6 +11,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import CONDITION_FAILED, GET, RENEW, Operation, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
+from paxoskv.core.scan_budget import ScanBudget
 
 MessageT = TypeVar("MessageT")
 
@@ -42,6 +43,7 @@ class EngineContext(Generic[MessageT]):
         """Number of operations refused because of overload."""
         self.refused_values = 0
         """Number of responses refused because the output backlog was full."""
+        self.scan_budget = ScanBudget()
         self.interests = Interests()
         """What this node's clients watch."""
         self.hints: list[Interest] = []

@@ -12,9 +12,11 @@ from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.bloom import StoredKeys
 from paxoskv.core.records.cache import NEGATIVE_MAX
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, LocalPages, ScanOperation
+from paxoskv.core.scan_budget import ScanBudget
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
@@ -317,11 +319,12 @@ class PaxosEngine:
                 self._handlers[type(waited.message)](waited.sender, waited.message)
 
     @property
-    def wants_keys(self) -> bool:
-        return self.records.stored.wants_list
+    def key_filter(self) -> StoredKeys:
+        return self.records.stored
 
-    def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        self.records.stored.listed(keys, is_all)
+    @property
+    def scan_budget(self) -> ScanBudget:
+        return self.context.scan_budget
 
     def _expire(self, operation: Operation) -> None:
         """Start an internal get of an expired key. The key's owner skips the quorum read."""

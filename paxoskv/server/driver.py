@@ -57,12 +57,12 @@ class Driver:
         self._timer_deadline = 0.0
         self._tick_due = False
         self._loader = Loader(context, storage, engine, self.wake)
-        self.checkpointer = Checkpointer(context, storage, engine, self._loader, self.wake)
+        self.checkpointer = Checkpointer(context, storage, engine, self.wake)
         storage.on_committed = self._on_committed
 
     def start(self) -> None:
         """Schedule the first iteration, which yields the engine's first deadline."""
-        self._loader.list_keys_if_needed()
+        self.checkpointer.key_lister.start_if_needed()
         self.wake()
 
     def submit(self, operations: Sequence[Operation]) -> None:

@@ -21,7 +21,7 @@ _WINDOW_S: Final = 0.25
 
 
 class Loader:
-    """Runs loads, scans and key listings in the background, and calls `wake` when the engine has new input."""
+    """Runs loads and scans in the background, and calls `wake` when the engine has new input."""
 
     def __init__(
         self, context: NodeContext, storage: Storage, engine: Persistence[Any], wake: Callable[[], None]
@@ -32,7 +32,6 @@ class Loader:
         self._wake = wake
         self._queued: list[bytes] = []
         self._loading = False
-        self._listing = False
         self._paid_at = -math.inf
         """When earlier waits will have shrunk to their share of the time."""
 
@@ -79,15 +78,3 @@ class Loader:
         records, after = await self._storage.scan(scan.start, scan.end, scan.record_min, scan.limit, scan.heads)
         self._engine.scanned(scan.number, records, after, self._context.now())
         self._wake()
-
-    def list_keys_if_needed(self) -> None:
-        """Give the engine all stored keys if it wants them, so that it can skip loads for new keys."""
-        if not self._listing and self._engine.wants_keys:
-            self._listing = True
-            self._context.spawn(self._list_keys())
-
-    async def _list_keys(self) -> None:
-        async for keys in self._storage.list_keys():
-            self._engine.stored(keys, False)
-        self._engine.stored((), True)
-        self._listing = False

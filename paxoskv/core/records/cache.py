@@ -28,8 +28,8 @@ _SPARE_KEYS_MAX: Final = 4_000_000
 _HAND_RECORDS: Final = 1024
 _HAND_RECORDS_MAX: Final = 65_536
 _PRESSURE_BYTES: Final = 2 * 1024 * 1024
-ORDER_KEYS: Final = 4096
-"""Keys sorted per step, which takes about a millisecond. Sorting 300,000 at once would block for 0.2 s."""
+ORDER_KEYS: Final = 2048
+"""Keys sorted and added to the Bloom filter per step, which takes about two milliseconds."""
 
 
 class CachedRecord(Protocol):
@@ -243,6 +243,7 @@ class RecordCache(Generic[RecordT]):
         run = self._unordered[-ORDER_KEYS:]
         del self._unordered[-ORDER_KEYS:]
         run.sort()
+        self.stored.saving(run)
         self._runs.append(run)
         if self._unordered:
             return True
@@ -268,8 +269,7 @@ class RecordCache(Generic[RecordT]):
                 blob = None if record.is_void else record.to_blob()
                 size += len(blob or b"")
                 blobs.append((key, blob))
-        kept = [key for key, blob in blobs if blob is not None]
-        self.stored.saving(kept, len(blobs) - len(kept))
+        self.stored.removing([blob for _, blob in blobs].count(None))
         return blobs
 
     def flushed(self, keys: Sequence[bytes]) -> None:

@@ -140,6 +140,7 @@ _IGNORED: Final = frozenset(
         "forward_sent_at",
         "resent_at",
         "rng",
+        "scan_budget",
         "scanner",
         "service",
         "sizes",

@@ -99,6 +99,7 @@ _IGNORED: Final = frozenset(
         "purge",
         "cleanup",
         "rebased_at",
+        "scan_budget",
         "scanner",
         "sent_at",
         "sizes",
