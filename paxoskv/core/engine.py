@@ -4,15 +4,17 @@ An iteration is any number of calls to the engine, followed by one call of `take
 whole contract. Each part of a driver depends only on `Consensus`, `Persistence` or `Administration`.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.core.scan_budget import ScanBudget
 
 if TYPE_CHECKING:
+    from paxoskv.core.records.bloom import StoredKeys
     from paxoskv.core.scan import ScanOperation
 
 MODE_NAMES: Final = ("paxos", "raft")
@@ -153,14 +155,17 @@ class Persistence(Protocol[EntryT]):
         """Deliver the records of a range request. `after` is the last key examined, or None at the end."""
 
     @property
-    def wants_keys(self) -> bool:
-        """Whether the engine needs a listing of the stored keys. Turns true at startup or when a checkpoint begins."""
+    def key_filter(self) -> "StoredKeys":
+        """The filter of stored keys. The driver may restore it before `recover`, and lists the keys when it wants them:
+        at startup, or after `begin_checkpoint`.
 
-    def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """Deliver part of the key listing. `is_all` marks the last part.
-
-        Keys that a checkpoint wrote after the listing was requested may be missing.
+        A driver that restores or saves it must finish `order_checkpoint` and then save the filter's update before it
+        takes the checkpoint's first slice (K1).
         """
+
+    @property
+    def scan_budget(self) -> ScanBudget:
+        """The budget of background scans, which the driver charges with measured CPU time."""
 
     @property
     def wants_checkpoint(self) -> bool:

@@ -156,7 +156,6 @@ class Recovery:
                 tombstone = self._acceptor.store.tombstone_to_keep(key, self._row)
                 if tombstone is not None:
                     blobs[index] = (key, tombstone)
-                    self._records.stored.saving((key,), 0)
                     self._records.mark_dirty(self._records.resident[key])
         return blobs
 

@@ -6,7 +6,7 @@ election safety (`election`), leader append-only (`leader`), log matching (`foll
 """
 
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from paxoskv.core.cluster.map import ClusterMap
@@ -15,8 +15,10 @@ from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity, Flow
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.bloom import StoredKeys
 from paxoskv.core.records.cache import NEGATIVE_MAX
 from paxoskv.core.scan import LocalPages, ScanOperation
+from paxoskv.core.scan_budget import ScanBudget
 from paxoskv.raft import messages
 from paxoskv.raft.applier import Applier
 from paxoskv.raft.checkpoint import BASE_KEY, Checkpointer
@@ -400,11 +402,12 @@ class RaftEngine:
     # Storage reads.
 
     @property
-    def wants_keys(self) -> bool:
-        return self.records.stored.wants_list
+    def key_filter(self) -> StoredKeys:
+        return self.records.stored
 
-    def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        self.records.stored.listed(keys, is_all)
+    @property
+    def scan_budget(self) -> ScanBudget:
+        return self.context.scan_budget
 
     def keys_to_load(
         self, received: Sequence[tuple[int, Sequence[Message]]], operations: Sequence[Operation]

@@ -1,4 +1,4 @@
-"""Checkpoints: write dirty records to storage in slices, then truncate the journal."""
+"""Checkpoints: save the key filter, write dirty records to storage in slices, then truncate the journal."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from paxoskv.core.engine import Persistence
 from paxoskv.core.limits import Capacity
 from paxoskv.server.clients.stall import WriteStall
 from paxoskv.server.context import NodeContext
-from paxoskv.server.loader import Loader
+from paxoskv.server.key_filter import KeyLister, save_filter
 from paxoskv.storage.contract import Storage
 
 _DEFAULTS: Final = Capacity()
@@ -30,15 +30,15 @@ class Checkpointer:
     """Runs one checkpoint at a time in the background."""
 
     def __init__(
-        self, context: NodeContext, storage: Storage, engine: Persistence[Any], loader: Loader, wake: Callable[[], None]
+        self, context: NodeContext, storage: Storage, engine: Persistence[Any], wake: Callable[[], None]
     ) -> None:
         self.running = False
         self.stall = WriteStall(context.options.capacity)
         """Holds back client writes while checkpoints are behind."""
+        self.key_lister = KeyLister(context, storage, engine, self.checkpoint_now)
         self._context = context
         self._storage = storage
         self._engine = engine
-        self._loader = loader
         self._wake = wake
         self._committed = 0
         self._waiting: list[asyncio.Event] = []
@@ -73,9 +73,10 @@ class Checkpointer:
         waiting, self._waiting = self._waiting, []
         boundary = storage.boundary()
         count = engine.begin_checkpoint(self._committed)
-        self._loader.list_keys_if_needed()
+        self.key_lister.start_if_needed()
         for _ in iter(engine.order_checkpoint, False):
             await asyncio.sleep(0)
+        await save_filter(context, storage, engine)
         while records := engine.checkpoint_slice(
             *slice_limits(storage.journal_bytes, context.options.journal_bytes, engine.wants_checkpoint, capacity)
         ):

@@ -1,8 +1,9 @@
 """The interface between a node and its disk.
 
-Storage keeps three things:
+Storage keeps four things:
 - a journal of opaque rows, appended by group commit and replayed at startup;
 - one opaque record per key, written by checkpoints (`write_records`), after which the journal is trimmed;
+- the engine's filter of the keys that have a record, which may be lost;
 - metadata: the node's identity, incarnation, membership and peers, and named values of the server.
 """
 
@@ -109,6 +110,21 @@ class Storage(Protocol):
         Like every asynchronous write below, this waits while the disk is full or hung, and raises StorageError once the
         storage has failed or is closing.
         """
+
+    async def read_key_filter(self) -> bytes | None:
+        """Return the filter as the previous incarnation last saved it, or None. Call it before `save_key_filter`.
+
+        A filter that is damaged, or that the previous incarnation did not save, is never returned.
+        """
+        ...
+
+    async def save_key_filter(self, parts: Sequence[memoryview], replaces: bool) -> bool:
+        """Durably replace the filter, or append to the one that was read or saved. Make one call at a time.
+
+        From the first call on, the caller must save each key before writing its record. False means that the filter
+        could not be written and has been durably discarded. A crash during a replacement may also lose the filter.
+        """
+        ...
 
     def boundary(self) -> int:
         """Return the journal position of the last commit. It never decreases, even across restarts."""

@@ -12,11 +12,50 @@ from typing import Any, NoReturn
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
+from paxoskv.storage import seal
 from paxoskv.storage.contract import Saved
 
 REPLAY_ROWS = 1000
 SCAN_ROWS = 64
 SCAN_BYTES = 256 << 10
+
+
+class MemoryFilter:
+    """The saved key filter: the contents of its file, and the seal in the database."""
+
+    def __init__(self) -> None:
+        self.file = b""
+        self.seal = seal.VOID
+        self._sealer: seal.Sealer | None = None
+
+    def valid_contents(self, incarnation: int) -> bytes | None:
+        """Return the filter that a start would accept if `incarnation` were the last to use the disk."""
+        contents = self.file[: seal.sealed_size(self.seal, incarnation)]
+        return contents if contents and seal.verify(self.seal, contents) is not None else None
+
+    def read(self, previous: int) -> bytes | None:
+        """Return the valid contents at the start of the incarnation after `previous`, and prepare to extend them."""
+        contents = self.valid_contents(previous)
+        self._sealer = None if contents is None else seal.verify(self.seal, contents)
+        return contents
+
+    def write(self, parts: Sequence[memoryview], replaces: bool) -> None:
+        """Change the file, which is not valid until it is sealed."""
+        if replaces:
+            self._sealer = seal.Sealer()
+        assert self._sealer is not None, "only a filter that was read or saved can be extended"
+        added = b"".join(parts)
+        self.file = self.file[: self._sealer.size] + added
+        self._sealer.add(added)
+
+    def seal_for(self, incarnation: int) -> None:
+        """Seal what has been written."""
+        assert self._sealer is not None
+        self.seal = self._sealer.seal(incarnation)
+
+    def discard(self) -> None:
+        """Void the seal, as after an error on the file."""
+        self.seal, self._sealer = seal.VOID, None
 
 
 class MemoryDisk:
@@ -32,6 +71,7 @@ class MemoryDisk:
         self.trimmed = 0
         """The number of rows trimmed so far."""
         self.records: dict[bytes, bytes] = {}
+        self.key_filter = MemoryFilter()
         self.peers: dict[int, str] = {}
         self.metadata: dict[str, str] = {}
         self.user: MemoryStorage | None = None
@@ -111,6 +151,7 @@ class MemoryStorage:
         self._rows_committed = 0
         self._bytes_committed = 0
         self._record_writes = 0
+        self._is_filter_sealed = False
 
     # Faults
 
@@ -188,6 +229,21 @@ class MemoryStorage:
         self.record_count = len(disk.records)
         self._record_writes += 1
 
+    async def read_key_filter(self) -> bytes | None:
+        await self._until(lambda: not self._stalled)
+        return self._alive().key_filter.read(self.incarnation - 1)
+
+    async def save_key_filter(self, parts: Sequence[memoryview], replaces: bool) -> bool:
+        self._is_filter_sealed = False
+        if self._full:
+            (await self._writable()).key_filter.discard()
+            return False
+        (await self._writable()).key_filter.write(parts, replaces)
+        disk = await self._writable()
+        disk.key_filter.seal_for(disk.incarnation)
+        self._is_filter_sealed = True
+        return True
+
     def boundary(self) -> int:
         disk = self._alive()
         return disk.trimmed + len(disk.journal)
@@ -206,7 +262,10 @@ class MemoryStorage:
         return before, self.journal_bytes
 
     async def reserve(self, incarnation: int) -> None:
-        (await self._writable()).incarnation = incarnation
+        disk = await self._writable()
+        disk.incarnation = incarnation
+        if self._is_filter_sealed:
+            disk.key_filter.seal_for(incarnation)
 
     async def remember_peer(self, node: int, uuid: str) -> None:
         disk = await self._writable()

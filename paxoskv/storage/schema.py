@@ -47,7 +47,8 @@ META_TYPES: Final = {
     "trimmed": int,
 }
 
-
+KEY_FILTER_SEAL: Final = "key_filter"
+"""An optional row: see `seal`."""
 PEER_PREFIX: Final = "peer/"
 METADATA_PREFIX: Final = "app/"
 

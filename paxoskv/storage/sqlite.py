@@ -2,7 +2,7 @@
 
 This module opens and closes the files and connects the parts:
 - `writer` appends to the journal by group commit. This is where promises and votes become durable.
-- `write_queue` serializes database writes, which come from `record_writer` and from metadata updates.
+- `write_queue` serializes database writes, which come from `record_writer`, `filter_file` and metadata updates.
 - `record_reader` loads and scans records.
 - `maintenance` checkpoints the WAL and resizes the journal.
 
@@ -32,6 +32,7 @@ from paxoskv.storage import (
 from paxoskv.storage.compaction import Compaction
 from paxoskv.storage.connection import Connection, Gate
 from paxoskv.storage.contract import Saved
+from paxoskv.storage.filter_file import FilterFile
 from paxoskv.storage.health import Health
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.maintenance import Maintenance
@@ -166,6 +167,7 @@ class SqliteStorage:
         self.writer = Writer(self._journal_path, self._lock, self._journal, self._gate, self._health)
         self._reader = RecordReader(self._path, reader)
         self._records = RecordWriter(self.queue, record_count)
+        self._filter = FilterFile(self._path.parent, self.queue, meta)
         self._maintenance = Maintenance(
             self._path, self._journal_file, self._checkpointer, self._reader.lock, self.queue, self.writer, self._health
         )
@@ -232,7 +234,7 @@ class SqliteStorage:
 
     @property
     def changing_s(self) -> float:
-        return max(self.writer.writing_s, self.queue.changing_s)
+        return max(self.writer.writing_s, self.queue.changing_s, self._filter.changing_s)
 
     def append(self, sequence: int, row: bytes) -> None:
         self._appended = True
@@ -273,6 +275,12 @@ class SqliteStorage:
     async def write_records(self, records: Sequence[Saved]) -> None:
         await self._records.write(records)
 
+    async def read_key_filter(self) -> bytes | None:
+        return await self._filter.read()
+
+    async def save_key_filter(self, parts: Sequence[memoryview], replaces: bool) -> bool:
+        return await self._filter.save(parts, replaces)
+
     def boundary(self) -> int:
         return self.writer.boundary
 
@@ -294,7 +302,7 @@ class SqliteStorage:
 
     async def reserve(self, incarnation: int) -> None:
         async def step() -> None:
-            await self.queue.write_meta({"incarnation": incarnation})
+            await self._filter.reserve(incarnation)
 
         await self.queue.submit(step)
 

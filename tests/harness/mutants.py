@@ -552,7 +552,7 @@ PAXOS_MEMORY = (
         "(A1)",
         "paxoskv.core.records.bloom:StoredKeys.saving",
         "self._known.add(keys)",
-        "pass",
+        "[]",
     ),
     Mutant(
         "key treated as absent during its load",

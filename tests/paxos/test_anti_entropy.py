@@ -253,16 +253,16 @@ def test_repair_loads_only_one_batch_of_records() -> None:
     assert cluster.engine(1).records.loads <= 40
 
 
-def test_a_pass_over_equal_replicas_yields_to_requests() -> None:
-    def audited_keys(requests_per_tick):
+def test_a_pass_over_equal_replicas_slows_down_when_the_cpu_budget_is_spent() -> None:
+    def audited_keys(cpu_share):
         cluster = MovingCluster(sweeps=True)
         cluster.scan_records = 4
         cluster.submit(1, *[Operation(operations.PUT, b"%d" % number, b"v") for number in range(200)])
         cluster.run_among(seconds=4.5)
         cluster.checkpoint(1)
         for _ in range(40):
-            cluster.engine(1).context.requests += requests_per_tick
+            cluster.engine(1).scan_budget.charge(cpu_share * 5.0, 5.0)
             cluster.run_among(seconds=0.05)
         return cluster.engine(1).anti_entropy.counters["audited_keys"]
 
-    assert 0 < 2 * audited_keys(20) < audited_keys(2) == audited_keys(0)
+    assert 0 < 2 * audited_keys(0.2) < audited_keys(0.04) == audited_keys(0.0)

@@ -34,7 +34,7 @@ def test_a_load_started_before_the_filter_was_built_loses_no_vote() -> None:
         assert cluster.read(node)
         brought[node], cluster.nodes[node].read = cluster.nodes[node].read, {}
         assert brought[node] == {b"k": None}
-        cluster.engine(node).stored([b"old"], True)
+        cluster.engine(node).key_filter.listed([b"old"], True)
     put = Operation(operations.PUT, b"k", b"value", deadline=1e9)
     cluster.submit(1, put)
     cluster.settle(1.0)
@@ -110,13 +110,13 @@ def test_an_operation_that_skipped_its_load_does_not_get_a_second_key_state() ->
     for node in (1, 2, 3):
         cluster.restart(node)
     for node in (2, 3):
-        cluster.engine(node).stored([b"old"], True)
+        cluster.engine(node).key_filter.listed([b"old"], True)
     cluster.settle(1.0)
     one = cluster.engine(1)
     first, second, third = [Operation(operations.INCR, KEY, 1, deadline=1e9) for _ in range(3)]
     cluster.submit(1, Operation(operations.GET, b"other", deadline=1e9))  # This uses the only load slot.
     cluster.submit(1, first)
-    one.stored([b"old"], True)
+    one.key_filter.listed([b"old"], True)
     cluster.submit(1, second)
     while cluster.packets or any([cluster.commit(node) for node in (1, 2, 3)]):
         if cluster.packets:

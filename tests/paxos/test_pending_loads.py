@@ -147,7 +147,7 @@ def test_a_reads_record_stays_resident_until_the_iteration_ends() -> None:
 
 def test_keys_known_to_be_absent_are_not_loaded() -> None:
     node = Node()
-    node.engine.stored(KEYS, True)
+    node.engine.key_filter.listed(KEYS, True)
     absent = [b"new %d" % number for number in range(50)]
     assert versions(node.receive(Reads(1, tuple(absent)))) == {1: (0,) * 50}
     node.engine.submit([Operation(operations.PUT, key, b"v", deadline=60.0) for key in absent], 0.0)
@@ -161,7 +161,7 @@ def test_keys_known_to_be_absent_are_not_loaded() -> None:
 def test_checkpointed_keys_are_loaded_from_storage() -> None:
     """They may have been evicted since."""
     node = Node()
-    node.engine.stored([], True)
+    node.engine.key_filter.listed([], True)
     keys = [b"%02d" % number for number in range(40)]
     node.receive(proposals(1, keys))
     assert not node.loads

@@ -106,7 +106,7 @@ def test_the_expiry_survives_a_restart_and_a_checkpoint() -> None:
 def test_leader_expires_unread_keys_in_memory_and_on_disk() -> None:
     cluster = led_by(1)
     engine = cluster.engine(1)
-    engine.cleanup.sweep = Sweep(engine.pages, engine.cleanup._check_page)
+    engine.cleanup.sweep = Sweep(engine.pages, engine.cleanup._check_page, engine.scan_budget)
     set_clocks(cluster, 1_000)
     keys = [b"%02d" % number for number in range(12)]
     for index, key in enumerate(keys):

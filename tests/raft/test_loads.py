@@ -15,7 +15,7 @@ def test_keys_absent_from_the_stored_key_filter_are_not_loaded() -> None:
     cluster.crash(2)
     cluster.restart(2)
     engine = cluster.engine(2)
-    engine.stored([b"old"], True)
+    engine.key_filter.listed([b"old"], True)
     cluster.settle(1.0)
     for key, value, loads in ((b"new", 1, 0), (b"old", 2, 1)):
         assert cluster.run(2, Operation(operations.INCR, key, 1, deadline=1e9)).value == value

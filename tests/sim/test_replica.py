@@ -27,7 +27,8 @@ class _Sleeper:
         self._wanted = 0.0
         self.ticks = 0
 
-    wants_keys = False
+    key_filter = Mock(wants_list=False)
+    scan_budget = Mock()
 
     def recover(self, journal: Any) -> list[bytes]:
         return []

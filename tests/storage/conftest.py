@@ -126,7 +126,7 @@ class SqliteKit:
         self.copies += 1
         before, self.folder = self.folder, self.root / f"disk-{self.copies}"
         self.folder.mkdir()
-        for name in ("paxoskv.db", "paxoskv.db-wal", "paxoskv.journal"):
+        for name in ("paxoskv.db", "paxoskv.db-wal", "paxoskv.journal", "paxoskv.keys"):
             if (before / name).exists():
                 shutil.copyfile(before / name, self.folder / name)
 

@@ -1,13 +1,14 @@
 """A background scan for expired keys and tombstones that no timer wheel tracks.
 
 It pages through this node's keys, so storage needs no expiry index that every write would have to maintain. A pass that
-finds nothing is followed by a long pause.
+finds nothing is followed by a long pause, and slows down while the CPU budget is spent.
 """
 
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from paxoskv.core.scan import LocalPages
+from paxoskv.core.scan_budget import ScanBudget
 
 # A page of this size blocks the node for a few milliseconds.
 _PAGE_KEYS: Final = 512
@@ -15,6 +16,8 @@ _PAGE_KEYS: Final = 512
 _PAGE_S: Final = 0.125
 _BUSY_S: Final = 0.01
 _BUSY_KEYS: Final = 32
+# Pause after a page without findings while the budget is spent, unless this pass or the last has found _BUSY_KEYS.
+_YIELD_S: Final = 0.75
 # Pause between passes, with and without findings.
 _PASS_S: Final = 1.0
 _IDLE_S: Final = 60.0
@@ -35,12 +38,17 @@ class Sweep:
     """One node's sweep, a page at a time."""
 
     def __init__(
-        self, pages: LocalPages, inspect: Callable[[list[bytes], dict[bytes, bytes]], Findings], pace: float = 1.0
+        self,
+        pages: LocalPages,
+        inspect: Callable[[list[bytes], dict[bytes, bytes]], Findings],
+        budget: ScanBudget,
+        pace: float = 1.0,
     ) -> None:
         """`inspect` receives a page's keys and their stored records. `pace` scales all pauses."""
         self.counters = {"sweeps": 0}
         self._pages = pages
         self._inspect = inspect
+        self._budget = budget
         self._pace = pace
         self._start = b""
         self._wake = 0.0
@@ -48,6 +56,8 @@ class Sweep:
         """Number of the last page requested."""
         self._has_findings = False
         """Whether this pass has found keys to remove or keys that will expire."""
+        self._found = self._found_before = 0
+        """Number of keys to remove that this pass has found, and that the last one found."""
         self._now = 0.0
 
     def tick(self, now: float, with_memory: bool, is_behind: bool) -> None:
@@ -72,11 +82,15 @@ class Sweep:
 
     def _schedule_next(self, findings: Findings, following: bytes | None) -> None:
         self._has_findings = self._has_findings or findings.expiring or findings.keys > 0
+        self._found += findings.keys
         pause = _BUSY_S if findings.keys >= _BUSY_KEYS else _PAGE_S
+        if self._budget.is_spent and not findings.keys and max(self._found, self._found_before) < _BUSY_KEYS:
+            pause = _YIELD_S
         if following is None:
             self.counters["sweeps"] += 1
             pause = _PASS_S if self._has_findings else _IDLE_S
             self._has_findings = False
+            self._found, self._found_before = 0, self._found
         self._start = following or b""
         self._wake = self._now + pause * self._pace
 

@@ -23,9 +23,8 @@ _REST_TIMES: Final = 20
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
-# Delay after a page without differences while the node is under load. At _PAGE_S, a pass takes a fifth of its CPU.
+# Delay after a page without differences while the CPU budget is spent.
 _YIELD_S: Final = 0.25
-_LOADED_BATCHES_PER_S: Final = 100
 _TIMEOUT_S: Final = 10.0
 _KEYS_MAX: Final = 256
 # Repair backlog above which the pass pauses.
@@ -68,8 +67,6 @@ class AntiEntropy(Component):
         self._theirs: dict[int, dict[bytes, int] | None] = {}
         """Each peer's versions; None until it replies."""
         self._lost_entries = 0
-        self._requests = 0
-        self._compared_at = 0.0
         self._wake = 0.0
 
     def peer_up(self, peer: int) -> None:
@@ -140,10 +137,8 @@ class AntiEntropy(Component):
     def _compare(self) -> None:
         end = min(self._ends, default=None)
         own = [(key, version) for key, version in self._own.items() if end is None or key < end]
-        now, requests = self._context.now, self._context.requests
-        is_loaded = requests - self._requests > _LOADED_BATCHES_PER_S * (now - self._compared_at)
-        self._requests, self._compared_at = requests, now
-        pause = _YIELD_S if is_loaded else _PAGE_S
+        now = self._context.now
+        pause = _YIELD_S if self._context.scan_budget.is_spent else _PAGE_S
         for peer, theirs in self._theirs.items():
             assert theirs is not None
             lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]

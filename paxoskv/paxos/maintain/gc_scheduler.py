@@ -55,7 +55,7 @@ class GcScheduler(Component):
         self._expiry = ExpiryScheduler(context, acceptor.records, self._expiry_of, get, pace)
         self._tombstones = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
         self._promises = promises
-        self._sweep = Sweep(pages, self.inspect_page, pace)
+        self._sweep = Sweep(pages, self.inspect_page, context.scan_budget, pace)
 
     def accepted(self, records: Iterable[Record]) -> None:
         """Schedule records that were deleted or given an expiry in this iteration."""

@@ -1,4 +1,4 @@
-"""The operating system's process around a node: signals, standard error, memory management and the HTTP port."""
+"""The operating system's process around a node: signals, standard error, CPU time, memory and the HTTP port."""
 
 import asyncio
 import os
@@ -7,6 +7,7 @@ import time
 from typing import Final, NoReturn
 
 from paxoskv.core.engine import Administration
+from paxoskv.core.scan_budget import ScanBudget
 from paxoskv.server.config import Options
 from paxoskv.server.lifecycle import resources, run
 from paxoskv.server.lifecycle.signals import shutdown_signals
@@ -21,6 +22,7 @@ from paxoskv.wire.net import loops
 from paxoskv.wire.net.collector import Collector, trim_heap
 
 _COLLECT_S: Final = 0.5
+_CHARGE_S: Final = 0.5
 _IDLE_S: Final = 20.0
 
 
@@ -65,6 +67,7 @@ class _RealProcess:
             await start_http(node, storage, options.listen_http)
         context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
         context.spawn(_trim_heap())
+        context.spawn(_charge_cpu_time(engine.scan_budget))
         _warn_of_low_memory(context.log, options.cache_bytes, MODES[context.config.mode])
         if reason := loops.fallback_reason():
             context.log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
@@ -85,6 +88,13 @@ async def _collect_garbage(collector: Collector, engine: Administration) -> None
     while True:
         await asyncio.sleep(_COLLECT_S)
         collector.collect(engine.health().cached_bytes)
+
+
+async def _charge_cpu_time(budget: ScanBudget) -> None:
+    while True:
+        used_s, began = time.process_time(), time.monotonic()
+        await asyncio.sleep(_CHARGE_S)
+        budget.charge(time.process_time() - used_s, time.monotonic() - began)
 
 
 async def _trim_heap() -> None:

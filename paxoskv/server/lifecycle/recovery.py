@@ -10,6 +10,7 @@ import msgspec
 from paxoskv.core.engine import Persistence
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
+from paxoskv.server.key_filter import restore_filter
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.peer import Codec
@@ -19,14 +20,15 @@ _ROW: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
 async def replay_journal(context: NodeContext, storage: Storage, engine: Persistence[Any]) -> int:
-    """Feed the journal to the engine and return the number of rows. Raises StorageError if it is damaged."""
+    """Restore the key filter, replay the journal and return the number of rows. Raises StorageError on damage."""
+    await restore_filter(context, storage, engine)
     return await replay_rows(storage, engine, context.codec, context.now, context.data_path)
 
 
 async def replay_rows(
     storage: Storage, engine: Persistence[Any], codec: Codec[Any], now: Callable[[], float], directory: Path
 ) -> int:
-    """Like `replay_journal`, without a running node."""
+    """Like `replay_journal`, without a running node or a key filter."""
 
     async def replay(rows: list[bytes]) -> None:
         messages = [codec.decode(encoded) for row in rows for encoded in _ROW.decode(row)]

@@ -8,7 +8,9 @@ from typing import Any
 
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES
+from paxoskv.core.records.bloom import FilterUpdate
 from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.key_filter import SimulatedFilter
 
 _CHECKSUM_BYTES = 4
 
@@ -33,6 +35,7 @@ class Disk:
         commit_s_min: float,
         commit_s_max: float,
         slow: random.Random,
+        filter_faults: random.Random,
         slow_s_max: float = 0.0,
     ) -> None:
         """Create an empty disk.
@@ -42,6 +45,7 @@ class Disk:
         """
         self.incarnation = 0
         self.records: dict[bytes, bytes] = {}
+        self.key_filter = SimulatedFilter(filter_faults)
         self.journal_bytes = 0
         self.stalled = 0
         self.full = 0
@@ -188,10 +192,38 @@ class Disk:
                     self.records.pop(key, None)
                 else:
                     self.records[key] = record
+            self.key_filter.check(self.incarnation, [key for key, record in records if record is not None])
             self.database_writes += 1
             then()
 
         self._slowly(_SLOW_FLUSH_PROBABILITY, flushed)
+
+    # The key filter.
+
+    def read_key_filter(self) -> bytes | None:
+        """Return the valid filter, if there is one, to an incarnation that is starting."""
+        self.key_filter.inject_faults()
+        self.key_filter.check(self.incarnation - 1, self.records)
+        return None if self.key_filter.is_ignored else self.key_filter.read(self.incarnation - 1)
+
+    def save_key_filter(self, update: FilterUpdate, then: Callable[[bool], None]) -> None:
+        """Write the filter and then seal it. `then` is told whether that succeeded."""
+
+        def write() -> None:
+            if self.key_filter.is_ignored:
+                then(False)
+            elif self.key_filter.fails_to_save():
+                self.key_filter.discard()
+                then(False)
+            else:
+                self.key_filter.write(update.parts, update.replaces)
+                self._later(seal)
+
+        def seal() -> None:
+            self.key_filter.seal_for(self.incarnation)
+            then(True)
+
+        self._slowly(_SLOW_FLUSH_PROBABILITY, write)
 
     # Fault injection.
 

@@ -28,6 +28,8 @@ _FRAME_BYTES_MAX: Final = 4 << 20
 _SLICE_RECORDS: Final = 4
 _LOAD_RECORDS: Final = 2
 _LOADS_MAX: Final = 10_000
+# Share of the incarnations that have no CPU time to spare for background scans.
+_SPENT_BUDGET_SHARE: Final = 0.2
 
 # Arbitrary wall-clock origin, large enough to keep every expiry time positive.
 _EPOCH_MS: Final = 1_700_000_000_000
@@ -54,6 +56,7 @@ class Replica:
             configuration.commit_s_min,
             configuration.commit_s_max,
             random.Random(f"{configuration.seed} slow disk {number}"),
+            random.Random(f"{configuration.seed} key filter {number}"),
             configuration.slow_s_max,
         )
         self.engine: ClusterEngine[Any] | None = None
@@ -81,6 +84,7 @@ class Replica:
         self._timeline = timeline
         self._network = network
         self._rng = rng
+        self._budget_rng = random.Random(f"{configuration.seed} scan budget {number}")
         self._trace = trace
         self._down = 0
         self._paused = 0
@@ -170,6 +174,14 @@ class Replica:
             random.Random(self._rng.getrandbits(64)),
             self._configuration,
         )
+        if (saved := disk.read_key_filter()) is not None:
+            self._coverage["key_filters_restored"] += 1
+            engine.key_filter.restore(saved)
+            if (update := engine.key_filter.take_update()) is not None:
+                disk.key_filter.write(update.parts, update.replaces)
+                disk.key_filter.seal_for(disk.incarnation)
+        if self._budget_rng.random() < _SPENT_BUDGET_SHARE:
+            engine.scan_budget.charge(cpu_s=1.0, elapsed_s=1.0)
         rows = [msgpack.unpackb(row, use_list=False) for row in disk.replay()]
         self._coverage["torn_rows"] = disk.torn
         for row in [(), *rows]:
@@ -183,8 +195,8 @@ class Replica:
                 engine.loaded({key: disk.records.get(key) for key in part}, self.clock())
             else:
                 raise AssertionError("recovery keeps requesting the same records")
-        if engine.wants_keys:
-            disk.list_keys(engine.stored)
+        if engine.key_filter.wants_list:
+            disk.list_keys(engine.key_filter.listed)
         self._clear()
         self.engine = engine
         self._watch.started(self.number, engine)
@@ -475,12 +487,24 @@ class Replica:
             return
         self._checkpointing = True
         boundary = self.disk.boundary()
-        is_listing = self.engine.wants_keys
+        key_filter = self.engine.key_filter
+        is_listing = key_filter.wants_list
         self.engine.begin_checkpoint(self._durable_sequence)
-        if self.engine.wants_keys and not is_listing:
+        if key_filter.wants_list and not is_listing:
             self._coverage["key_lists_renewed"] += 1
-            self.disk.list_keys(self.engine.stored)
-        self._flush_slice(boundary)
+            self.disk.list_keys(key_filter.listed)
+        while self.engine.order_checkpoint():
+            pass
+
+        def saved(has_succeeded: bool) -> None:
+            if not has_succeeded:
+                key_filter.update_failed()
+            self._flush_slice(boundary)
+
+        if (update := key_filter.take_update()) is None:
+            self._flush_slice(boundary)
+        else:
+            self.disk.save_key_filter(update, saved)
 
     def _flush_slice(self, boundary: int) -> None:
         engine = self.engine
@@ -488,6 +512,8 @@ class Replica:
         records = engine.checkpoint_slice(_SLICE_RECORDS)
 
         def flushed() -> None:
+            lacking = [key for key, record in records if key and record and engine.key_filter.lacks(key)]
+            assert not lacking, f"the filter lacks the stored key {lacking[0]!r}"
             engine.flushed([key for key, _ in records])
             self._schedule()
             self._flush_slice(boundary)

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.server.lifecycle.data_directory import DataDirectory, FileT
+from paxoskv.sim.key_filter import SimulatedFilter
 from paxoskv.sim.system.loop import ProcessLoop, Scheduler
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Saved, Storage
@@ -46,7 +47,9 @@ class Drive:
         self._latencies_s = {channel: latency_s * rng.choice((0.3, 1, 1, 4)) for channel in CHANNELS}
 
     def _new_database(self) -> MemoryDisk:
-        return MemoryDisk(str(uuid.UUID(bytes=self.rng.randbytes(16), version=4)))
+        database = MemoryDisk(str(uuid.UUID(bytes=self.rng.randbytes(16), version=4)))
+        database.key_filter = self.key_filter = SimulatedFilter(random.Random(database.uuid))
+        return database
 
     def delay_s(self, channel: str) -> float:
         """Draw the duration of an operation that begins now."""
@@ -118,6 +121,8 @@ class SimulatedDirectory(DataDirectory):
         storage = cast(_TimedStorage, await _TimedStorage.open(drive.database, identity))
         storage.drive = drive
         storage.fill(drive.is_full)
+        drive.key_filter.inject_faults()
+        drive.key_filter.check(storage.incarnation - 1, drive.database.records)
         return storage
 
 
@@ -149,7 +154,16 @@ class _TimedStorage(MemoryStorage):
 
     async def write_records(self, records: Sequence[Saved]) -> None:
         await super().write_records(records)
+        stored = [key for key, record in records if record is not None]
+        self.drive.key_filter.check(self.drive.database.incarnation, stored)
         await self._wait(WRITES)
+
+    async def read_key_filter(self) -> bytes | None:
+        await self._wait(READS)
+        return None if self.drive.key_filter.is_ignored else await super().read_key_filter()
+
+    async def save_key_filter(self, parts: Sequence[memoryview], replaces: bool) -> bool:
+        return not self.drive.key_filter.is_ignored and await super().save_key_filter(parts, replaces)
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         await self._wait(READS)

@@ -1,0 +1,56 @@
+"""The pace of the sweep, and the CPU budget of background scans."""
+
+import pytest
+
+from paxoskv.core.records.sweep import Findings, Sweep
+from paxoskv.core.scan_budget import SHARE, ScanBudget
+
+
+class Pages:
+    """A store of `count` pages that answers at once."""
+
+    def __init__(self, count):
+        self.count = count
+
+    def saved(self, start, found, limit):
+        number = int(start or 0)
+        found([b"%d" % number], {}, b"%d" % (number + 1) if number + 1 < self.count else None)
+
+
+def pass_durations(cpu_share, findings):
+    """Return the durations of two passes over 20 pages. `findings` maps page numbers to keys to remove."""
+    budget = ScanBudget()
+    budget.charge(100 * cpu_share, 100.0)
+    sweep = Sweep(Pages(20), lambda keys, blobs: Findings(findings.get(int(keys[0]), 0), False), budget)
+    durations = []
+    for number in range(2):
+        began = now = sweep.deadline()
+        while sweep.counters["sweeps"] == number:
+            now = sweep.deadline()
+            sweep.tick(now, False, False)
+        durations.append(now - began)
+    return durations
+
+
+def test_a_sweep_that_finds_nothing_slows_down_but_finishes_when_the_budget_is_spent():
+    assert pass_durations(1.0, {})[0] > 4 * pass_durations(0.0, {})[0]
+
+
+def test_pages_with_findings_are_exempt_from_the_budget():
+    findings = dict.fromkeys(range(20), 1)
+    assert pass_durations(1.0, findings) == pass_durations(0.0, findings)
+
+
+def test_the_pass_after_one_with_many_findings_is_exempt_from_the_budget():
+    assert pass_durations(1.0, {18: 100})[1] == pytest.approx(pass_durations(0.0, {18: 100})[1])
+
+
+def test_the_budget_holds_scans_to_its_share_and_recovers_from_load():
+    budget, used = ScanBudget(), 0.0
+    budget.charge(1000.0, 1000.0)
+    assert budget.is_spent
+    for _ in range(1000):
+        cpu_s = 0.01 if budget.is_spent else 0.2
+        budget.charge(cpu_s, 1.0)
+        used += cpu_s
+    assert used / 1000 == pytest.approx(SHARE, rel=0.05)
