@@ -14,6 +14,9 @@ from paxoskv.storage.contract import Storage
 from paxoskv.wire import paxos, peer, raft
 from paxoskv.wire.net.machine import current_machine
 
+# Four bytes, twice that after the Bloom filter has grown, and four more during a rebuild.
+_FILTER_BYTES_PER_KEY: Final = 12
+
 
 @dataclass(frozen=True, slots=True)
 class Mode:
@@ -24,9 +27,13 @@ class Mode:
     own_bytes: int
     """Measured memory use outside the record cache, with small values (docs/guides/tune.md)."""
 
-    def memory_needed(self, cache_bytes: int) -> int:
-        """Estimate a node's memory use with a full cache and small values."""
-        return cache_bytes + cache_bytes // 8 + self.own_bytes
+    def memory_needed(self, cache_bytes: int, keys: int) -> int:
+        """Estimate a node's peak memory use with a full cache and small values. `bench.memory` checks this.
+
+        The cache's hash tables grow to several times their minimum size as keys come and go, and exist twice while
+        they are resized.
+        """
+        return cache_bytes * 7 // 4 + _FILTER_BYTES_PER_KEY * keys + self.own_bytes
 
 
 def _seeded_rng() -> random.Random:

@@ -220,3 +220,10 @@ def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
     for columns in figures.values():
         assert list(columns) == ["paxos", "raft"]
         assert all(cell["per s"] > 0 and cell["errors"] == 0 for cell in columns.values())
+
+
+@pytest.mark.slow
+def test_the_memory_benchmark_reports_the_peak_and_the_rule_for_each_mode(tmp_path: Path) -> None:
+    run("bench.memory", "--quick", "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert [list(row) for row in figures.values()] == [["peak", "rule"]] * 2

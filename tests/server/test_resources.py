@@ -49,7 +49,7 @@ def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
         check_threads(tmp_path)
 
 
-@pytest.mark.parametrize(("mode", "needed_mib"), [("paxos", 384), ("raft", 640)])
+@pytest.mark.parametrize(("mode", "needed_mib"), [("paxos", 556), ("raft", 812)])
 @pytest.mark.parametrize("warns", [True, False])
 def test_an_oversized_cache_causes_a_warning(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], mode: str, needed_mib: int, warns: bool
@@ -57,6 +57,6 @@ def test_an_oversized_cache_causes_a_warning(
     limit_mib = needed_mib - warns
     monkeypatch.setattr(resources, "memory_limit", lambda: limit_mib << 20)
     log = NodeLog(1, "info")
-    process._warn_of_low_memory(log, 256 << 20, MODES[mode])
+    process._warn_of_low_memory(log, 256 << 20, 1 << 20, MODES[mode])
     log.flush(60)
     assert (f'"too little memory" limit_mib={limit_mib} needed_mib={needed_mib}' in capfd.readouterr().err) == warns
