@@ -140,7 +140,8 @@ class SqliteStorage:
             )
         if header_format < formats.current():
             await migrations.migrate(self._path, changes, self._journal.last_id)
-        reader = await self._connect(5.0, 16 << 10)
+        # Room for the interior pages. More would gain little, because every commit empties a reader's cache.
+        reader = await self._connect(5.0, 4 << 10)
         await reader.run("PRAGMA query_only = ON")
         # No busy timeout: a waiting RESTART checkpoint would block reads.
         self._checkpointer = await self._connect(0.0, 1 << 10)

@@ -117,3 +117,4 @@ async def test_closing_can_be_cancelled_while_a_save_hangs(sqlite_kit):
     await asyncio.wait([closing, saving])
     assert closing.cancelled()
     storage.stall(False)
+    await storage.queue.connection.run("SELECT 1")  # The thread must not outlast the event loop.

@@ -68,13 +68,13 @@ class _RealProcess:
         context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
         context.spawn(_trim_heap())
         context.spawn(_charge_cpu_time(engine.scan_budget))
-        _warn_of_low_memory(context.log, options.cache_bytes, MODES[context.config.mode])
+        _warn_of_low_memory(context.log, options.cache_bytes, storage.record_count, MODES[context.config.mode])
         if reason := loops.fallback_reason():
             context.log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
 
 
-def _warn_of_low_memory(log: Log, cache_bytes: int, mode: Mode) -> None:
-    limit, needed = resources.memory_limit(), mode.memory_needed(cache_bytes)
+def _warn_of_low_memory(log: Log, cache_bytes: int, keys: int, mode: Mode) -> None:
+    limit, needed = resources.memory_limit(), mode.memory_needed(cache_bytes, keys)
     if limit is not None and limit < needed:
         log.warning(
             "too little memory",

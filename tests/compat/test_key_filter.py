@@ -1,0 +1,45 @@
+"""A node starts from its saved key filter, unless a release that has none used the directory in between."""
+
+import pytest
+from harness import backups
+from harness.native import wait_until
+
+import paxoskv.sync
+from compat.release import LATEST, MODES
+from paxoskv.storage import datafile
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
+
+KEYS = 50
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [LATEST])
+def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release, mode, tmp_path):
+    options = ["--cache-bytes", "1m", "--log-level", "debug"]
+    cluster = LocalCluster(prepare(tmp_path, 1, free_base_port(1), mode), options)
+
+    def listings():
+        return (tmp_path / "node-1.log").read_text().count("keys listed")
+
+    def run(start, stored, new, expected_listings):
+        """Start the node, increment the stored and the new counters (by prefix), take a checkpoint and kill it."""
+        start()
+        cluster.wait_ready(1)
+        wait_until(lambda: listings() >= expected_listings)
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            assert all(kv.incr(f"{prefix}{number}").value > 1 for prefix in stored for number in range(KEYS))
+            assert all(kv.incr(f"{new}{number}").value == 1 for number in range(KEYS))
+        backups.run(cluster, "compact")
+        cluster.kill(1)
+        assert listings() == expected_listings
+
+    try:
+        run(lambda: cluster.start(1), "", "a", 0)
+        assert (cluster.config.node(1).data / datafile.KEY_FILTER).exists()
+        run(lambda: cluster.start(1), "a", "b", 0)
+        run(lambda: release.start_node(cluster, 1), "b", "c", 0)
+        run(lambda: cluster.start(1), "c", "d", 1)
+        run(lambda: cluster.start(1), "abcd", "e", 1)
+    finally:
+        cluster.stop_all()
