@@ -7,6 +7,7 @@ being woken by it would cost several times as much as the call, so it borrows th
 import os
 import select
 import socket
+import sys
 import threading
 import time
 from collections import deque
@@ -90,7 +91,6 @@ class Caller(KeyOperations):
     async def _call(self, operands: Operands, timeout: float | None) -> Answered:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         thread = self.thread
-        thread.check_caller()
         now = time.monotonic()
         paused_s, self._called_at = now - self._called_at, now
         reply = None
@@ -103,6 +103,7 @@ class Caller(KeyOperations):
         else:
             self._lone_calls = 0
         if reply is None:
+            thread.check_caller()
             called_at = self._called_at
             reply = thread.run_operation(operands, seconds)
             self._lone_calls = self._lone_calls + 1 if self._called_at == called_at else 0
@@ -135,14 +136,17 @@ class Caller(KeyOperations):
 
     def _call_directly(self, loan: Loan[_Socket], operands: Operands, seconds: float, now: float) -> Answered | None:
         """Make the call on a lent connection. Returns None if nothing was sent."""
+        thread, ident = self.thread, threading.get_ident()
+        if ident == thread.ident or sys.is_finalizing():
+            return None  # The loop could not take the call over.
         try:
             ids = self._ids.pop()
         except IndexError:
             return None
-        thread, offset_s, attempt = self.thread, self._clock_offset_s, None
+        offset_s, attempt = self._clock_offset_s, None
         try:
             try:
-                thread.borrower = threading.get_ident()
+                thread.borrower = ident
                 now += offset_s
                 if (prepared := loan.prepare(operands, seconds, ids, now)) is None:
                     return None

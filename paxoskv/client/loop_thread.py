@@ -177,7 +177,8 @@ class LoopThread:
             raise self._failure
 
     def _serve(self, started: Signal) -> None:
-        self._thread_id = threading.get_native_id()
+        # `ident` is cheaper to compare, but under gevent it identifies a greenlet.
+        self._thread_id, self.ident = threading.get_native_id(), threading.get_ident()
         try:
             self._loop = asyncio.new_event_loop()  # Green sockets belong to the thread that creates them.
             self._loop.call_soon(self.client._start)
