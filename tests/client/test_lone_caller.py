@@ -14,6 +14,9 @@ from dataclasses import dataclass
 
 import pytest
 from click.testing import CliRunner
+from compat.release import COMMITS, FIRST, Release
+from harness.members import growable_cluster
+from harness.mutants import Mutant, planted
 from harness.native import wait_until
 from harness.processes import running_cluster, started
 
@@ -331,6 +334,64 @@ def test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(clus
         assert lent.connection.closed
 
 
+@pytest.mark.interpreted
+def test_the_mutant_that_keeps_a_stuck_borrowers_connection_is_caught(cluster, key, steady):
+    old, new = "is_locked = self._lock.acquire(False)", "is_locked = True"
+    mutant = Mutant("no lock", "loan rule 1", "paxoskv.client.loan:LentConnection.take_back", old, new)
+    with planted(mutant), pytest.raises(AssertionError, match="closed"):
+        test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(cluster, key, steady)
+
+
+def test_a_reply_that_the_borrower_reads_after_the_loop_took_over_is_not_its_result(plain, key, steady):
+    with plain.connect(prefer=0) as kv:
+        router = kv._client._router
+        lent = borrow(kv, key)._lent[router.links[0]]
+        recv = lent.channel.recv
+        lent.channel.recv = lambda size: (recv(size), kv.status())[0]
+        assert kv.incr(key).value == 1
+        assert not kv._caller._ids[0]._unsent, "the write was sent twice, so it must not be acknowledged"
+        assert not router.write_ids._unsent
+        assert_nothing_is_held(kv)
+
+
+ALARMS = """
+import random, signal, sys, paxoskv.sync
+kv, key = paxoskv.sync.connect(sys.argv[1], timeout=60), sys.argv[2]
+is_armed, last, interrupted = False, 0, 0
+
+def ring(*_):
+    if is_armed:
+        raise TimeoutError
+
+signal.signal(signal.SIGALRM, ring)
+for number in range(600):
+    try:
+        try:
+            is_armed = True
+            if number % 4 == 0:
+                signal.setitimer(signal.ITIMER_REAL, 1e-5 * 300 ** random.random())
+            value = kv.incr(key).value
+        finally:
+            is_armed = False
+    except TimeoutError:
+        interrupted += 1
+    else:
+        assert last < value <= number + 1
+        last = value
+print(interrupted > 0, 600 - interrupted <= int(kv.get(key).value) <= 600)
+kv.close()
+"""
+
+
+@pytest.mark.parametrize(
+    "setup", ["", "import asyncio, uvloop; asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())"]
+)
+def test_real_signals_that_raise_never_make_a_write_count_twice(variables, key, setup):
+    command = [sys.executable, "-W", "ignore", "-c", setup + ALARMS, variables["PAXOSKV_ENDPOINTS"], key.decode()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, env={**os.environ, **variables})
+    assert (done.stdout, done.stderr) == ("True True\n", "")
+
+
 FORKING = """
 import os, sys, paxoskv.sync
 kv, key = paxoskv.sync.connect(sys.argv[1], timeout=60), sys.argv[2]
@@ -406,6 +467,40 @@ def test_a_lone_caller_follows_the_cluster_when_its_node_goes_down_and_returns(t
         cluster.start(link.node)
         count_until(lambda: link.usable and link in getattr(kv._thread.loan, "_lent", ()))
         assert values == list(range(1, len(values) + 1))
+
+
+def test_a_lone_caller_discovers_and_borrows_a_new_member(tmp_path):
+    with (
+        growable_cluster(tmp_path, 3, replicas=3) as cluster,
+        paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as kv,
+    ):
+        router, count = kv._client._router, 0
+        borrow(kv, b"n")
+        cluster.join(4)
+        deadline = time.monotonic() + WAIT_S
+        while router.link_to(4) not in getattr(kv._thread.loan, "_lent", ()):
+            count += 1
+            assert kv.incr("n").value == count
+            assert time.monotonic() < deadline
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_released_nodes_serve_a_lone_caller(tmp_path, commit, steady):
+    try:
+        release = Release.export(commit, tmp_path)
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        pytest.skip(f"needs commit {commit} in the git history")
+    nodes = launcher.LocalCluster(launcher.prepare(tmp_path / "nodes", 3, launcher.free_base_port(3), "paxos"))
+    with release.running(nodes), paxoskv.sync.connect(nodes.endpoints, timeout=WAIT_S) as kv:
+        if commit != FIRST:
+            wait_until(lambda: all(link.usable and link.connection.takes_ids for link in kv._client._router.links))
+        assert [kv.incr("n").value for _ in range(30)] == list(range(1, 31))
+        if commit == FIRST:
+            assert not kv._thread.loan._lent, "that release has no operation ids"
+        else:
+            borrow(kv, b"n")
+            with loop_blocked(kv):
+                assert kv.incr("n").value == 31
 
 
 def test_writes_without_ids_go_through_the_loop(plain, key, steady):
