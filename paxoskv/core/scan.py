@@ -23,6 +23,8 @@ PAGE_KEYS_MAX: Final = Capacity().page_keys
 FEW_KEYS: Final = 256
 """Largest limit for which storage is asked for record headers only. More headers could run far past the page's end."""
 LIMIT_MAX: Final = 2**63 - 1
+UNBOUNDED: Final = 2**63 - 1
+"""The version bound of a page during which a tombstone was evicted. Another attempt will find the tombstone on disk."""
 # Concurrent reads per page. Values may be large, so the window starts small and grows fourfold.
 _GETS_FIRST: Final = 4
 _GETS_MAX: Final = 64
@@ -53,9 +55,12 @@ class ScanOperation(Operation):
 
     On success, `items` is the page, possibly empty, and `following` is the next page's start key or None at the end.
     Tombstones count towards `limit`.
+
+    `version_bound` is at least every version returned before the request for a key in the page's range, even a deleted
+    one, unless its tombstone has been collected. It covers those that this node has collected, whatever their keys.
     """
 
-    __slots__ = ("end", "following", "items", "keys_only", "limit")
+    __slots__ = ("end", "following", "items", "keys_only", "limit", "version_bound")
 
     def __init__(
         self,
@@ -72,6 +77,7 @@ class ScanOperation(Operation):
         self.limit = limit
         self.items: list[Item] = []
         self.following: bytes | None = None
+        self.version_bound = 0
 
     def __repr__(self) -> str:
         return f"<scan {self.key!r} to {self.end!r}>"
@@ -354,10 +360,12 @@ class PageBuilder:
         page_bytes: int,
         get: Callable[[Operation], None],
         answer: Callable[[Operation, Result], None],
+        unbounded: Container[bytes] = (),
     ) -> None:
         """`keys` is sorted and gives value, version and expiry where known. The page ends after `page_bytes`.
 
-        `get` submits an internal read. `answer` is called once with the result.
+        `get` submits an internal read. `answer` is called once with the result. The operation's `version_bound`
+        does not cover the `unbounded` keys yet.
         """
         self._operation = operation
         self._left = deque(keys)
@@ -365,6 +373,7 @@ class PageBuilder:
         self._page_bytes = page_bytes
         self._get = get
         self._answer = answer
+        self._unbounded = unbounded
         self._waits = 0
         self._gets_max = _GETS_FIRST
         self._items: list[Item] = []
@@ -432,6 +441,9 @@ class PageBuilder:
             return
         value = result.value
         assert not isinstance(value, int)
+        if operation.key in self._unbounded:
+            # A read does not reveal a tombstone's version.
+            self._operation.version_bound = max(self._operation.version_bound, result.version or UNBOUNDED)
         if self._operation.keys_only:
             self._size += len(value or b"") // _KEYS_ONLY_FETCH_FACTOR
         self._take(operation.key, value, result.version, result.expires_at)

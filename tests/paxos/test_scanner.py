@@ -1,13 +1,15 @@
 """Scans of a leaderless cluster: ordered, complete, repaired as they go; protocol.md section 4."""
 
 import random
+from collections.abc import Callable
 
 import pytest
 from harness.cluster import Cluster
+from harness.mutants import Mutant, planted
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.scan import Item, ScanOperation, prefix_end
+from paxoskv.core.scan import UNBOUNDED, Item, ScanOperation, prefix_end
 from paxoskv.paxos.messages import Page, Pages, Proposals
 
 
@@ -400,3 +402,73 @@ def test_a_replica_that_only_votes_frees_its_sorted_scan_keys_at_a_checkpoint() 
     assert cluster.engine(2).records.order is not None
     cluster.checkpoint(2)
     assert cluster.engine(2).records.order is None
+
+
+def delete_without_node_1(cluster: Cluster) -> int:
+    """Write and delete a key on nodes 2 and 3, stop node 3, and return the version that the key had."""
+    cluster.crash(1)
+    version = cluster.run(2, put(b"k")).version
+    cluster.run(2, Operation(operations.DELETE, b"k"))
+    cluster.crash(3)
+    cluster.crash(2)
+    cluster.restart(2)
+    cluster.restart(1)
+    return version
+
+
+def test_a_page_bounds_the_version_of_a_tombstone_that_only_a_peer_has() -> None:
+    cluster = Cluster()
+    version = delete_without_node_1(cluster)
+    operation = page(cluster, 1, b"", None)
+    assert not operation.items
+    assert version < operation.version_bound < UNBOUNDED
+
+
+def test_a_page_bounds_the_versions_of_the_tombstones_that_its_node_has_collected() -> None:
+    cluster = Cluster()
+    cluster.engine(1).acceptor.raise_floor(1 << 40)
+    assert page(cluster, 1, b"", b"\0", limit=1).version_bound == 1 << 40
+
+
+def test_a_page_has_no_bound_if_a_tombstone_is_evicted_while_it_is_read() -> None:
+    cluster = Cluster(nodes=1, cache_bytes=1)
+    version = cluster.run(1, put(b"k")).version
+    cluster.run(1, Operation(operations.DELETE, b"k"))
+    operation = ScanOperation(b"", None, deadline=cluster.now + 10)
+    cluster.scan(1, operation)
+    asked = cluster.nodes[1].scans.pop()
+    cluster.checkpoint(1)
+    cluster.end_iteration(1)
+    cluster.engine(1).scanned(asked.number, [], None, cluster.now)
+    cluster.end_iteration(1)
+    cluster.settle()
+    assert operation.version_bound == UNBOUNDED
+    assert version < page(cluster, 1, b"", None).version_bound < UNBOUNDED
+
+
+@pytest.mark.parametrize(
+    ("schedule", "where", "old", "new"),
+    [
+        (
+            test_a_page_bounds_the_version_of_a_tombstone_that_only_a_peer_has,
+            "paxos.read.scanner:Scanner._proceed",
+            "default=0) for versions in pages]",
+            "default=0) for versions in [scan.answers[context.node][0]]]",
+        ),
+        (
+            test_a_page_bounds_the_versions_of_the_tombstones_that_its_node_has_collected,
+            "paxos.read.scanner:Scanner._proceed",
+            "self._acceptor.floor",
+            "0",
+        ),
+        (
+            test_a_page_has_no_bound_if_a_tombstone_is_evicted_while_it_is_read,
+            "core.scan:PageBuilder._answered",
+            " or UNBOUNDED",
+            "",
+        ),
+    ],
+)
+def test_a_bound_that_is_too_low_is_caught(schedule: Callable[[], None], where: str, old: str, new: str) -> None:
+    with planted(Mutant("low version bound", "section 4", f"paxoskv.{where}", old, new)), pytest.raises(AssertionError):
+        schedule()

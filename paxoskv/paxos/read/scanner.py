@@ -271,7 +271,10 @@ class Scanner(Component):
                 self.counters["scan_reads"] += 1
             found.append((key, known))
         self.counters["scan_keys"] += len(found)
-        PageBuilder(operation, found, following, context.capacity.page_bytes, self._get, context.answer).advance()
+        highest = [max(versions.values(), default=0) for versions in pages]
+        operation.version_bound = max(self._acceptor.floor, *highest)
+        page_bytes = context.capacity.page_bytes
+        PageBuilder(operation, found, following, page_bytes, self._get, context.answer, _unversioned(pages)).advance()
 
     def tick(self) -> None:
         """Retransmit overdue requests and fail scans that are past their deadline."""
@@ -296,6 +299,11 @@ class Scanner(Component):
     def status(self) -> dict[str, Any]:
         """Counters."""
         return dict(self.counters)
+
+
+def _unversioned(pages: list[dict[bytes, int]]) -> set[bytes]:
+    """Return the keys that some node listed without knowing their version."""
+    return {key for versions in pages if 0 in versions.values() for key, version in versions.items() if not version}
 
 
 def _reports_of(scan: _Scan, group: ReplicaSet, node: int) -> tuple[dict[bytes, int], Mapping[bytes, bytes]]:
