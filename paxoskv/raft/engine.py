@@ -101,7 +101,7 @@ class RaftEngine:
         )
         self.leader: Leader | None = None
         self.pages = LocalPages(self.records, self._request_scan, capacity)
-        self.scanner = Scanner(self.context, self.records, self.pages, self._get)
+        self.scanner = Scanner(self.context, self.machine, self.pages, self._get)
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
         self.cleanup = Cleanup(self.context, self.machine, self.election, self.purge, self.pages, self._get, sweeps)
         self.applier = Applier(self.context, self.log, self.machine, self.journal, self.loads, self.origin)

@@ -124,6 +124,7 @@ class Page(Fields):
     id: int
     status: Number
     reason: bytes
+    """The error message or, on success, `ScanOperation.version_bound`, big-endian. Older nodes send nothing."""
     items: tuple[tuple[bytes, bytes | None, int, int], ...]
     """Key, value, version and expiry."""
     cursor: bytes | None

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from paxoskv.core import errors
 from paxoskv.core.context import TIME_UNKNOWN
 from paxoskv.core.errors import ProtocolError
-from paxoskv.core.operations import Operation
+from paxoskv.core.operations import OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.login import LoginGate
@@ -289,6 +289,8 @@ class ClientConnection(asyncio.Protocol):
         if operation.following is not None:
             config = self._context.config
             cursor = wire.make_cursor(config.cluster, config.mode, start, operation.end, operation.following)
+        if status == OK:
+            reason = operation.version_bound.to_bytes(8, "big")
         self._write_page(identifier, status, reason or b"", operation.items, cursor)
         if not self._socket.wants_input:
             self._throttle()
