@@ -13,7 +13,8 @@ from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import LocalPages, PageBuilder, ScanOperation
 from paxoskv.raft.context import Context
-from paxoskv.raft.records import Records, parse
+from paxoskv.raft.machine import StateMachine
+from paxoskv.raft.records import parse
 
 _CUT_BY_SIZE: Final = Probe("scan page cut by size", "raft")
 
@@ -21,10 +22,12 @@ _CUT_BY_SIZE: Final = Probe("scan page cut by size", "raft")
 class Scanner:
     """The scans of this node's clients."""
 
-    def __init__(self, context: Context, records: Records, pages: LocalPages, get: Callable[[Operation], None]) -> None:
+    def __init__(
+        self, context: Context, machine: StateMachine, pages: LocalPages, get: Callable[[Operation], None]
+    ) -> None:
         """`get` submits an internal read."""
         self._context = context
-        self._records = records
+        self._machine = machine
         self._pages = pages
         self._get = get
         self._waiting: list[ScanOperation] = []
@@ -33,6 +36,8 @@ class Scanner:
     def take(self, operation: ScanOperation) -> None:
         """Start building one page of a scan."""
         self.counters["scan_pages"] += 1
+        # The read index is applied, so no later entry had been answered when the scan began.
+        operation.version_bound = self._machine.version_before(self._machine.applied + 1)
         self._waiting.append(operation)
         self._pages.page(
             operation.key,
@@ -49,7 +54,7 @@ class Scanner:
         if operation.done:
             return
         self._waiting.remove(operation)
-        resident = self._records.resident
+        resident = self._machine.records.resident
         wall_ms = self._context.wall_ms
         found: list[tuple[bytes, tuple[bytes | None, int, int] | None]] = []
         size = 0

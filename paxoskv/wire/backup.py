@@ -6,6 +6,7 @@ from msgspec import Meta, Struct
 
 SOURCE: Final = "backup.source"
 VERSIONS: Final = "backup.versions"
+FLOOR: Final = "backup.floor"
 BEGIN_RESTORE: Final = "restore.begin"
 RESTORE_BLOCK: Final = "restore.block"
 SAVE_PROGRESS: Final = "restore.progress"

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shlex
+import signal
 from unittest.mock import AsyncMock
 
 import pytest
@@ -178,6 +179,38 @@ def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(c
     saved, highest = read_backup(tmp_path / "backup")
     assert not saved
     assert token <= highest < token + 2**40
+
+
+@pytest.mark.extended
+async def test_a_backup_covers_a_key_that_was_just_deleted_without_a_second_pass(cluster, tmp_path, monkeypatch):
+    names = set()
+
+    async def record_call(kv, name, *arguments, **options):
+        names.add(name)
+        return await call(kv, name, *arguments, **options)
+
+    monkeypatch.setattr(export, "call", record_call)
+    for index in (0, 1, 2, 0):  # Each change of owner raises a Paxos key's round.
+        async with paxoskv.connect(cluster.endpoints, prefer=index, timeout=30) as kv:
+            token = await kv.put("lock", "held")
+    async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+        await kv.delete("lock")
+        assert await export.export(kv, tmp_path / "backup", print) == 0
+    assert token < read_backup(tmp_path / "backup")[1] < token + 2**40
+    assert names == {wire.SOURCE, wire.FLOOR}
+
+
+@pytest.mark.extended
+def test_a_backup_goes_on_without_a_paused_node(sharded, tmp_path):
+    with connect(clear(sharded)) as kv:
+        expected = {b"%d" % number: (b"v", kv.put(b"%d" % number, "v"), 0) for number in range(20)}
+    run(sharded, "backup", tmp_path / "backup")
+    sharded.signal(2, signal.SIGSTOP)
+    try:
+        run(sharded, "backup", tmp_path / "backup")
+    finally:
+        sharded.signal(2, signal.SIGCONT)
+    assert read_backup(tmp_path / "backup")[0] == expected
 
 
 @pytest.mark.slow

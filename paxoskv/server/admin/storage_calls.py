@@ -3,6 +3,7 @@
 import asyncio
 
 from paxoskv.core import errors
+from paxoskv.core.scan import ScanOperation, after
 from paxoskv.server.admin.restore_calls import read_progress
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.checkpointer import Checkpointer
@@ -30,6 +31,7 @@ class StorageCalls:
         calls = self._dispatcher.calls
         calls.register(wire.SOURCE, type(None), self._describe_source, Access.USER)
         calls.register(wire.VERSIONS, bytes, self._read_versions, Access.USER)
+        calls.register(wire.FLOOR, type(None), self._read_floor, Access.USER)
         calls.register(wire.COMPACT, type(None), self._compact, Access.ADMIN)
 
     async def _describe_source(self, caller: Caller, request: None) -> wire.Source:
@@ -43,6 +45,13 @@ class StorageCalls:
     async def _read_versions(self, caller: Caller, start: bytes) -> wire.Versions:
         _check_reads_all(caller)
         return await read_versions(self._storage, start, self._context.cluster_map.version_floor)
+
+    async def _read_floor(self, caller: Caller, request: None) -> int:
+        """Bound the versions of the tombstones that this node has collected."""
+        _check_reads_all(caller)
+        # No key is in this range, so the page's bound has nothing else to cover.
+        page = await self._dispatcher.read_page(ScanOperation(b"", after(b""), keys_only=True, limit=1))
+        return page.version_bound
 
     async def _compact(self, caller: Caller, request: None) -> wire.Compacted:
         async with self._compacting:

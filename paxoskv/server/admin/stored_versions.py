@@ -1,4 +1,7 @@
-"""Bounds the versions in a node's checkpointed records, including those of deleted keys."""
+"""Bounds the versions in a node's checkpointed records, including those of deleted keys.
+
+This reads the whole store. A salvage needs it, and so does a backup with an older release on either side.
+"""
 
 from typing import Final
 

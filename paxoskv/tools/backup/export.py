@@ -1,4 +1,9 @@
-"""Takes a backup of a serving cluster with an ordinary scan, which nodes of every release support."""
+"""Takes a backup of a serving cluster with an ordinary scan, which nodes of every release support.
+
+The file must also bound the versions of deleted keys. Each page of the scan bounds those of the tombstones in its
+range. A tombstone that a node collected before its page was read is covered by that node's floor, which is therefore
+read afterwards.
+"""
 
 import asyncio
 import contextlib
@@ -11,7 +16,8 @@ from paxoskv.client.client import Client
 from paxoskv.client.connection import CallsUnsupported
 from paxoskv.client.pages import read_page
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.core.errors import NotReached
+from paxoskv.core.errors import BadRequest, NotReached
+from paxoskv.core.scan import UNBOUNDED
 from paxoskv.tools.backup import file, versions
 from paxoskv.tools.backup.retrying import TRANSIENT, with_retries
 from paxoskv.wire import backup as wire
@@ -23,17 +29,38 @@ async def export(kv: Client, path: Path, report: Callable[[str], None]) -> int:
     header = await with_retries(partial(_make_header, kv))
     with file.replace_atomically(path) as stream:
         writer = file.Writer(stream, header)
-        cursor = None
+        scanned, is_complete = await _copy_keys(kv, writer, report)
+        # Check again: a scan silently omits keys once the read right for them is revoked.
+        source = await _check_source(kv)
+        collected = await with_retries(partial(_ask_nodes, kv, source, not is_complete, report))
+        writer.finish(max(scanned, collected, source.version_floor))
+    return writer.keys
+
+
+async def _copy_keys(kv: Client, writer: file.Writer, report: Callable[[str], None]) -> tuple[int, bool]:
+    """Scan into the file. Return the highest version bound of the pages, and whether every page had one."""
+    highest, is_complete = 0, True
+    reading = asyncio.create_task(_read_bounded_page(kv, None))
+    try:
         while True:
-            entries, cursor = await with_retries(partial(read_page, kv, cursor))
+            entries, cursor, bound = await reading
+            highest, is_complete = max(highest, bound or 0), is_complete and bound is not None
+            if cursor is not None:
+                reading = asyncio.create_task(_read_bounded_page(kv, cursor))
+                await asyncio.sleep(0)  # Send the request, so that the nodes work while this page is written.
             writer.add(entries)
             report(f"saved {writer.keys:,} keys")
             if cursor is None:
-                break
-        # Check again: a scan silently omits keys once the read right for them is revoked.
-        source = await _check_source(kv)
-        writer.finish(await with_retries(partial(_version_bound, kv, source, report)))
-    return writer.keys
+                return highest, is_complete
+    finally:
+        reading.cancel()
+
+
+async def _read_bounded_page(kv: Client, cursor: bytes | None) -> tuple[list[wire.Entry], bytes | None, int | None]:
+    while True:
+        entries, following, bound = await with_retries(partial(read_page, kv, cursor))
+        if bound != UNBOUNDED:
+            return entries, following, bound
 
 
 async def _make_header(kv: Client) -> file.Header:
@@ -53,26 +80,43 @@ async def _check_source(kv: Client) -> wire.Source:
         return wire.Source((), 0)
 
 
-async def _version_bound(kv: Client, source: wire.Source, report: Callable[[str], None]) -> int:
-    """Bound the versions of deleted keys, which a scan does not show. The nodes that answer must meet every quorum."""
+async def _ask_nodes(kv: Client, source: wire.Source, reads_records: bool, report: Callable[[str], None]) -> int:
+    """Bound the versions that the scan did not cover. The nodes that answer must meet every quorum."""
     bounds: dict[int, int] = {}
 
     async def ask(node: int) -> None:
         with contextlib.suppress(*TRANSIENT):
-            bounds[node] = await _highest_version(kv, node, report)
+            bounds[node] = await _highest_version(kv, node, reads_records, report)
 
-    await asyncio.gather(*[ask(node) for node in {node for nodes in source.replica_sets for node in nodes}])
-    for nodes in source.replica_sets:
+    def unreached() -> list[tuple[int, ...]]:
+        return [nodes for nodes in source.replica_sets if is_majority(nodes, set(nodes).difference(bounds))]
+
+    tasks = [asyncio.create_task(ask(node)) for node in {node for nodes in source.replica_sets for node in nodes}]
+    try:
+        pending = set(tasks)
+        while pending and unreached():
+            done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    for nodes in unreached():
         silent = [node for node in nodes if node not in bounds]
-        if is_majority(nodes, silent):
-            raise NotReached(f"a backup must reach at least half of nodes {list(nodes)}, but {silent} did not answer")
-    return max([source.version_floor, *bounds.values()])
+        raise NotReached(f"a backup must reach at least half of nodes {list(nodes)}, but {silent} did not answer")
+    return max(bounds.values(), default=0)
 
 
-async def _highest_version(kv: Client, node: int, report: Callable[[str], None]) -> int:
+async def _highest_version(kv: Client, node: int, reads_records: bool, report: Callable[[str], None]) -> int:
+    """Bound the versions of the node's collected tombstones and, with `reads_records`, of all its stored records."""
     highest = 0
-    start: bytes | None = b""
+    start: bytes | None = b"" if reads_records else None
     with contextlib.suppress(CallsUnsupported):
+        try:
+            highest = await call(kv, wire.FLOOR, None, int, node=node)
+        except BadRequest:
+            start = b""  # An older release reports its floor only after its records.
         while start is not None:
             report("reading the versions of deleted keys")
             part: wire.Versions = await call(kv, wire.VERSIONS, start, wire.Versions, node=node)
