@@ -174,7 +174,7 @@ class PaxosEngine:
         )
         self.page_source = PageSource(self.context, self.acceptor, self.pages, self._load, self.durability.reply_now)
         storage = (self.context, self.maps, self.acceptor, self.durability, self.pending_loads)
-        self.sync = Sync(*storage, self._deliver_locally, self._propose_read)
+        self.sync = Sync(*storage, self.page_source, self._deliver_locally, self._propose_read)
         self.purge = Purge(*storage, self.pages)
         self.mover = MoveCoordinator(
             self.context, self.maps, self.sync, self._submit_internal, self._install_map, self._vote
@@ -198,6 +198,7 @@ class PaxosEngine:
             self.tombstone_gc,
             self.bootstrap,
             self.scanner,
+            self.page_source,
             self.sync,
             self.purge,
             self.mover,

@@ -64,7 +64,13 @@ def _differing_keys(pages: Iterable[SyncPage], shortest: SyncPage) -> set[bytes]
     differing: set[bytes] = set()
     expected = _columns(shortest, shortest.following)
     for page in pages:
-        if (columns := _columns(page, shortest.following)) != expected:
+        columns = _columns(page, shortest.following)
+        if columns[0] == expected[0]:
+            for column, other in zip(columns[1:], expected[1:], strict=True):
+                if column != other:
+                    rows = zip(columns[0], column, other, strict=True)
+                    differing.update([key for key, one, another in rows if one != another])
+        else:
             unmatched = set(zip(*columns, strict=True)).symmetric_difference(zip(*expected, strict=True))
             differing.update([row[0] for row in unmatched])
     return differing

@@ -1,15 +1,28 @@
-"""Serves pages of this node's records to a node that syncs or bootstraps."""
+"""Serves pages of this node's records to a node that syncs or bootstraps.
+
+In a move, every new replica syncs, including this node if it stays. A page is built once for all that ask at about the
+same time, and this node's own sync keeps pace with the joining nodes so that it is one of them.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
+from paxoskv.core.probes import Probe
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Message, SyncPage, SyncRequest
+from paxoskv.paxos.move.shared_pages import Built, Groups, SharedPages
 from paxoskv.paxos.records import parse
 
+# A joining node that makes no progress for this long no longer holds back this node's sync.
+_JOINER_WAIT_S: Final = 1.0
 
-class PageSource:
+_SHARES_PAGE: Final = Probe("sync page is shared", "paxos")
+
+
+class PageSource(Component):
     """Answers `SyncRequest`. `load` requests records from storage, and `reply` sends to a peer or to this node."""
 
     def __init__(
@@ -25,35 +38,107 @@ class PageSource:
         self._pages = pages
         self._load = load
         self._reply = reply
+        self._shared = SharedPages()
+        self._reading: dict[tuple[Groups, bytes], list[int]] = {}
+        """By the page that is being read: the nodes that wait for it."""
+        self._joiners: dict[int, tuple[bytes | None, float]] = {}
+        """For each receiver that is not a source itself: where its last page ended, and until when to wait for it."""
 
     def on_sync_request(self, sender: int, request: SyncRequest) -> None:
-        """Read a page and send the records that the sender needs."""
+        """Send the records that the sender needs, from a recent page if there is one."""
+        context = self._context
+        if context.joining:
+            return
+        if context.placement.map.move is None:
+            # A bootstrapping node needs all keys, and promises as of after the loss of its predecessor's disk (N5).
+            self._read(request, None, lambda page, _: self._reply(sender, [page]))
+            return
+        groups = self._moving_to(sender)
+        self._shared.expire(context.now)
+        if (page := self._shared.find(groups, request.start)) is not None:
+            _SHARES_PAGE.hit()
+            self._send(sender, page)
+            return
+        waiting = self._reading.setdefault((groups, request.start), [])
+        # A repeated request means that the read may have been lost.
+        if not waiting or sender in waiting:
+            self._read(request, groups, lambda page, omitted: self._share(Built(page, groups, omitted, context.now)))
+        if sender not in waiting:
+            waiting.append(sender)
+
+    def _moving_to(self, receiver: int) -> Groups:
+        """Return the replica sets whose keys the receiver syncs from this node."""
+        node, groups = self._context.node, self._context.placement.groups
+        return frozenset([group for group in groups if group.is_joint and node in group.old and receiver in group.new])
+
+    def _read(self, request: SyncRequest, groups: Groups | None, then: Callable[[SyncPage, list[bytes]], None]) -> None:
+        """Read a page, and pass it on with the keys whose uncommitted vote it omits."""
 
         def found(keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
             if request.epoch == self._context.epoch:  # A later map may have started a purge.
-                self._reply(sender, [self._build(sender, request, keys, blobs, following)])
+                then(*self._build(groups, request, keys, blobs, following))
 
-        if not self._context.joining:
-            self._pages.page(request.start, None, found, self._context.now)
+        self._pages.page(request.start, None, found, self._context.now)
 
-    def _select(self, sender: int, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Return the keys that move from this node to the sender. A bootstrapping node needs all keys."""
-        node, placement = self._context.node, self._context.placement
-        if placement.map.move is None:
+    def _share(self, built: Built) -> None:
+        self._shared.add(built)
+        for receiver in self._reading.pop((built.groups, built.page.start), []):
+            self._send(receiver, built.page)
+
+    def _send(self, receiver: int, page: SyncPage) -> None:
+        context = self._context
+        is_source = any([group.is_joint and receiver in group.old for group in context.placement.groups])
+        if not is_source and (receiver not in self._joiners or self._joiners[receiver][0] != page.following):
+            self._joiners[receiver] = (page.following, context.now + _JOINER_WAIT_S)
+            context.wake_by(context.now)
+        self._reply(receiver, [page])
+
+    def omitted_votes(self, own_page: SyncPage) -> list[bytes]:
+        """Return at least the keys whose vote was uncommitted when the page just sent to this node was built."""
+        return self._shared.omitted_votes(self._moving_to(self._context.node), own_page.start)
+
+    def own_page_due_at(self, start: bytes, earliest: float, may_lead: bool) -> float:
+        """Return when this node should request its own page from `start`, if its throttle allows it at `earliest`.
+
+        It goes as soon as the page exists. Otherwise it waits for the joining nodes to request that page or, with
+        `may_lead`, the one before. They wait for nobody.
+        """
+        if self._shared.has_page(start):
+            return 0.0
+        for end, wait_until in self._joiners.values():
+            if end is not None and (end < start if may_lead else end <= start):
+                earliest = max(earliest, wait_until)
+        return earliest
+
+    def deadline(self) -> float:
+        """Return when a page expires."""
+        return self._shared.deadline()
+
+    def tick(self) -> None:
+        """Free the pages that have expired."""
+        self._shared.expire(self._context.now)
+
+    def map_changed(self) -> None:
+        """Forget the pages of the previous epoch, which lack the votes cast since (M3)."""
+        self._shared.clear()
+        self._reading, self._joiners = {}, {}
+
+    def _select(self, groups: Groups | None, keys: Sequence[bytes]) -> Sequence[bytes]:
+        placement = self._context.placement
+        if groups is None or len(groups) == len(placement.groups):
             return keys
-        groups = {group for group in placement.groups if group.is_joint and node in group.old and sender in group.new}
         return [key for key in keys if placement.replicas(key) in groups]
 
     def _build(
         self,
-        sender: int,
+        groups: Groups | None,
         request: SyncRequest,
         keys: Sequence[bytes],
         blobs: Mapping[bytes, bytes],
         following: bytes | None,
-    ) -> SyncPage:
+    ) -> tuple[SyncPage, list[bytes]]:
         records = self._acceptor.records
-        wanted = self._select(sender, keys)
+        wanted = self._select(groups, keys)
         # A record that was evicted during the scan ends this page, and is loaded for the next.
         self._load(records.missing([key for key in wanted if key not in blobs]))
         # A promise may be reported before it is durable, but a vote may not (D1).
@@ -63,6 +148,7 @@ class PageSource:
         rows: list[tuple[bytes, int, int, bytes]] = []
         room = self._context.capacity.page_bytes
         examined = len(keys)
+        uncommitted: list[bytes] = []
         for key in wanted:
             record = records.resident.get(key)
             if room < 0 or (record is None and key not in blobs):
@@ -72,10 +158,12 @@ class PageSource:
                 promised, version, register = parse(key, blobs[key])
             else:
                 promised, (version, register) = record.promised, next(durable)
+                if record.accepted > version:
+                    uncommitted.append(key)
             if promised:
                 rows.append((key, promised, version, register))
                 room -= len(key) + len(register) + 24
-        return SyncPage(
+        page = SyncPage(
             request.number,
             request.start,
             tuple([row[0] for row in rows]),
@@ -88,3 +176,4 @@ class PageSource:
             fraction=examined / max(records.estimated_count, examined, 1),
             time_floor=self._acceptor.time_floor,
         )
+        return page, uncommitted

@@ -25,6 +25,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.messages import SyncPage, SyncRequest
 from paxoskv.paxos.move.merge import merge_pages
+from paxoskv.paxos.move.source import PageSource
 from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.throttle import Throttle
 
@@ -46,6 +47,7 @@ class Sync(Component):
         acceptor: Acceptor,
         durability: Durability,
         pending_loads: PendingLoads,
+        source: PageSource,
         read_own: Callable[[SyncRequest], None],
         propose: Callable[[Operation], None],
     ) -> None:
@@ -56,6 +58,7 @@ class Sync(Component):
         self._acceptor = acceptor
         self._durability = durability
         self._pending_loads = pending_loads
+        self._source = source
         self._read_own = read_own
         self._propose = propose
         self._throttle = Throttle(context)
@@ -101,7 +104,12 @@ class Sync(Component):
 
     def deadline(self) -> float:
         """Return when the next step or retry is due."""
-        return self._wake if self._cursor is not None and self._context.serving else inf
+        if self._cursor is None or not self._context.serving:
+            return inf
+        if self._attempt:
+            return self._wake
+        # A page that is read ahead saves the joining nodes a wait, but under load it would be out of date.
+        return self._source.own_page_due_at(self._cursor, self._wake, may_lead=self._throttle.is_idle)
 
     def tick(self) -> None:
         """Start or retry the current step."""
@@ -160,11 +168,12 @@ class Sync(Component):
                 self._install(merged)
 
     def _note_uncommitted_votes(self, own_page: SyncPage) -> None:
-        """Remember to dispute the votes that this node's page, which it has just read, omits (D1).
+        """Remember to dispute the votes that this node's page, which it has just received, omits (D1).
 
         The merged page leaves out a key on which that page agrees with the others, so `_install` would not check it.
+        If the page was built earlier, a vote that it omits may have been evicted since.
         """
-        self._uncommitted = self._keys_with_later_vote(own_page)
+        self._uncommitted = self._keys_with_later_vote(own_page) + self._source.omitted_votes(own_page)
 
     def _dispute_uncommitted_votes(self, end: bytes | None) -> None:
         keys, self._uncommitted = self._uncommitted, []
@@ -245,4 +254,4 @@ class Sync(Component):
             if self._cursor is not None:
                 _SAVES_CURSOR.hit()
         self._wake = self._throttle.next_page_at()
-        self._context.wake_by(self._wake)
+        self._context.wake_by(self.deadline())

@@ -16,6 +16,8 @@ class Throttle:
         self._context = context
         self._began_at = 0.0
         self._requests = 0
+        self.is_idle = False
+        """Whether the node served no request during the last page."""
 
     def begin_page(self) -> None:
         """Start timing a page."""
@@ -24,6 +26,6 @@ class Throttle:
     def next_page_at(self) -> float:
         """End a page and return when the next may start."""
         context = self._context
-        is_idle = context.requests == self._requests or not context.serving
+        self.is_idle = is_idle = context.requests == self._requests or not context.serving
         self._requests = context.requests
         return context.now + (0.0 if is_idle else min(_PAUSE_FACTOR * (context.now - self._began_at), _PAUSE_S_MAX))
