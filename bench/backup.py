@@ -1,5 +1,6 @@
 """Rate and peak memory of `paxoskv restore` and `paxoskv backup`, with 100-byte values on three local nodes."""
 
+import itertools
 import os
 import subprocess
 import sys
@@ -13,6 +14,8 @@ from paxoskv.tools.backup import file
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 _RSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
+# The store fits into the first, and is over ten times as large as the second.
+_CACHES = ("256m", "8m")
 
 
 def _run(name: str, path: Path, cluster: LocalCluster, keys: int) -> dict[str, float]:
@@ -27,7 +30,7 @@ def _run(name: str, path: Path, cluster: LocalCluster, keys: int) -> dict[str, f
 
 
 def measure(quick: bool) -> Figures:
-    """Restore a generated file in each mode, then back it up again."""
+    """Restore a generated file in each mode and with each cache size, then back it up again."""
     keys = 2000 if quick else 300_000
     figures: Figures = {}
     with tempfile.TemporaryDirectory() as directory:
@@ -36,11 +39,13 @@ def measure(quick: bool) -> Figures:
             writer = file.Writer(stream, file.Header("bench", "paxos", time.time_ns() // 1_000_000))
             writer.add((b"key/%012d" % number, os.urandom(100), 1, 0) for number in range(keys))
             writer.finish(0)
-        for mode in MODE_NAMES:
-            cluster = LocalCluster(prepare(Path(directory, mode), 3, free_base_port(3), mode))
+        for mode, cache in itertools.product(MODE_NAMES, _CACHES[:1] if quick else _CACHES):
+            row = f"{mode}, cache of {cache}"
+            configuration = prepare(Path(directory, f"{mode}-{cache}"), 3, free_base_port(3), mode)
+            cluster = LocalCluster(configuration, ["--cache-bytes", cache])
             cluster.start_all()
             try:
-                figures[mode] = {name: _run(name, path, cluster, keys) for name in ("restore", "backup")}
+                figures[row] = {name: _run(name, path, cluster, keys) for name in ("restore", "backup")}
             finally:
                 cluster.stop_all()
     return figures
