@@ -25,7 +25,7 @@ class FastestQuorum:
         self._nodes: list[int] = []
         """Fastest first."""
         self._took_s = 0.0
-        self._compare_at = 0.0
+        self._compare_at = context.now + _COMPARE_S
 
     def record_answers(self, nodes: Iterable[int], sent_at: float) -> None:
         """Note the nodes that have completed a request, in the order of their replies."""

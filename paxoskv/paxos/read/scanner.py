@@ -11,7 +11,7 @@ If one of them is late, the others are asked too, and take its place for the fol
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Any
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
@@ -23,10 +23,8 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.messages import Page, Pages
+from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.records import head, parse
-
-# A long page is late once it takes this many times as long as the last, plus the timeout of a ping.
-_LATE_TIMES: Final = 2
 
 
 class _Scan:
@@ -75,10 +73,8 @@ class Scanner(Component):
         self._get = get
         self._scans: dict[int, _Scan] = {}
         self._restarts: dict[int, int] = {}
-        self._responsive: list[int] = []
-        """The nodes that answered the last long page, fastest first."""
-        self._page_s = 0.0
-        """How long that page took."""
+        self._fastest: FastestQuorum | None = None
+        """For long pages under the current map."""
         self.counters = dict.fromkeys(("scan_pages", "scan_reads", "scan_keys"), 0)
 
     def submit(self, operation: ScanOperation) -> None:
@@ -90,26 +86,11 @@ class Scanner(Component):
         scan = _Scan(context.next_batch(), operation, context.now)
         self._scans[scan.number] = scan
         self.counters["scan_pages"] += 1
-        if scan.is_long and (quorum := self._fastest_quorum()):
-            timing = context.timing
-            late_s = min(timing.ping_timeout_s + _LATE_TIMES * self._page_s, timing.resend_s)
-            scan.wake = context.now + context.timeout(late_s)
+        if scan.is_long and self._fastest is not None and (quorum := self._fastest.choose()):
+            scan.wake = self._fastest.late_at()
             self._ask(scan, quorum)
         else:
             self._ask_all(scan)
-
-    def _fastest_quorum(self) -> list[int]:
-        """Return a minimal quorum among the nodes that answered the last long page, or no nodes if there is none."""
-        context = self._context
-        nodes = [node for node in self._responsive if node == context.node or node in context.up]
-        groups = context.placement.groups
-        if not all([is_quorum(group, nodes) for group in groups]):
-            return []
-        for slowest in nodes[::-1]:
-            others = [node for node in nodes if node != slowest]
-            if slowest != context.node and all([is_quorum(group, others) for group in groups]):
-                nodes = others
-        return nodes
 
     def _ask_all(self, scan: _Scan) -> None:
         context = self._context
@@ -140,7 +121,7 @@ class Scanner(Component):
 
     def map_changed(self) -> None:
         """Discard all pages after a change of map, and ask again under the new one (M3)."""
-        scans, self._scans, self._responsive = self._scans, {}, []
+        scans, self._scans, self._fastest = self._scans, {}, None
         for scan in scans.values():
             self.submit(scan.operation)
 
@@ -244,7 +225,8 @@ class Scanner(Component):
                 return
         del self._scans[scan.number]
         if scan.is_long:
-            self._responsive, self._page_s = list(scan.answers), context.now - scan.began
+            self._fastest = self._fastest or FastestQuorum(context, context.placement.groups)
+            self._fastest.record_answers(scan.answers, scan.began)
         ends = [following for _, following in scan.answers.values() if following is not None]
         following = min(ends, default=None)
         pages = [versions for versions, _ in scan.answers.values()]
