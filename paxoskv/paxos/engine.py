@@ -209,7 +209,7 @@ class PaxosEngine:
         self._tick_at = _NEVER
         """When the next tick is due, apart from requests through `Context.wake_by`."""
         self._polled_at = -_NEVER
-        """When the components were last asked for their deadlines."""
+        """When the components were asked for their deadlines, if they have been since the last tick."""
         self._is_loading_map = False
         self._incarnations: dict[int, int] = {}
         self._handlers: dict[type, Callable[[int, Any], None]] = {
@@ -566,6 +566,7 @@ class PaxosEngine:
     def tick(self, now: float) -> None:
         self.context.advance(now)
         self._tick_at = self.context.wake_at = _NEVER
+        self._polled_at = -_NEVER
         for component in self._components:
             component.tick()
 

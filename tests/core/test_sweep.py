@@ -17,11 +17,11 @@ class Pages:
         found([b"%d" % number], {}, b"%d" % (number + 1) if number + 1 < self.count else None)
 
 
-def pass_durations(cpu_share, findings):
-    """Return the durations of two passes over 20 pages. `findings` maps page numbers to keys to remove."""
+def pass_durations(cpu_share, findings, pages=20, expiring=False):
+    """Return the durations of two passes. `findings` maps page numbers to keys to remove."""
     budget = ScanBudget()
     budget.charge(100 * cpu_share, 100.0)
-    sweep = Sweep(Pages(20), lambda keys, blobs: Findings(findings.get(int(keys[0]), 0), False), budget)
+    sweep = Sweep(Pages(pages), lambda keys, blobs: Findings(findings.get(int(keys[0]), 0), expiring), budget)
     durations = []
     for number in range(2):
         began = now = sweep.deadline()
@@ -43,6 +43,14 @@ def test_pages_with_findings_are_exempt_from_the_budget():
 
 def test_the_pass_after_one_with_many_findings_is_exempt_from_the_budget():
     assert pass_durations(1.0, {18: 100})[1] == pytest.approx(pass_durations(0.0, {18: 100})[1])
+
+
+def test_a_slowed_sweep_finds_expiring_keys_before_the_timer_wheel_needs_them():
+    assert max(pass_durations(1.0, {}, 2000, True)) < 600 < min(pass_durations(1.0, {}, 2000, False))
+
+
+def test_a_small_store_with_expiring_keys_is_still_swept_slowly():
+    assert pass_durations(1.0, {}, 20, True)[1] > 4 * pass_durations(0.0, {}, 20, True)[1]
 
 
 def test_the_budget_holds_scans_to_its_share_and_recovers_from_load():

@@ -183,6 +183,8 @@ def test_a_busy_engine_asks_for_deadlines_once_per_tick(monkeypatch: pytest.Monk
         deadlines.append(engine.deadline())
     assert polls == [start]
     assert deadlines == [None] + [pytest.approx(start + 1.1 * tick_s)] * 4, "a tick stands in for the skipped polls"
-    engine.tick(start + 1.1 * tick_s)
-    engine.take_effects()
-    assert engine.deadline() is None
+    for moment in (1.1, 1.2):
+        engine.tick(start + moment * tick_s)
+        engine.take_effects()
+        assert engine.deadline() is None
+        assert polls[-1] == start + moment * tick_s, "work that is due at once would wait for a whole tick"

@@ -18,6 +18,8 @@ _BUSY_S: Final = 0.01
 _BUSY_KEYS: Final = 32
 # Pause after a page without findings while the budget is spent, unless this pass or the last has found _BUSY_KEYS.
 _YIELD_S: Final = 0.75
+# If keys expire, a slowed pass still ends within this time, since the timer wheel reaches only ten minutes ahead.
+_EXPIRING_PASS_S: Final = 480.0
 # Pause between passes, with and without findings.
 _PASS_S: Final = 1.0
 _IDLE_S: Final = 60.0
@@ -54,10 +56,11 @@ class Sweep:
         self._wake = 0.0
         self._number = 0
         """Number of the last page requested."""
-        self._has_findings = False
-        """Whether this pass has found keys to remove or keys that will expire."""
         self._found = self._found_before = 0
         """Number of keys to remove that this pass has found, and that the last one found."""
+        self._page_count = self._page_count_before = 0
+        self._is_expiring = self._was_expiring = False
+        """Whether this pass, and the last one, has seen a key with an expiry."""
         self._now = 0.0
 
     def tick(self, now: float, with_memory: bool, is_behind: bool) -> None:
@@ -81,18 +84,27 @@ class Sweep:
             self._pages.saved(self._start, found, _PAGE_KEYS)
 
     def _schedule_next(self, findings: Findings, following: bytes | None) -> None:
-        self._has_findings = self._has_findings or findings.expiring or findings.keys > 0
+        self._is_expiring = self._is_expiring or findings.expiring
+        self._page_count += 1
         self._found += findings.keys
         pause = _BUSY_S if findings.keys >= _BUSY_KEYS else _PAGE_S
         if self._budget.is_spent and not findings.keys and max(self._found, self._found_before) < _BUSY_KEYS:
-            pause = _YIELD_S
+            pause = self._slow_pause()
         if following is None:
             self.counters["sweeps"] += 1
-            pause = _PASS_S if self._has_findings else _IDLE_S
-            self._has_findings = False
+            pause = _PASS_S if self._found or self._is_expiring else _IDLE_S
+            self._is_expiring, self._was_expiring = False, self._is_expiring
+            self._page_count, self._page_count_before = 0, self._page_count
             self._found, self._found_before = 0, self._found
         self._start = following or b""
         self._wake = self._now + pause * self._pace
+
+    def _slow_pause(self) -> float:
+        if not (self._is_expiring or self._was_expiring):
+            return _YIELD_S
+        if not self._page_count_before:
+            return _PAGE_S  # The size of the store is not known yet.
+        return min(max(_EXPIRING_PASS_S / self._page_count_before, _PAGE_S), _YIELD_S)
 
     def deadline(self) -> float:
         """Return when the next tick is due."""
