@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 import pytest
 from harness.mutants import MethodMutant, planted
 
+from paxoskv.client.connection import UNSENT
 from paxoskv.client.routing import Router
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.quorum import is_majority
@@ -77,6 +78,12 @@ def write_unconditionally(self, state, read):
     return Operation(kind, self._key, state.value)
 
 
+def hand_in_as_unsent(self, first_attempts):
+    if (attempt := self._claim()) is not None:
+        first_attempts.adopt(attempt)
+        self.connection.in_flight.pop(attempt.identifier)(UNSENT, b"", 0)
+
+
 OWN_CLOCK = Case(
     "a node expires keys by its own clock",
     {"server.peers.clocks:Clocks.time_ms": lambda self: self._machine.wall_ms()},
@@ -124,6 +131,12 @@ CASES = [
         {"core.retry:WriteCopies.resend": lambda self: b""},
         ("duplicate",),
         lambda scenario: has(scenario, "pause", "slow-link") and scenario.nodes > 1,
+    ),
+    Case(
+        "a borrower's unanswered write counts as unsent",
+        {"client.loan:LentConnection.hand_in": hand_in_as_unsent},
+        ("illegal", "duplicate", "indefinite"),
+        lambda scenario: scenario.clients > 1,
     ),
     Case(
         "a lost reply is a definite error",
