@@ -105,7 +105,7 @@ def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
     assert found["role"] == ["follower", "leader", "follower"]
     assert found["leader"] == ["2", "2", "2"]
     assert len(set(found["term"])) == 1
-    assert int(found["commit index"][1]) >= int(found["applied index"][0]) > 0
+    assert int(found["commit index"][1].replace(",", "")) >= int(found["applied index"][0].replace(",", "")) > 0
     last = nodes[1]["raft"]["last_index"]
     assert found["match index"] == ["-", f"1:{last} 3:{last}", "-"]
     assert max(map(len, result.stdout.splitlines())) <= 80

@@ -472,3 +472,14 @@ def test_a_page_has_no_bound_if_a_tombstone_is_evicted_while_it_is_read() -> Non
 def test_a_bound_that_is_too_low_is_caught(schedule: Callable[[], None], where: str, old: str, new: str) -> None:
     with planted(Mutant("low version bound", "section 4", f"paxoskv.{where}", old, new)), pytest.raises(AssertionError):
         schedule()
+
+
+def test_a_late_page_is_not_requested_twice_from_one_node():
+    cluster = Cluster()
+    cluster.scan(1, ScanOperation(b"", None))
+    cluster.exchange(1, 2, 3)
+    cluster.scan(1, ScanOperation(b"", None))
+    assert [len(cluster.of(1, node, Pages)) for node in (2, 3)] == [1, 0]
+    for _ in range(3):
+        cluster.tick(0.01)
+    assert [len(cluster.of(1, node, Pages)) for node in (2, 3)] == [1, 1]

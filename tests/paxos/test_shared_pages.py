@@ -81,7 +81,7 @@ def test_a_repeated_request_replaces_a_lost_read():
 
 
 @catches("shared_pages:_spans", "page.start <= key and ", "")
-@catches("shared_pages:_spans", "key < page.following", "True")
+@catches("shared_pages:_spans", "_has_long_tail(page, key, page.following)", "True")
 @catches("shared_pages:_rest", "bisect_left(page.keys, start)", "bisect_left(page.keys, start + b'\\0')")
 def test_a_page_serves_only_requests_that_start_in_its_range():
     cluster = replacing_node_3([b"a", b"b", b"c", b"d", b"e", b"f"])

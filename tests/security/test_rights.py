@@ -46,7 +46,16 @@ ARGUMENTS = {
 }
 # A new call must be listed here or need the admin right.
 ANONYMOUS_CALLS = {"login", "member.resume-join"}
-NON_ADMIN_CALLS = {*ANONYMOUS_CALLS, "map", "user.passwd", "member.list", "backup.source", "backup.versions", "watch"}
+NON_ADMIN_CALLS = {
+    *ANONYMOUS_CALLS,
+    "map",
+    "user.passwd",
+    "member.list",
+    "backup.source",
+    "backup.versions",
+    "backup.floor",
+    "watch",
+}
 
 
 @pytest.fixture(scope="module")
@@ -107,6 +116,7 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
     for name in calls.keys() - NON_ADMIN_CALLS:
         assert user.try_call(name).status == DENIED, name
     assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
+    assert user.try_call("backup.floor").status == DENIED
     assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True)).status == DENIED
 
 

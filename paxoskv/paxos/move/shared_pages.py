@@ -68,7 +68,13 @@ class SharedPages:
 
 
 def _spans(page: SyncPage, key: bytes) -> bool:
-    return page.start <= key and (page.following is None or key < page.following)
+    """Whether the page covers the key, and is worth sending from there on."""
+    return page.start <= key and (page.following is None or _has_long_tail(page, key, page.following))
+
+
+def _has_long_tail(page: SyncPage, key: bytes, following: bytes) -> bool:
+    # Sources whose pages end at different keys would otherwise stay out of step, and every page would take two rounds.
+    return key < following and 2 * bisect_left(page.keys, key) <= len(page.keys)
 
 
 def _rest(page: SyncPage, start: bytes) -> SyncPage:

@@ -100,10 +100,10 @@ class PageSource(Component):
     def own_page_due_at(self, start: bytes, earliest: float, may_lead: bool) -> float:
         """Return when this node should request its own page from `start`, if its throttle allows it at `earliest`.
 
-        It goes as soon as the page exists. Otherwise it waits for the joining nodes to request that page or, with
-        `may_lead`, the one before. They wait for nobody.
+        It goes as soon as the page has been built for a joining node, whose throttle then sets the pace. Otherwise it
+        waits for those nodes to request that page or, with `may_lead`, the one before. They wait for nobody.
         """
-        if self._shared.has_page(start):
+        if self._shared.has_page(start) and any([end is None or start < end for end, _ in self._joiners.values()]):
             return 0.0
         for end, wait_until in self._joiners.values():
             if end is not None and (end < start if may_lead else end <= start):

@@ -32,6 +32,7 @@ class _Scan:
 
     __slots__ = (
         "answers",
+        "asked_first",
         "attempt",
         "began",
         "is_long",
@@ -55,6 +56,7 @@ class _Scan:
         self.reads_own = False
         self.others_at: float | None = None
         """When a quorum replied, if that was before the local acceptor did."""
+        self.asked_first: Sequence[int] = ()
         self.wake = 0.0
         self.attempt = 0
         """How many times all nodes have been asked."""
@@ -88,6 +90,7 @@ class Scanner(Component):
         self.counters["scan_pages"] += 1
         if scan.is_long and self._fastest is not None and (quorum := self._fastest.choose()):
             scan.wake = self._fastest.late_at()
+            scan.asked_first = quorum
             self._ask(scan, quorum)
         else:
             self._ask_all(scan)
@@ -96,7 +99,9 @@ class Scanner(Component):
         context = self._context
         scan.wake = context.now + context.timeout(context.timing.resend_s, scan.attempt)
         scan.attempt += 1
-        self._ask(scan, context.placement.map.ids)
+        # A node that is only late is still reading its page. It is asked again at the next attempt.
+        spared, scan.asked_first = scan.asked_first, ()
+        self._ask(scan, [node for node in context.placement.map.ids if node not in spared])
 
     def _ask(self, scan: _Scan, nodes: Sequence[int]) -> None:
         context = self._context
