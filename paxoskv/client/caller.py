@@ -12,6 +12,7 @@ import threading
 import time
 from collections import deque
 from functools import partial
+from types import BuiltinFunctionType
 from typing import Final
 
 from paxoskv.client.answers import Answered, error_of, unknown_outcome
@@ -28,6 +29,8 @@ from paxoskv.core.retry import WriteIds
 
 LONE_CALLS: Final = 8
 """A loan costs about as much as a queued call, so it takes this many in a row that no other call has overlapped."""
+_NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_SO_NOSIGPIPE: Final = 0x1022  # From macOS's <sys/socket.h>. The socket module lacks it.
 
 
 class _Bell:
@@ -57,9 +60,15 @@ class _Socket:
         self._poll = select.poll()
         self._poll.register(bell, select.POLLIN)
         own = socket.socket(fileno=os.dup(connection.transport.get_extra_info("socket").fileno()))
-        self.send, self.recv, self.shutdown, self.close = own.send, own.recv, own.shutdown, own.close
+        self._send, self.recv, self.shutdown, self.close = own.send, own.recv, own.shutdown, own.close
         own.setblocking(False)
+        if sys.platform == "darwin":
+            own.setsockopt(socket.SOL_SOCKET, _SO_NOSIGPIPE, 1)
         self._poll.register(own, select.POLLIN)
+
+    def send(self, data: bytes) -> int:
+        """Write without raising SIGPIPE, since the loop may have shut the socket down."""
+        return self._send(data, _NO_SIGNAL)
 
     def wait(self, seconds: float) -> object:
         """Return a true value when there is input or the loan has ended, and a false one after `seconds`."""
@@ -119,8 +128,9 @@ class Caller(KeyOperations):
                 self._lone_calls = 0
         if self._lone_calls < LONE_CALLS or paused_s > TERM_S:
             return None
-        if native_thread_starter() is not None or not hasattr(select, "poll"):
-            return None  # A greenlet must not block its thread.
+        # A greenlet must not block its thread, and a monkey-patched `poll` works only on the thread that created it.
+        if native_thread_starter() is not None or not isinstance(getattr(select, "poll", None), BuiltinFunctionType):
+            return None
         return self.thread.run(self._lend())
 
     async def _lend(self) -> Loan[_Socket]:

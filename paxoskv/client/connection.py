@@ -285,13 +285,18 @@ class Connection(ReceivingProtocol):
             self._has_given_up = True
 
     def flush(self) -> None:
-        """Send the queued requests, except those that expired while this process was busy or suspended."""
+        """Send the queued requests, unless the node is stopping or they expired while this process was busy."""
         self._flushing = False
         requests = self._requests
         if requests and self._transport is not None and not self._transport.is_closing():
             self._requests = []
             self._requests_bytes = 0
             waited_s = self.loop.time() - self._waiting_since
+            if self.leaving:
+                # The node's notice may have been unread when these were queued, and it may be gone by now.
+                self._fail_unsent(requests, b"the node is stopping")
+                self._leave()
+                return
             if waited_s > PAUSE_S:
                 requests = self._without_expired(requests, waited_s)
             if requests:
@@ -301,10 +306,13 @@ class Connection(ReceivingProtocol):
         """Fail the expired requests as UNSENT and return the rest."""
         waited_ms = waited_s * 1000
         reason = b"this process had no time to send it for %.3g s" % waited_s
-        for request in requests:
-            if request.timeout_ms <= waited_ms and (callback := self.in_flight.pop(request.id, None)) is not None:
-                callback(UNSENT, reason, 0)
+        self._fail_unsent([request for request in requests if request.timeout_ms <= waited_ms], reason)
         return [request for request in requests if request.timeout_ms > waited_ms]
+
+    def _fail_unsent(self, requests: list[wire.Request], reason: bytes) -> None:
+        for request in requests:
+            if (callback := self.in_flight.pop(request.id, None)) is not None:
+                callback(UNSENT, reason, 0)
 
     async def status(self) -> dict[str, Any]:
         """Fetch the node's status."""

@@ -59,7 +59,7 @@ class FirstAttempt(Struct, eq=False):
             self.promote().on_first_reply(reply)
             return
         self.outcome = reply
-        waiter = self.waiter
+        waiter, self.waiter = self.waiter, None  # It may refer to this attempt, which would keep both in memory.
         if waiter is not None and not waiter.done():
             waiter.set_result(reply)
         self._make_room()
@@ -87,12 +87,14 @@ class FirstAttempt(Struct, eq=False):
         """Give the waiter a `Call`, which takes over this copy and its place in the key window."""
         call = self.outcome = new_call(self.router, self.connection.loop, self.operands, self.timeout)
         call.adopt(self.link, self.connection, self.identifier, self.retry, self.sent_at)
-        if self.waiter is not None and not self.waiter.done():
-            self.waiter.set_result(call)
+        waiter, self.waiter = self.waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(call)
         return call
 
     def abandon(self) -> None:
         """Free what the attempt holds, because its caller has stopped waiting. This may be repeated."""
+        self.waiter = None
         if isinstance(self.outcome, Call):
             self.outcome.abandon()
         elif self.connection.in_flight.get(self.identifier) is self:

@@ -2,10 +2,12 @@
 
 import concurrent.futures
 import contextlib
+import gc
 import itertools
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -24,6 +26,7 @@ import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
 from paxoskv.client import caller, loan
+from paxoskv.client.first_attempt import FirstAttempt
 from paxoskv.client.hedging import Hedging
 from paxoskv.core.cluster.placement import home_index
 from paxoskv.tools.local import launcher
@@ -422,7 +425,12 @@ with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv:
 
 
 @pytest.mark.parametrize(
-    "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
+    "patch",
+    [
+        "from gevent import monkey; monkey.patch_all()",
+        "from gevent import monkey; monkey.patch_all(thread=False)",
+        "import eventlet; eventlet.monkey_patch()",
+    ],
 )
 def test_a_greenlet_never_borrows_because_it_would_block_the_others(variables, key, patch):
     command = [sys.executable, "-W", "ignore", "-c", patch + GREEN, variables["PAXOSKV_ENDPOINTS"], key.decode()]
@@ -508,3 +516,42 @@ def test_writes_without_ids_go_through_the_loop(plain, key, steady):
         current = borrow(kv, key)
         assert [kv.incr(key).value for _ in range(20)] == list(range(1, 21))
         assert current.has_ended
+
+
+def test_a_queued_call_frees_its_reply_without_the_garbage_collector(plain, key):
+    gc.collect()
+    gc.disable()
+    try:
+        with plain.connect(retry_writes=False) as kv:
+            for _ in range(50):
+                kv.put(key, "v")
+            assert sum(type(each) is FirstAttempt for each in gc.get_objects()) <= 1
+    finally:
+        gc.enable()
+
+
+def test_a_write_is_not_sent_to_a_node_that_left_during_the_loan(tmp_path, steady):
+    with running_cluster(tmp_path) as cluster:
+        kv = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S, retry_writes=False, prefer=0)
+        with kv:
+            current = borrow(kv, b"n")
+            lent = current._lent[kv._client._router.pick_sound(b"n", False)]
+            cluster.signal(1, signal.SIGTERM)
+            assert lent.channel.wait(WAIT_S), "the node announces its stop"
+            cluster.kill(1)
+            time.sleep(2 * loan.PAUSE_S)  # Only a connection that has been idle is read before a write.
+            assert kv.incr("n").value == 1
+
+
+def test_a_write_to_a_connection_that_the_loop_has_shut_down_raises_no_sigpipe(plain, key, steady):
+    signals = []
+    former = signal.signal(signal.SIGPIPE, lambda *_: signals.append(True))
+    try:
+        with plain.connect() as kv:
+            channel = borrow(kv, key)._lent[kv._client._router.pick_sound(key, False)].channel
+            channel.shutdown(socket.SHUT_RDWR)
+            with pytest.raises(BrokenPipeError):
+                channel.send(b"x")
+    finally:
+        signal.signal(signal.SIGPIPE, former)
+    assert not signals
