@@ -72,7 +72,8 @@ class Cleanup:
         if self.sweep is not None:
             self.scheduler.tick()
             if is_leader:
-                self.sweep.tick(now, self._machine.expiry_seen, self.scheduler.is_behind)
+                machine = self._machine
+                self.sweep.tick(now, machine.expiry_seen, self.scheduler.is_behind, machine.records.estimated_count)
             self._purge.tick(self._election.term)
 
     @property

@@ -27,7 +27,7 @@ def pass_durations(cpu_share, findings, pages=20, expiring=False):
         began = now = sweep.deadline()
         while sweep.counters["sweeps"] == number:
             now = sweep.deadline()
-            sweep.tick(now, False, False)
+            sweep.tick(now, False, False, 512 * pages)
         durations.append(now - began)
     return durations
 
@@ -46,7 +46,12 @@ def test_the_pass_after_one_with_many_findings_is_exempt_from_the_budget():
 
 
 def test_a_slowed_sweep_finds_expiring_keys_before_the_timer_wheel_needs_them():
-    assert max(pass_durations(1.0, {}, 2000, True)) < 600 < min(pass_durations(1.0, {}, 2000, False))
+    assert max(pass_durations(1.0, {}, 2000, True)) < 600
+
+
+def test_only_a_finished_pass_shows_that_no_key_expires():
+    first, second = pass_durations(1.0, {}, 2000, False)
+    assert first < 600 < second
 
 
 def test_a_small_store_with_expiring_keys_is_still_swept_slowly():

@@ -40,7 +40,7 @@ def test_only_an_uncached_key_spares_a_replica(cluster):
     for peers in ([3], [2, 3]):
         get, found = start_read(cluster, KEYS[1])
         assert found == peers
-        cluster.exchange(*ABC)
+        cluster.run_among(ABC, 0.05)
         assert cluster.result(get).value == b"old"
 
 

@@ -18,7 +18,7 @@ _BUSY_S: Final = 0.01
 _BUSY_KEYS: Final = 32
 # Pause after a page without findings while the budget is spent, unless this pass or the last has found _BUSY_KEYS.
 _YIELD_S: Final = 0.75
-# If keys expire, a slowed pass still ends within this time, since the timer wheel reaches only ten minutes ahead.
+# If keys may expire, a slowed pass still ends within this time, since the timer wheel reaches only ten minutes ahead.
 _EXPIRING_PASS_S: Final = 480.0
 # Pause between passes, with and without findings.
 _PASS_S: Final = 1.0
@@ -59,12 +59,17 @@ class Sweep:
         self._found = self._found_before = 0
         """Number of keys to remove that this pass has found, and that the last one found."""
         self._page_count = self._page_count_before = 0
-        self._is_expiring = self._was_expiring = False
-        """Whether this pass, and the last one, has seen a key with an expiry."""
+        self._is_expiring, self._was_expiring = False, True
+        """Whether this pass, and the last one, has seen a key with an expiry. The first pass must assume so."""
+        self._slow_s = _YIELD_S
         self._now = 0.0
 
-    def tick(self, now: float, with_memory: bool, is_behind: bool) -> None:
-        """Request the next page if it is due and the consumer is not behind. `with_memory` includes unsaved keys."""
+    def tick(self, now: float, expiry_seen: bool, is_behind: bool, key_count: int) -> None:
+        """Request the next page if it is due and the consumer is not behind.
+
+        `expiry_seen`: a key has been given an expiry since the start, so unsaved keys are included.
+        `key_count` estimates the size of the store.
+        """
         self._now = now
         if now < self._wake:
             return
@@ -78,7 +83,8 @@ class Sweep:
             if self._number == number:
                 self._schedule_next(self._inspect(keys, blobs), following)
 
-        if with_memory:
+        self._slow_s = self._slow_pause(expiry_seen, key_count)
+        if expiry_seen:
             self._pages.page(self._start, None, found, now, _PAGE_KEYS)
         else:
             self._pages.saved(self._start, found, _PAGE_KEYS)
@@ -89,7 +95,7 @@ class Sweep:
         self._found += findings.keys
         pause = _BUSY_S if findings.keys >= _BUSY_KEYS else _PAGE_S
         if self._budget.is_spent and not findings.keys and max(self._found, self._found_before) < _BUSY_KEYS:
-            pause = self._slow_pause()
+            pause = self._slow_s
         if following is None:
             self.counters["sweeps"] += 1
             pause = _PASS_S if self._found or self._is_expiring else _IDLE_S
@@ -99,12 +105,11 @@ class Sweep:
         self._start = following or b""
         self._wake = self._now + pause * self._pace
 
-    def _slow_pause(self) -> float:
-        if not (self._is_expiring or self._was_expiring):
+    def _slow_pause(self, expiry_seen: bool, key_count: int) -> float:
+        if not (expiry_seen or self._is_expiring or self._was_expiring):
             return _YIELD_S
-        if not self._page_count_before:
-            return _PAGE_S  # The size of the store is not known yet.
-        return min(max(_EXPIRING_PASS_S / self._page_count_before, _PAGE_S), _YIELD_S)
+        pages = max(self._page_count_before, self._page_count, key_count // _PAGE_KEYS, 1)
+        return min(max(_EXPIRING_PASS_S / pages, _PAGE_S), _YIELD_S)
 
     def deadline(self) -> float:
         """Return when the next tick is due."""

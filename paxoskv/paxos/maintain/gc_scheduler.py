@@ -144,7 +144,8 @@ class GcScheduler(Component):
             records = [record for key in keys if (record := self._resident.get(key)) is not None]
             self._offer({record.key: record.accepted for record in records if is_tombstone(record.register)})
         self._promises.tick()
-        self._sweep.tick(now, self._acceptor.store.expiry_seen, self._expiry.is_behind or self._tombstone_gc.is_behind)
+        is_behind = self._expiry.is_behind or self._tombstone_gc.is_behind
+        self._sweep.tick(now, self._acceptor.store.expiry_seen, is_behind, self._acceptor.records.estimated_count)
 
     def deadline(self) -> float:
         """Return when the next tick is needed."""

@@ -185,6 +185,7 @@ class Reader(Component):
         """Reads of expired keys that are backing off."""
         self._fastest: dict[ReplicaSet, FastestQuorum] = {}
         self._just_loaded: tuple[bytes, ...] = ()
+        self._loaded_at = float("-inf")
         self._fetches: dict[int, KeyRead] = {}
         self.fetch_items: dict[int, list[Fetch]] = {}
         self.counters = dict.fromkeys(
@@ -250,7 +251,6 @@ class Reader(Component):
             self.pending = {}
             for (group, local), pending in everything.items():
                 self._send(group, local, pending)
-            self._just_loaded = ()
         if self.fetch_items:
             for node, items in self.fetch_items.items():
                 for part in split_by_size(items, _fetch_size, self._context.capacity.message_bytes):
@@ -265,7 +265,8 @@ class Reader(Component):
         self.counters["reads"] += len(batch.keys)
         message = Reads(batch.number, batch.keys, context.epoch)
         # If this node has just loaded most of the keys, the other replicas will have to load them too.
-        if local and self._just_loaded and 2 * len(pending.wanted.keys() & self._just_loaded) >= len(batch.keys):
+        has_loaded = local and context.now - self._loaded_at < context.timing.tick_s
+        if has_loaded and 2 * len(pending.wanted.keys() & self._just_loaded) >= len(batch.keys):
             self._spare_slow_replicas(batch)
         for node in group.nodes:
             if node != context.node and node not in batch.unasked:
@@ -299,7 +300,7 @@ class Reader(Component):
 
     def record_loads(self, keys: Iterable[bytes]) -> None:
         """Note the keys that storage has just returned."""
-        self._just_loaded = tuple(keys)
+        self._just_loaded, self._loaded_at = tuple(keys), self._context.now
 
     def loaded(self) -> None:
         """Add the local answer to batches whose records have now been loaded."""
