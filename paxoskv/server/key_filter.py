@@ -62,6 +62,6 @@ class KeyLister:
                 await asyncio.sleep(_YIELD_S)
         key_filter.listed((), True)
         self._listing = False
-        self._context.log.debug("keys listed", keys=key_filter.estimated_count, seconds=self._context.now() - started)
+        self._context.log.info("keys listed", keys=key_filter.estimated_count, seconds=self._context.now() - started)
         if key_filter.wants_image:
             await self._checkpoint()

@@ -7,7 +7,7 @@ from paxoskv.core.scan_budget import SHARE, ScanBudget
 
 
 class Pages:
-    """A store of `count` pages that answers at once."""
+    """A store of `count` pages, of one key each, that answers at once."""
 
     def __init__(self, count):
         self.count = count
@@ -27,7 +27,7 @@ def pass_durations(cpu_share, findings, pages=20, expiring=False):
         began = now = sweep.deadline()
         while sweep.counters["sweeps"] == number:
             now = sweep.deadline()
-            sweep.tick(now, False, False, 512 * pages)
+            sweep.tick(now, False, False, pages)
         durations.append(now - began)
     return durations
 

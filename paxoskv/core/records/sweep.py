@@ -59,6 +59,8 @@ class Sweep:
         self._found = self._found_before = 0
         """Number of keys to remove that this pass has found, and that the last one found."""
         self._page_count = self._page_count_before = 0
+        self._key_count = 0
+        """Number of keys that this pass has seen."""
         self._is_expiring, self._was_expiring = False, True
         """Whether this pass, and the last one, has seen a key with an expiry. The first pass must assume so."""
         self._slow_s = _YIELD_S
@@ -81,6 +83,7 @@ class Sweep:
 
         def found(keys: list[bytes], blobs: dict[bytes, bytes], following: bytes | None) -> None:
             if self._number == number:
+                self._key_count += len(keys)
                 self._schedule_next(self._inspect(keys, blobs), following)
 
         self._slow_s = self._slow_pause(expiry_seen, key_count)
@@ -101,6 +104,7 @@ class Sweep:
             pause = _PASS_S if self._found or self._is_expiring else _IDLE_S
             self._is_expiring, self._was_expiring = False, self._is_expiring
             self._page_count, self._page_count_before = 0, self._page_count
+            self._key_count = 0
             self._found, self._found_before = 0, self._found
         self._start = following or b""
         self._wake = self._now + pause * self._pace
@@ -108,7 +112,9 @@ class Sweep:
     def _slow_pause(self, expiry_seen: bool, key_count: int) -> float:
         if not (expiry_seen or self._is_expiring or self._was_expiring):
             return _YIELD_S
-        pages = max(self._page_count_before, self._page_count, key_count // _PAGE_KEYS, 1)
+        # A page of large records has fewer keys.
+        page_keys = self._key_count / self._page_count if self._key_count else _PAGE_KEYS
+        pages = max(self._page_count_before, self._page_count, int(key_count / page_keys), 1)
         return min(max(_EXPIRING_PASS_S / pages, _PAGE_S), _YIELD_S)
 
     def deadline(self) -> float:

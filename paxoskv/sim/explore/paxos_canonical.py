@@ -93,6 +93,7 @@ _IGNORED: Final = frozenset(
         "_load",
         "_open",
         "_own",
+        "_ownership",
         "_parked_bytes",
         "_preparing_by_key",
         "_probes",
