@@ -10,8 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from paxoskv.cli import main
+from paxoskv.core.errors import StorageError
+from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.engine import run
 from paxoskv.sim.system.branches import RARE_BRANCHES
+from paxoskv.sim.system.nodes import INJECTED_FAILURE
 from paxoskv.sim.system.scenario import Fault, draw
 from paxoskv.sim.system.seeds import SystemSimulations
 from paxoskv.sim.system.simulation import simulate
@@ -31,10 +34,17 @@ def test_a_run_passes_and_answers_calls(mode):
 
 
 @pytest.mark.extended
-def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure():
-    report = simulate(draw(1131, "raft"))
-    assert report.failure is None
-    assert report.marks["storage failed, the process ends"], "the seed no longer reaches this exit; find another"
+@pytest.mark.interpreted
+@pytest.mark.parametrize("text", [INJECTED_FAILURE, "unexpected failure"])
+def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure(monkeypatch, text):
+    async def fail_once(checkpointer):
+        monkeypatch.undo()
+        raise StorageError(text)
+
+    monkeypatch.setattr(Checkpointer, "_checkpoint", fail_once)
+    report = simulate(replace(draw(1131, "raft"), journal_bytes=1))
+    assert report.marks["storage failed, the process ends"]
+    assert (report.failure is None) == (text == INJECTED_FAILURE), report.failure
 
 
 @pytest.mark.slow
