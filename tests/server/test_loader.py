@@ -36,6 +36,7 @@ class Node:
 
 
 @pytest.mark.parametrize("count", [1, 100_000])
+@pytest.mark.interpreted
 def test_a_slow_disk_takes_little_of_the_event_loops_time(count):
     node = Node()
     node.read_s = 1.0
@@ -47,6 +48,7 @@ def test_a_slow_disk_takes_little_of_the_event_loops_time(count):
 
 
 @pytest.mark.parametrize(("count", "read_s"), [(1, 0.0035), (32, 0.0045)])
+@pytest.mark.interpreted
 def test_a_disk_that_is_just_in_time_leaves_the_event_loop_most_of_its_time(count, read_s):
     node = Node()
     node.read_s = read_s
@@ -55,6 +57,7 @@ def test_a_disk_that_is_just_in_time_leaves_the_event_loop_most_of_its_time(coun
     assert node.waited < 0.4 * 60
 
 
+@pytest.mark.interpreted
 def test_preloading_resumes_within_a_second_after_the_disk_recovers():
     node = Node()
     node.read_s = 1.0
@@ -64,6 +67,7 @@ def test_preloading_resumes_within_a_second_after_the_disk_recovers():
     assert list(node.cached) == [b"fast"]
 
 
+@pytest.mark.interpreted
 def test_one_late_read_does_not_pause_preloading():
     node = Node()
     for key in (b"a", b"b"):
