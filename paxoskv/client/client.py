@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, overload
 from paxoskv.client import bulk
 from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Data, bytes_of, seconds_of
+from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.election import Election
 from paxoskv.client.coordination.lock import Lock
 from paxoskv.client.coordination.store import Event
@@ -59,6 +60,7 @@ class Client(KeyOperations):
     ) -> None:
         self._router = Router(endpoints, prefer, discover, Credentials.resolve(tls, user, password), retry_writes)
         self._timeout = seconds_of(timeout)
+        self._background = Background()
         # The event loop and process that own the connections, set on first use.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._process = 0
@@ -115,6 +117,10 @@ class Client(KeyOperations):
             if self._process != os.getpid():
                 return  # The parent process still uses the connections.
             self._start()
+        try:
+            await self._background.close()
+        finally:
+            self._router.stop()
         await self._router.close()
 
     @overload

@@ -13,9 +13,10 @@ from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator, abort_move
-from paxoskv.sim.system.coordination import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Watcher
 from paxoskv.sim.system.expiry import Expirer
+from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers
 from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.watchers import Watcher
 from paxoskv.sim.system.world import new_client
 
 _SERVICE_S: Final = 30.0

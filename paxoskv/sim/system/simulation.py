@@ -15,13 +15,14 @@ from paxoskv.sim.system import redis_client
 from paxoskv.sim.system.branches import RARE_BRANCHES
 from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
-from paxoskv.sim.system.coordination import Lockers, Watcher
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.faults import Nemesis
+from paxoskv.sim.system.lockers import Lockers
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
 from paxoskv.sim.system.scenario import FAULTS, Fault, Scenario
+from paxoskv.sim.system.watchers import Watcher
 from paxoskv.sim.system.world import World
 from paxoskv.sim.workload import Workload
 

@@ -1,0 +1,57 @@
+"""The tasks that a client runs for its locks, leases and watches.
+
+A caller can be cancelled at any await, but its request may still take effect. Work that has to be completed or undone
+therefore runs in a task of the client, and the caller only waits for that task.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Coroutine
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+CLOSE_S: Final = 0.5
+"""How long closing the client waits for clean-up tasks."""
+
+
+class Background:
+    """Keeps the tasks from being collected, and ends them when the client closes."""
+
+    def __init__(self) -> None:
+        self.is_closing = False
+        # Dictionaries keep their order, which the simulator needs.
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._cleanups: dict[asyncio.Task[Any], None] = {}
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run open-ended work. Closing the client cancels it at once, even before its first step."""
+        task = _spawn(work, self._tasks)
+        if self.is_closing:
+            task.cancel()
+        return task
+
+    def finish(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a write or its clean-up. Closing the client waits up to `CLOSE_S` for it, and then cancels it."""
+        return _spawn(work, self._cleanups)
+
+    async def close(self) -> None:
+        """End all tasks. This does not suspend if there are none."""
+        self.is_closing = True
+        for task in self._tasks:
+            task.cancel()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLOSE_S):
+                    while pending := self._tasks | self._cleanups:  # A task may start its clean-up as it ends.
+                        await asyncio.wait(list(pending))
+        finally:
+            for task in self._cleanups:
+                task.cancel()
+
+
+def _spawn(work: Coroutine[Any, Any, T], tasks: dict[asyncio.Task[Any], None]) -> asyncio.Task[T]:
+    task = asyncio.create_task(work)
+    tasks[task] = None
+    task.add_done_callback(tasks.pop)
+    return task
