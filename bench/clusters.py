@@ -5,7 +5,7 @@ import contextlib
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from paxoskv.client.connection import Connection
 from paxoskv.core.address import Address
@@ -13,11 +13,12 @@ from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
 from paxoskv.tools.compare.scenarios.more_nodes import CLIENTS_PER_NODE
-from paxoskv.tools.compare.system import Layout, node_folders
+from paxoskv.tools.compare.system import Layout, System, node_folders
 
 MODES: Final = {"paxos": Leaderless, "raft": Raft}
 _CONNECT_S: Final = 60.0
 
+AnySystem = TypeVar("AnySystem", bound=System)
 RunScenario = Callable[[Scenario, Mode, Pace, Load], list[Measurement]]
 """Runs one trial with a workload, and returns its samples."""
 
@@ -50,7 +51,7 @@ def scenario_runner() -> Iterator[RunScenario]:
 
 
 @contextlib.contextmanager
-def running(system: Mode, nodes: int = 3) -> Iterator[Mode]:
+def running(system: AnySystem, nodes: int = 3) -> Iterator[AnySystem]:
     """Run a cluster in a temporary directory."""
     with tempfile.TemporaryDirectory() as folder:
         system.start(Layout(node_folders(Path(folder), nodes)))

@@ -105,5 +105,9 @@ class Etcd(System):
                 except (urllib.error.URLError, OSError):
                     time.sleep(0.2)
 
+    def endpoints(self, numbers: Sequence[int]) -> str:
+        """Return the nodes' client addresses, separated by commas."""
+        return ",".join(f"127.0.0.1:{self._clients[number - 1]}" for number in numbers)
+
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
-        return go_load_command("etcd", load, [f"127.0.0.1:{self._clients[number - 1]}" for number in numbers])
+        return go_load_command("etcd", load, self.endpoints(numbers).split(","))

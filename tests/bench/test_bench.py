@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import redis_door
+from bench import locks, redis_door
 
 REPOSITORY = Path(__file__).parents[2]
 BATCHES = ["1", "16", "64", "256", "1000"]
@@ -227,3 +227,44 @@ def test_the_memory_benchmark_reports_the_peak_and_the_rule_for_each_mode(tmp_pa
     run("bench.memory", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert [list(row) for row in figures.values()] == [["peak", "rule"]] * 2
+
+
+def test_a_waiter_that_retakes_a_lock_overtakes_the_others_and_hands_nothing_over() -> None:
+    def turns(*rows: tuple[int, float, float | None]) -> list[locks.Turn]:
+        return [locks.Turn(waiter=waiter, arrived=arrived, served=served) for waiter, arrived, served in rows]
+
+    fair = turns((0, 0, 1), (1, 0.1, 2), (2, 0.2, 3), (0, 1.5, 4), (1, 2.5, None))
+    greedy = turns((0, 0, 1), (1, 0.1, 4), (2, 0.2, None), (0, 1.5, 2), (0, 2.5, 3))
+    assert locks.summarize(fair, 2, 5) == (3, 0)
+    assert locks.summarize(fair, 2, 4) == (2, 0)
+    assert locks.summarize(greedy, 2, 4) == (0, 2)
+    assert locks.summarize(greedy, 2, 5) == (1, pytest.approx(4 / 3))
+    assert locks.summarize(turns((0, 0, 1), (0, 1.5, 2), (0, 2.5, 3)), 2, 5) == (2, 0), "a single waiter"
+
+
+HAS_ETCD = bool(shutil.which("etcd") and shutil.which("go") and Path("/usr/share/gocode/src/go.etcd.io").exists())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("systems", "ratios"),
+    [
+        ("raft", []),
+        pytest.param(
+            "paxos,etcd,etcd-leader",
+            ["paxos / etcd", "paxos / etcd-leader"],
+            marks=pytest.mark.skipif(not HAS_ETCD, reason="etcd or its Go client is not installed"),
+        ),
+    ],
+)
+def test_lock_hand_overs_are_measured_on_each_system(systems: str, ratios: list[str], tmp_path: Path) -> None:
+    run("bench.locks", "--quick", "--systems", systems, "--waiters", "1,3", "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert list(figures) == [*systems.split(","), *ratios]
+    for system in systems.split(","):
+        assert list(figures[system]) == ["1", "3"]
+        alone = figures[system]["1"]
+        assert list(alone) == ["hand-overs per s", "writes", "node CPU ms", "client CPU ms", "overtaken"]
+        assert min(alone["hand-overs per s"], alone["writes"], alone["node CPU ms"]) > 0
+        assert alone["overtaken"] == 0
+    assert all(figures[ratio]["1"]["ratio"] > 0 for ratio in ratios)
