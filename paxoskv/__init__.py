@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from paxoskv.client.client import Client, connect
 from paxoskv.client.coordination.election import Election
-from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.core.errors import (
@@ -88,6 +88,7 @@ __all__ = [
     "PaxosKVError",
     "PermissionDenied",
     "ProtocolError",
+    "Semaphore",
     "ShuttingDown",
     "StorageError",
     "Swapped",

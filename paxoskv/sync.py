@@ -1,6 +1,6 @@
 """The blocking client: ``paxoskv.sync.connect``, with the same names as ``paxoskv.connect``."""
 
 from paxoskv.client.blocking import BlockingClient, connect
-from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock
+from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
 
-__all__ = ["BlockingClient", "BlockingElection", "BlockingLock", "connect"]
+__all__ = ["BlockingClient", "BlockingElection", "BlockingLock", "BlockingSemaphore", "connect"]

@@ -13,7 +13,7 @@ from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
 from paxoskv.client.caller import Caller
-from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock
+from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.credentials import Tls
 from paxoskv.client.endpoints import parse_endpoints
@@ -273,6 +273,12 @@ class BlockingClient:
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> BlockingLock:
         """See `Client.lock`."""
         return BlockingLock(self._thread, self._client.lock(name, ttl, timeout=timeout))
+
+    def semaphore(
+        self, name: Data, limit: int, ttl: float = 10.0, *, timeout: float | None = None
+    ) -> BlockingSemaphore:
+        """See `Client.semaphore`."""
+        return BlockingSemaphore(self._thread, self._client.semaphore(name, limit, ttl, timeout=timeout))
 
     def election(self, name: Data, ttl: float = 10.0) -> BlockingElection:
         """See `Client.election`."""

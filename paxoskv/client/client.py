@@ -13,8 +13,9 @@ from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Data, bytes_of, seconds_of
 from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.election import Election
-from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.store import Event
+from paxoskv.client.coordination.strays import Strays
 from paxoskv.client.coordination.update import Update
 from paxoskv.client.coordination.watch import watch_events
 from paxoskv.client.credentials import Credentials, Tls
@@ -61,6 +62,7 @@ class Client(KeyOperations):
         self._router = Router(endpoints, prefer, discover, Credentials.resolve(tls, user, password), retry_writes)
         self._timeout = seconds_of(timeout)
         self._background = Background()
+        self._strays = Strays(self._background)
         # The event loop and process that own the connections, set on first use.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._process = 0
@@ -240,9 +242,14 @@ class Client(KeyOperations):
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> Lock:
         """Return a lock on the key `name`, for ``async with``. It outlives a dead holder by up to `ttl` seconds.
 
-        Acquiring it waits without limit, or raises LockTimeout after `timeout` seconds.
+        Waiters are served in order of arrival. They wait without limit, or raise LockTimeout after `timeout` seconds.
+        A timeout of 0 makes one attempt.
         """
         return Lock(self, name, ttl, timeout)
+
+    def semaphore(self, name: Data, limit: int, ttl: float = 10.0, *, timeout: float | None = None) -> Semaphore:
+        """Return a lock that up to `limit` holders can have at once. The other arguments are as in `lock`."""
+        return Semaphore(self, name, limit, ttl, timeout)
 
     def election(self, name: Data, ttl: float = 10.0) -> Election:
         """Return a candidate in the election on the key `name`. A dead leader is replaced within `ttl` seconds."""

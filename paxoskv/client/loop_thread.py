@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar
 
 from paxoskv.client import client as asynchronous
 from paxoskv.client.answers import Answered
-from paxoskv.client.coordination.lock import RENEWER_NAME
+from paxoskv.client.coordination.claim import RENEWER_NAME
 from paxoskv.client.first_attempt import FirstAttempt, Operands, Waiter, new_call
 from paxoskv.client.green import Signal, native_thread_starter
 from paxoskv.client.loan import Loan

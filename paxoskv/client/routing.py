@@ -213,6 +213,10 @@ class Router:
             return preferred
         return first_available(self._topology.order(key), avoid, is_read)
 
+    def pick_replica(self, key: bytes, avoid: Container[Link]) -> Link | None:
+        """Return the first usable link outside `avoid`, in the order that all clients have for the key."""
+        return next((link for link in self._topology.order(key) if link.usable and link not in avoid), None)
+
     def check_reachable(self) -> None:
         """Raise if waiting for a connection is pointless: the cluster was rebuilt, or refuses the login."""
         self._check_login()

@@ -23,6 +23,7 @@ from paxoskv.server.admin.restore_calls import RestoreCalls
 from paxoskv.server.admin.storage_calls import StorageCalls
 from paxoskv.server.admin.user_calls import UserCalls
 from paxoskv.server.auth.user_store import UserStore
+from paxoskv.server.clients.lock_waiters import LockWaiters
 from paxoskv.server.clients.port import Clients
 from paxoskv.server.clients.watches import Watches
 from paxoskv.server.config import ClusterConfig, Options
@@ -69,6 +70,7 @@ class Node:
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
         self.watches = Watches(context, self.driver, self.dispatcher.calls)
+        self.lock_waiters = LockWaiters(context, self.cluster, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
@@ -215,6 +217,7 @@ class Node:
             "keys": max(storage.record_count - own_records, engine["cached_keys"]),
             "clients": self.clients.count,
             "watches": self.watches.count,
+            "lock_waiters": self.lock_waiters.count,
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
             **engine,

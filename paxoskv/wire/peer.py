@@ -1,8 +1,8 @@
 """The peer protocol, common to both engines.
 
 A connection carries messages in one direction. The dialing node sends ``[PEER_HELLO, newest_version, oldest_version,
-*PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``. Every later frame is a `Frame` or a
-`Heartbeat`. Versions before 10 had no negotiation and are refused.
+*PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``. Every later frame is a `Frame`, a
+`Heartbeat` or a message of `lock_queue`. Versions before 10 had no negotiation and are refused.
 """
 
 from collections.abc import Callable
@@ -18,6 +18,7 @@ from paxoskv.core.message import Fields, Number
 from paxoskv.wire import framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
+from paxoskv.wire.lock_queue import Ask, Place
 from paxoskv.wire.vitals import Vitals
 
 MessageT = TypeVar("MessageT")
@@ -30,6 +31,7 @@ PEER_HELLO: Final = 16
 FRAME: Final = 17
 HEARTBEAT: Final = 18
 PROBE: Final = 19
+# 20 and 21 are in `lock_queue`.
 GOODBYE: Final = 5
 
 _HEADER_BYTES: Final = 128
@@ -152,7 +154,8 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     clock: ClockReport | None = None
 
 
-_DECODER: Final[msgspec.msgpack.Decoder[Frame | Heartbeat]] = msgspec.msgpack.Decoder(Frame | Heartbeat)
+Body = Frame | Heartbeat | Ask | Place
+_DECODER: Final[msgspec.msgpack.Decoder[Body]] = msgspec.msgpack.Decoder(Body)
 
 
 def pack_hello(hello: PeerHello) -> bytes:
@@ -195,7 +198,7 @@ def pack_frames(header: Header, encoded: list[bytes], frame_bytes_max: int) -> l
     return frames
 
 
-def parse_frame(body: bytes) -> Frame | Heartbeat:
+def parse_frame(body: bytes) -> Body:
     """Decode a frame that follows the handshake. Raises ProtocolError."""
     try:
         return _DECODER.decode(body)

@@ -41,13 +41,21 @@ class Background:
         for task in self._tasks:
             task.cancel()
         try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CLOSE_S):
-                    while pending := self._tasks | self._cleanups:  # A task may start its clean-up as it ends.
-                        await asyncio.wait(list(pending))
+            await _wait_until_empty(self._tasks, self._cleanups)  # A task may start its clean-up as it ends.
         finally:
             for task in self._cleanups:
                 task.cancel()
+
+    async def wait_for_cleanups(self) -> None:
+        """Wait up to `CLOSE_S` for the clean-up tasks."""
+        await _wait_until_empty(self._cleanups)
+
+
+async def _wait_until_empty(*groups: dict[asyncio.Task[Any], None]) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(CLOSE_S):
+            while pending := [task for group in groups for task in group]:
+                await asyncio.wait(pending)
 
 
 def _spawn(work: Coroutine[Any, Any, T], tasks: dict[asyncio.Task[Any], None]) -> asyncio.Task[T]:

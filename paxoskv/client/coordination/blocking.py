@@ -1,14 +1,30 @@
-"""Locks and elections of the blocking client. Its background thread renews them."""
+"""Locks, semaphores and elections of the blocking client. Its background thread renews them."""
 
 import contextlib
-from collections.abc import Generator
+from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
+from typing import Any, Self, TypeVar
 
 from paxoskv.client.arguments import Data
 from paxoskv.client.coordination.election import Election
-from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.loop_thread import LoopThread
-from paxoskv.core.errors import ClientClosed, PaxosKVError
+from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
+
+T = TypeVar("T")
+
+
+def _run_or_abandon(thread: LoopThread, call: Coroutine[Any, Any, T], abandon: Callable[[], object]) -> T:
+    """Run a call. An interrupt may come before it has begun or after it has ended, when cancelling it does nothing."""
+    try:
+        return thread.run(call)
+    except PaxosKVError:
+        raise
+    except BaseException:
+        thread.post(abandon)
+        with contextlib.suppress(PaxosKVError):
+            thread.run(thread.client._background.wait_for_cleanups())  # The process may be about to exit.
+        raise
 
 
 class BlockingLock:
@@ -26,6 +42,11 @@ class BlockingLock:
         return self._lock.token
 
     @property
+    def slot(self) -> int:
+        """See `Lock.slot`."""
+        return self._lock.slot
+
+    @property
     def held(self) -> bool:
         """See `Lock.held`."""
         return self._lock.held
@@ -33,13 +54,7 @@ class BlockingLock:
     def acquire(self) -> int:
         """See `Lock.acquire`."""
         self._is_released = False
-        try:
-            return self._thread.run(self._lock.acquire())
-        except PaxosKVError:
-            raise
-        except BaseException:
-            self.release()  # The interrupt may have come just after the lock was taken.
-            raise
+        return _run_or_abandon(self._thread, self._lock.acquire(), self._lock._abandon)
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """See `Lock.wait_lost`."""
@@ -49,10 +64,14 @@ class BlockingLock:
         """See `Lock.release`."""
         self._is_released = True
         with contextlib.suppress(ClientClosed):
-            return self._thread.run(self._lock.release())
+            return _run_or_abandon(self._thread, self._lock.release(), self._lock._abandon)
         return self.held
 
-    def __enter__(self) -> "BlockingLock":
+    def lost_error(self) -> LockLost:
+        """See `Lock.lost_error`."""
+        return self._lock.lost_error()
+
+    def __enter__(self) -> Self:
         self.acquire()
         return self
 
@@ -61,6 +80,14 @@ class BlockingLock:
     ) -> None:
         if not self._is_released and not self.release() and kind is None:
             raise self._lock.lost_error()
+
+
+class BlockingSemaphore(BlockingLock):
+    """See `paxoskv.Semaphore`."""
+
+    def __init__(self, thread: LoopThread, semaphore: Semaphore) -> None:
+        super().__init__(thread, semaphore)
+        self.limit = semaphore.limit
 
 
 class BlockingElection:
@@ -78,11 +105,12 @@ class BlockingElection:
 
     def campaign(self, value: Data = b"", *, timeout: float | None = None) -> BlockingLock:
         """See `Election.campaign`."""
-        return BlockingLock(self._thread, self._thread.run(self._election.campaign(value, timeout=timeout)))
+        campaign = self._election.campaign(value, timeout=timeout)
+        return BlockingLock(self._thread, _run_or_abandon(self._thread, campaign, self._election._abandon))
 
     def resign(self) -> None:
         """See `Election.resign`."""
-        self._thread.run(self._election.resign())
+        _run_or_abandon(self._thread, self._election.resign(), self._election._abandon)
 
     def leader(self) -> bytes | None:
         """See `Election.leader`."""

@@ -1,18 +1,19 @@
 """Leader election: a lock whose holder publishes a value."""
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator
 
 from paxoskv.client.arguments import Data, bytes_of
-from paxoskv.client.coordination.lock import Lock, label_of
-from paxoskv.client.coordination.store import Store
+from paxoskv.client.coordination.claim import LockStore, label_of
+from paxoskv.client.coordination.lock import Lock
 from paxoskv.core.errors import BadRequest, LockTimeout
 
 
 class Election:
     """One candidate or observer, from `Client.election`."""
 
-    def __init__(self, store: Store, name: Data, ttl: float) -> None:
+    def __init__(self, store: LockStore, name: Data, ttl: float) -> None:
         self.name = bytes_of(name, "key")
         self._store = store
         self._ttl = ttl
@@ -41,9 +42,13 @@ class Election:
 
     async def resign(self) -> None:
         """End this candidate's term or campaign, if it has one."""
+        if (removal := self._abandon()) is not None:
+            await asyncio.wait([removal])
+
+    def _abandon(self) -> asyncio.Task[bool] | None:
+        """Start to resign, without suspending."""
         term, self._term = self._term, None
-        if term is not None:
-            await term.release()
+        return None if term is None else term._abandon()
 
     async def leader(self) -> bytes | None:
         """Return the leader's value, or None if there is no leader."""

@@ -1,64 +1,58 @@
-"""A lock is a key with a TTL, whose value identifies one acquisition.
-
-Every write is conditional on the key's version, so a delayed one can neither shorten a later lease nor release another
-holder's lock. After an unknown outcome, the next write's failure shows whose value the key has.
-"""
+"""Locks and semaphores as an application sees them. Each acquisition is a `claim.Claim`."""
 
 import asyncio
-import contextlib
 import math
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
-from paxoskv.client.coordination.store import Store, is_transient
-from paxoskv.core.errors import BadRequest, ConditionFailed, LockLost, LockTimeout, PaxosKVError
-from paxoskv.wire.net.machine import current_machine
+from paxoskv.client.coordination.claim import Claim, LockStore
+from paxoskv.client.routing import CLOSED
+from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
 
-RENEWER_NAME: Final = "paxoskv lock renewal"
+LIMIT_MAX: Final = 1024
 
-# Fractions of the TTL. The part that the holder does not use allows for clock differences between nodes.
-_RENEW_AFTER: Final = 1 / 3
-_USABLE: Final = 0.9
 _TTL_S_MIN: Final = 0.1
-_RETRY_S: Final = 0.05
-_CALL_S_MAX: Final = 2.0
+# Taking a free lock takes time too. A timeout of 0 asks for one attempt, and gets enough for a failover.
+_WAIT_S_MIN: Final = 0.1
+_ATTEMPT_S: Final = 1.0
+# A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
+_CLEANUP_S: Final = 0.1
 
 
-def label_of(value: bytes) -> bytes:
-    """Return the holder's label from the value of a lock's key."""
-    return value.partition(b" ")[2]
+class _TimedOutUnavailable(LockTimeout, Unavailable):
+    """The timeout ended while the lock's key could not be written."""
+
+
+class _TimedOutNotReached(LockTimeout, NotReached):
+    """The timeout ended while no node could be reached."""
 
 
 class Lock:
     """A self-renewing lock, from `Client.lock`. It is not reentrant, and each task needs its own.
 
-    If the lock is lost inside ``async with``, the block is cancelled and raises LockLost.
+    If the lock is lost inside ``async with``, the block is cancelled and raises LockLost. Any call may be cancelled.
     """
 
-    def __init__(self, store: Store, name: Data, ttl: float, timeout: float | None, label: bytes = b"") -> None:
+    _noun = "lock"
+
+    def __init__(self, store: LockStore, name: Data, ttl: float, timeout: float | None, label: bytes = b"") -> None:
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
-            raise BadRequest(f"a lock's ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
+            raise BadRequest(f"a {self._noun}'s ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
         if timeout is not None and not (isinstance(timeout, int | float) and timeout >= 0):
-            raise BadRequest(f"a lock's timeout is None or a number of seconds from 0 up, not {timeout!r}")
+            raise BadRequest(f"a {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
         self.name = bytes_of(name, "key")
         self.token = 0
-        """The fencing token of the latest acquisition. It exceeds those of all earlier holders."""
+        """The fencing token of the latest acquisition. It exceeds those of all earlier holders of the same slot."""
+        self.slot = 0
+        """The slot of the latest acquisition, from 0 to the limit minus one. A lock has only slot 0."""
         self._store = store
+        self._keys = [self.name]
         self._ttl = ttl
-        self._call_s = min(ttl * _RENEW_AFTER, _CALL_S_MAX)
         self._timeout = math.inf if timeout is None else timeout
         self._label = label
-        self._value = b""
-        """The value of this acquisition, or empty while the object is not in use."""
-        self._version = 0
-        self._valid_until = 0.0
-        self._machine = current_machine()
-        self._renewer: asyncio.Task[None] | None = None
-        self._waiting: asyncio.Timeout | None = None
-        """Ends the wait of an `acquire` in progress."""
-        self._transition = asyncio.Lock()
-        """Keeps `acquire` and `release` from overlapping."""
+        self._claim: Claim | None = None
+        """The latest acquisition. The object is in use until that has ended."""
         self._block: asyncio.Task[Any] | None = None
         """The task that is inside ``async with``."""
         self._cancelled_block = False
@@ -66,146 +60,90 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lease is still valid by this process's clock. This turns false at once after a long pause."""
-        has_stopped = self._renewer is not None and self._renewer.done()
-        return self._machine.monotonic() < self._valid_until and not has_stopped
+        return self._claim is not None and bool(self._claim.token) and self._claim.held
+
+    @property
+    def _is_in_use(self) -> bool:
+        return self._claim is not None and not self._claim.is_ended
 
     async def acquire(self) -> int:
         """Wait for the lock and return its fencing token. Raises LockTimeout at the timeout, or on `release`."""
-        if self._value or self._transition.locked():
-            raise BadRequest("this lock object is already in use; release it first, or call lock() again for another")
-        async with self._transition:
-            self._value = b"%032x %s" % (self._machine.rng.getrandbits(128), self._label)
-            self._version = 0
-            try:
-                await self._contend_until_released()
-            except BaseException:
-                await self._release()  # An interrupted write may have taken the lock.
-                raise
-            self.token = self._version
-            self._renewer = asyncio.create_task(self._renew(), name=RENEWER_NAME)
-            return self.token
-
-    async def _contend_until_released(self) -> None:
-        waiting = self._waiting = asyncio.timeout(None)
+        if self._is_in_use:
+            noun = self._noun
+            raise BadRequest(f"this {noun} object is already in use; release it first, or call {noun}() for another")
+        self._store._start()
+        claim = self._claim = Claim(self._store, self._keys, self._ttl, self._label)
         try:
-            async with waiting:
-                await self._contend(self._machine.monotonic() + self._timeout)
-        except TimeoutError:
-            if waiting.expired():
-                raise LockTimeout(f"the wait for lock {self._shown} was given up") from None
+            await self._wait_for(claim)
+        except asyncio.CancelledError:
+            await asyncio.wait([claim.end()], timeout=_CLEANUP_S)
             raise
-        finally:
-            self._waiting = None
+        except Exception:
+            claim.end()
+            raise
+        claim.hold(self._cancel_block)
+        self.token, self.slot = claim.token, self._keys.index(claim.key)
+        return self.token
 
-    async def _contend(self, deadline: float) -> None:
-        while not self.held:
-            try:
-                await self._write()
-            except ConditionFailed:
-                self._version = 0
-                await self._wait_until_free(deadline)
-            except PaxosKVError as error:
-                if not is_transient(error) or self._machine.monotonic() >= deadline:
-                    raise
-                await asyncio.sleep(_RETRY_S)
+    async def _wait_for(self, claim: Claim) -> None:
+        contending = claim.contend(waits=self._timeout > 0)
+        seconds = max(self._timeout, _WAIT_S_MIN) if self._timeout else _ATTEMPT_S
+        await asyncio.wait([contending], timeout=None if seconds == math.inf else seconds)
+        is_taken = contending.done() and not contending.cancelled() and contending.result()
+        if self._store._background.is_closing:
+            raise ClientClosed(CLOSED)
+        if claim.is_ended:
+            raise LockTimeout(f"the wait for {self._shown} was given up")
+        if not is_taken:
+            raise self._timeout_error(claim, seconds) from claim.error
 
-    async def _wait_until_free(self, deadline: float) -> None:
-        # A new watch each time: an open one could skip a whole acquisition, and so never report the key as free again.
-        try:
-            async with (
-                asyncio.timeout(None if deadline == math.inf else deadline - self._machine.monotonic()),
-                contextlib.aclosing(self._store.watch(self.name)) as events,
-            ):
-                async for event in events:
-                    if event.value in (None, self._value):
-                        return
-        except TimeoutError:
-            raise LockTimeout(f"lock {self._shown} is still taken after {self._timeout:g} s") from None
-
-    async def _write(self) -> None:
-        """Start or extend the lease. Raises ConditionFailed if the key has another holder or was removed."""
-        while True:
-            sent_at = self._machine.monotonic()
-            try:
-                self._version = await self._store.put(
-                    self.name, self._value, ttl=self._ttl, if_version=self._version, timeout=self._call_s
-                )
-            except ConditionFailed as conflict:
-                if conflict.value != self._value:
-                    raise
-                self._version = conflict.version
-            else:
-                # Once the holder may have seen the lease end, it stays ended.
-                if self._renewer is None or self.held:
-                    self._valid_until = sent_at + _USABLE * self._ttl
-                return
-
-    async def _renew(self) -> None:
-        while self.held:
-            due_in_s = self._valid_until - (_USABLE - _RENEW_AFTER) * self._ttl - self._machine.monotonic()
-            try:
-                async with asyncio.timeout(self._valid_until - self._machine.monotonic()):
-                    await asyncio.sleep(max(due_in_s, min(_RETRY_S, self._call_s / 4)))
-                    if self.held:
-                        await self._write()
-            except TimeoutError:
-                break
-            except PaxosKVError as error:
-                if not is_transient(error):
-                    break
-        self._valid_until = 0.0
-        if self._block is not None:
-            self._cancelled_block = self._block.cancel()
+    def _timeout_error(self, claim: Claim, seconds: float) -> LockTimeout:
+        failed = f"{self._shown} was not acquired within {seconds:g} s"
+        if not any([link.connection for link in self._store._router.links]):
+            return _TimedOutNotReached(f"{failed}: {self._store._router.unreachable(seconds)}")
+        if claim.error is None and claim.has_met_others:
+            return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s")
+        return _TimedOutUnavailable(f"{failed}: {claim.error or 'no majority of its replicas has answered'}")
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until the lock is lost or released. Return False if it is still held after `timeout` seconds."""
-        if self._renewer is not None:
-            await asyncio.wait([self._renewer], timeout=timeout)
+        if self._claim is not None:
+            await self._claim.wait_ended(timeout)
         return not self.held
 
     async def release(self) -> bool:
-        """Give up the lock, and return whether it was held until now. If no node answers, the TTL frees it."""
-        if self._waiting is not None and not self._waiting.expired():
-            self._waiting.reschedule(0)
-        async with self._transition:
-            return await self._release()
+        """Give up the lock or the wait for it, and return whether it was held until now.
 
-    async def _release(self) -> bool:
-        was_held, self._valid_until = self.held, 0.0
-        value, self._value = self._value, b""
-        renewer, self._renewer = self._renewer, None
-        if renewer is not None:
-            renewer.cancel()
-        if not value:
+        If this is cancelled or no node answers, the client goes on trying until it closes. Then the TTL frees the lock.
+        """
+        was_held, removal = self.held, self._abandon()
+        if removal is None:
             return False
-        try:
-            version = self._version
-            if not version:
-                current, version = await self._store.get(self.name, timeout=self._call_s)
-                if current != value:
-                    return False
-            return await self._delete(value, version) and was_held
-        except PaxosKVError:
-            return was_held
+        await asyncio.wait([removal])
+        return was_held and (removal.cancelled() or removal.result())
 
-    async def _delete(self, value: bytes, version: int) -> bool:
-        while True:
-            try:
-                return await self._store.delete(self.name, if_version=version, timeout=self._call_s)
-            except ConditionFailed as conflict:
-                if conflict.value != value:
-                    return False
-                version = conflict.version
+    def _abandon(self) -> asyncio.Task[bool] | None:
+        """Start to release, without suspending."""
+        return None if self._claim is None or self._claim.is_ended else self._claim.end()
 
     def lost_error(self) -> LockLost:
-        """Return the error that ends a block whose lock was lost."""
-        return LockLost(f"lock {self._shown} was lost: it could not be renewed in time, or its key was changed")
+        """Return the error that ends a block whose lock was lost. It names the reason, and has it as its cause."""
+        claim = self._claim
+        reason = (claim and claim.loss) or "it could not be renewed in time, or its key was changed"
+        cause = None if claim is None else claim.error
+        error = LockLost(f"{self._shown} was lost: {reason}" + ("" if cause is None else f": {cause}"))
+        error.__cause__ = cause
+        return error
 
     @property
     def _shown(self) -> str:
-        return repr(self.name.decode(errors="backslashreplace"))
+        return f"{self._noun} {self.name.decode(errors='backslashreplace')!r}"
 
-    async def __aenter__(self) -> "Lock":
+    def _cancel_block(self) -> None:
+        if self._block is not None:
+            self._cancelled_block = self._block.cancel()
+
+    async def __aenter__(self) -> Self:
         await self.acquire()
         self._block, self._cancelled_block = asyncio.current_task(), False
         return self
@@ -216,6 +154,21 @@ class Lock:
         block, self._block = self._block, None
         # As in `asyncio.timeout`, a cancellation from elsewhere takes precedence.
         is_own_cancel = self._cancelled_block and block is not None and not block.uncancel()
-        is_lost = bool(self._value) and not await self.release()
+        is_lost = self._is_in_use and not await self.release()
         if is_lost and (kind is None or (is_own_cancel and kind is asyncio.CancelledError)):
-            raise self.lost_error() from None
+            raise self.lost_error()
+
+
+class Semaphore(Lock):
+    """One of `limit` locks, from `Client.semaphore`. Slot 0 is the key `name`, and slot 1 the key ``name#1``."""
+
+    _noun = "semaphore"
+
+    def __init__(self, store: LockStore, name: Data, limit: int, ttl: float, timeout: float | None) -> None:
+        super().__init__(store, name, ttl, timeout)
+        if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
+            raise BadRequest(f"a semaphore's limit is a whole number from 1 to {LIMIT_MAX:,}, not {limit!r}")
+        if not self.name:
+            raise BadRequest("a semaphore's name cannot be empty")
+        self.limit = limit
+        self._keys += [b"%s#%d" % (self.name, slot) for slot in range(1, limit)]

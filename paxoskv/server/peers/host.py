@@ -3,6 +3,7 @@
 from typing import Any, Protocol
 
 from paxoskv.wire import peer
+from paxoskv.wire.lock_queue import Ask, Place
 
 
 class PeerHost(Protocol):
@@ -43,6 +44,9 @@ class PeerHost(Protocol):
 
     def on_heartbeat(self, hello: peer.PeerHello, heartbeat: peer.Heartbeat) -> None:
         """A heartbeat arrived. Raises ProtocolError if it shows that the peer is incompatible."""
+
+    def on_queue_message(self, node: int, message: Ask | Place) -> None:
+        """A message about a lock's queue arrived."""
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Engine messages arrived."""

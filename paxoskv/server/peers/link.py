@@ -164,8 +164,8 @@ class PeerLink:
                 connection.written_bytes += len(frame)
                 transport.write(frame)
 
-    def send_heartbeat(self, frame: bytes) -> None:
-        """Send a heartbeat, unless it would have to queue."""
+    def send_if_writable(self, frame: bytes) -> None:
+        """Send a frame that its sender repeats, such as a heartbeat, unless it would have to queue."""
         if self.is_writable and self._connection is not None and not self._connection.transport.is_closing():
             self._connection.transport.write(frame)
 

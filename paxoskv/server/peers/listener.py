@@ -152,7 +152,10 @@ class PeerConnection(asyncio.Protocol):
             raise ProtocolError(f"node {hello.node} has restarted since it opened this connection")
         frame = peer.parse_frame(body)
         if not isinstance(frame, peer.Frame):
-            self._host.on_heartbeat(hello, frame)
+            if isinstance(frame, peer.Heartbeat):
+                self._host.on_heartbeat(hello, frame)
+            else:
+                self._host.on_queue_message(hello.node, frame)
             return
         header = frame.header
         if header != self._valid_header:

@@ -25,6 +25,7 @@ from paxoskv.server.peers.listener import PeerListener
 from paxoskv.server.peers.registry import PeerRegistry
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
+from paxoskv.wire.lock_queue import Ask, Place
 
 _COMMITS: Final = "peer_commits"
 _STORE_COMMITS_S: Final = 10.0
@@ -50,6 +51,7 @@ class Peers:
         self._on_map_change = on_map_change
         self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
         self.reservations = Reservations(context.id, self.send_heartbeats)
+        self.queue_listener: Callable[[int, Ask | Place], None] = lambda node, message: None
         self.heartbeats: dict[int, peer.Heartbeat] = {}
         """Each peer's latest heartbeat."""
         self.newest_file_epoch = config.epoch
@@ -154,7 +156,7 @@ class Peers:
                 reserved_keys=self.reservations.announced_keys(),
                 cluster_map=b"" if node in members else self._hello.cluster_map,
             )
-            link.send_heartbeat(framing.pack(heartbeat))
+            link.send_if_writable(framing.pack(heartbeat))
 
     def _enable_features(self) -> None:
         self._cluster.enable_common_features([link.capabilities for link in self.member_links().values() if link.up])
@@ -334,6 +336,10 @@ class Peers:
         self._context.clocks.record_heartbeat(node, heartbeat.wall_ms, heartbeat.clock)
         if self.registry.record_heartbeat(node, heartbeat.commits, heartbeat.votes, heartbeat.founder):
             self._context.spawn(self._storage.remember(lambda membership: membership.with_voter(node)))
+
+    def on_queue_message(self, node: int, message: Ask | Place) -> None:
+        """Pass on a message about a lock's queue."""
+        self.queue_listener(node, message)
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Queue a peer's messages for the engine."""

@@ -1,0 +1,287 @@
+"""One acquisition of a lock or of a semaphore's slot, from the wait to the release (docs/internals/locks.md).
+
+A lock is a key with a TTL, whose value identifies one claim. Every write is conditional on the key's version, so a
+delayed one can neither shorten a later lease nor release another holder's lock. After an unknown outcome, the next
+write's failure shows whose value the key has.
+
+All work runs in tasks of the client. `end` does not suspend, so no cancellation can come between a claim and its
+clean-up.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
+
+from paxoskv.client.coordination.background import Background
+from paxoskv.client.coordination.store import Store, is_transient
+from paxoskv.client.coordination.strays import Strays, delete_own
+from paxoskv.client.coordination.turn import Turn
+from paxoskv.client.coordination.vacancy import find_vacancy
+from paxoskv.client.routing import Router
+from paxoskv.core.errors import ConditionFailed, PaxosKVError
+from paxoskv.wire.lock_queue import FIRST_ASKS_S
+from paxoskv.wire.net.machine import current_machine
+
+RENEWER_NAME: Final = "paxoskv lock renewal"
+
+# Fractions of the TTL. The part that the holder does not use allows for clock differences between nodes.
+_RENEW_AFTER: Final = 1 / 3
+_USABLE: Final = 0.9
+_RETRY_S: Final = 0.05
+_CALL_S_MAX: Final = 2.0
+# A watch waits silently through an outage. A write fails, and so lets the next waiter try from its own node.
+_SEARCH_S_MAX: Final = 5.0
+# A shorter hold needs no watch.
+_WATCH_AFTER_S: Final = 0.02
+
+
+class LockStore(Store, Protocol):
+    """Implemented by `paxoskv.Client`."""
+
+    _router: Router
+    _background: Background
+    _strays: Strays
+
+    def _start(self) -> asyncio.AbstractEventLoop: ...
+
+
+def label_of(value: bytes) -> bytes:
+    """Return the holder's label from the value of a lock's key."""
+    return value.partition(b" ")[2]
+
+
+class Claim:
+    """Takes one of `keys`, and keeps it until `end`."""
+
+    def __init__(self, store: LockStore, keys: Sequence[bytes], ttl: float, label: bytes) -> None:
+        self.key = keys[0]
+        """The key that was written last."""
+        self.token = 0
+        self.error: PaxosKVError | None = None
+        """The failure of the latest write, unless that got an answer."""
+        self.loss = ""
+        """Why the claim was lost, if that is known."""
+        self.is_ended = False
+        self._has_seen_holder = False
+        self._store = store
+        self._background = store._background
+        self._keys = keys
+        self._ttl = ttl
+        self._call_s = min(ttl * _RENEW_AFTER, _CALL_S_MAX)
+        self._machine = current_machine()
+        self._value = b"%032x %s" % (self._machine.rng.getrandbits(128), label)
+        self._version = 0
+        """The last version at which `key` had this claim's value, or 0."""
+        self._valid_until = 0.0
+        self._in_doubt: dict[bytes, None] = {}
+        """The keys that may get this claim's value at any time, or may have kept it."""
+        self._turn: Turn | None = None
+        self._taking: asyncio.Task[bool] | None = None
+        self._renewer: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[Any] | asyncio.TimerHandle] = []
+        self._removal: asyncio.Task[bool] | None = None
+
+    @property
+    def held(self) -> bool:
+        """Whether the lease is still valid by this process's clock."""
+        has_stopped = self._renewer is not None and self._renewer.done()
+        return self._machine.monotonic() < self._valid_until and not has_stopped
+
+    @property
+    def has_met_others(self) -> bool:
+        """Whether a holder or an earlier waiter was seen."""
+        return self._has_seen_holder or (self._turn is not None and self._turn.was_behind)
+
+    # Waiting.
+
+    def contend(self, waits: bool) -> asyncio.Task[bool]:
+        """Start taking a key. Without `waits`, skip the queue, and end with False if all keys are taken."""
+        if waits:
+            self._turn = Turn(self._store._router, self._background, self._keys[0])
+        task = self._background.start(self._contend(waits))
+        self._tasks.append(task)
+        return task
+
+    async def _contend(self, waits: bool) -> bool:
+        is_lock = len(self._keys) == 1
+        key = self.key if is_lock else None
+        try:
+            while not self.held:
+                if self._turn is not None:
+                    await self._turn.wait()
+                if key is None:
+                    if (key := await self._search(waits)) is None:
+                        return False
+                    continue  # An earlier waiter may have returned meanwhile.
+                if await self._take(key):
+                    continue
+                if self.error is not None:
+                    await asyncio.sleep(_RETRY_S)
+                elif is_lock and not waits:
+                    return False
+                key = key if is_lock and self.error is not None else None
+        except asyncio.CancelledError:
+            self.end()  # The client may be closing.
+            raise
+        return True
+
+    async def _search(self, waits: bool) -> bytes | None:
+        keys = self._machine.rng.sample(self._keys, len(self._keys))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_SEARCH_S_MAX):
+                return await find_vacancy(self._store, keys, self._value, waits, self._record_answer)
+        return keys[0]
+
+    def _record_answer(self) -> None:
+        self._has_seen_holder, self.error = True, None
+        if self._turn is not None:
+            self._turn.steps_aside = False
+
+    async def _take(self, key: bytes) -> bool:
+        """Try to write a key. The write outlives this call, so that the clean-up can follow it and not overtake it."""
+        if key != self.key:
+            self._abandon_key()
+            self.key = key
+        self._taking = self._background.finish(self._try_write())
+        is_taken = await asyncio.shield(self._taking)
+        if self.error is not None and not is_transient(self.error):
+            raise self.error
+        return is_taken
+
+    async def _try_write(self) -> bool:
+        try:
+            await self._write()
+        except ConditionFailed:
+            self._version = 0
+            self._record_answer()
+        except PaxosKVError as error:
+            self.error = error
+            if not error.definite:
+                self._in_doubt[self.key] = None
+            if self._turn is not None:
+                self._turn.steps_aside = True
+        else:
+            return True
+        return False
+
+    async def _write(self) -> None:
+        """Start or extend the lease. Raises ConditionFailed if the key has another holder or was removed."""
+        while not self.is_ended:
+            sent_at = self._machine.monotonic()
+            try:
+                self._version = await self._store.put(
+                    self.key, self._value, ttl=self._ttl, if_version=self._version, timeout=self._call_s
+                )
+            except ConditionFailed as conflict:
+                if conflict.value != self._value:
+                    raise
+                self._version = conflict.version
+            else:
+                self.error = None
+                # Once the holder may have seen the lease end, it stays ended.
+                if not self.is_ended and (self._renewer is None or self.held):
+                    self._valid_until = sent_at + _USABLE * self._ttl
+                return
+
+    # Holding.
+
+    def hold(self, on_lost: Callable[[], None]) -> None:
+        """Start renewing the key that `contend` has taken."""
+        loop = asyncio.get_running_loop()
+        self.token = self._version
+        # Not a background task: if the client closes, the holder keeps its lease until the next renewal fails.
+        self._renewer = asyncio.create_task(self._renew(on_lost), name=RENEWER_NAME)
+        self._tasks += [self._renewer, loop.call_later(_WATCH_AFTER_S, self._start_watch, on_lost)]
+        self._hand_over_strays(except_for=self.key)
+        if self._turn is not None:
+            # If a lock is released soon, leaving the queue then tells the next waiter, which needs no watch.
+            self._tasks.append(loop.call_later(FIRST_ASKS_S if len(self._keys) == 1 else 0, self._turn.leave))
+
+    async def _renew(self, on_lost: Callable[[], None]) -> None:
+        loss = "it could not be renewed in time"
+        while self.held:
+            due_in_s = self._valid_until - (_USABLE - _RENEW_AFTER) * self._ttl - self._machine.monotonic()
+            try:
+                async with asyncio.timeout(self._valid_until - self._machine.monotonic()):
+                    await asyncio.sleep(max(due_in_s, min(_RETRY_S, self._call_s / 4)))
+                    if self.held:
+                        await self._write()
+            except TimeoutError:
+                break
+            except ConditionFailed as conflict:
+                self.error, loss = None, _change_of(conflict.value)
+                break
+            except PaxosKVError as error:
+                self.error = error
+                if not is_transient(error):
+                    loss = "it could not be renewed"
+                    break
+        self._lose(loss, on_lost)
+
+    def _start_watch(self, on_lost: Callable[[], None]) -> None:
+        self._tasks.append(self._background.start(self._watch(on_lost)))
+
+    async def _watch(self, on_lost: Callable[[], None]) -> None:
+        # The watch starts after the key was written, so every event is at least as new as that write.
+        with contextlib.suppress(PaxosKVError):  # The next renewal reports the cause.
+            async with contextlib.aclosing(self._store.watch(self.key)) as events:
+                async for event in events:
+                    if event.value != self._value and self.held:
+                        self.error = None
+                        self._lose(_change_of(event.value), on_lost)
+
+    def _lose(self, loss: str, on_lost: Callable[[], None]) -> None:
+        """End the lease. The key stays until `end`, since the holder may still be at work."""
+        self.loss = loss
+        self._stop()
+        on_lost()
+
+    async def wait_ended(self, timeout: float | None) -> None:
+        """Wait until the key is no longer renewed."""
+        if self._renewer is not None:
+            await asyncio.wait([self._renewer], timeout=timeout)
+
+    # Ending.
+
+    def end(self) -> asyncio.Task[bool]:
+        """Stop waiting or holding, and start the clean-up. Its result is False if the key had another value."""
+        if self._removal is None:
+            self.is_ended = True
+            # The delete goes first, so that the next waiter's write queues behind it.
+            self._removal = self._background.finish(self._remove())
+            self._stop()
+        return self._removal
+
+    def _stop(self) -> None:
+        self._valid_until = 0.0
+        for task in self._tasks:
+            task.cancel()
+        self._tasks.clear()
+        if self._turn is not None:
+            self._turn.leave()
+
+    async def _remove(self) -> bool:
+        try:
+            if self._taking is not None and not self._taking.done():
+                await asyncio.wait([self._taking])
+            if self._version:
+                return await delete_own(self._store, self.key, self._value, self._version, self._call_s)
+        except PaxosKVError:
+            self._in_doubt[self.key] = None
+        finally:
+            self._hand_over_strays()
+        return True
+
+    def _abandon_key(self) -> None:
+        if self._version:
+            self._in_doubt[self.key], self._version = None, 0
+
+    def _hand_over_strays(self, except_for: bytes = b"") -> None:
+        for key in [key for key in self._in_doubt if key != except_for]:
+            del self._in_doubt[key]
+            self._store._strays.add(self._store, key, self._value, self._ttl)
+
+
+def _change_of(value: bytes | None) -> str:
+    return "its key was deleted or has expired" if value is None else "its key was overwritten"

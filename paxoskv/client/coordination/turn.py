@@ -1,0 +1,127 @@
+"""A waiter's place in the queue of a lock (docs/internals/locks.md).
+
+The queue decides only who tries next. Where there is none, the waiter counts as first and competes with the rest.
+"""
+
+import asyncio
+import contextlib
+from typing import Final
+
+from paxoskv.client.coordination.background import CLOSE_S, Background
+from paxoskv.client.coordination.store import is_transient
+from paxoskv.client.hedging import READ
+from paxoskv.client.link import Link
+from paxoskv.client.routing import Router
+from paxoskv.core import features
+from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
+from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, Ask, Place
+from paxoskv.wire.net.machine import current_machine
+
+# A node that has been silent for this long after a request gets competition from the next. Both ask the same keeper.
+_SILENCE_S: Final = 0.05
+
+
+class Turn:
+    """Joins the queue at once, and stays in it until `leave`."""
+
+    def __init__(self, router: Router, background: Background, name: bytes) -> None:
+        self.was_behind = False
+        """Whether other waiters have been ahead."""
+        self.steps_aside = False
+        """While set, a first waiter stops asking, so that the next one gets its turn too."""
+        self._router = router
+        self._background = background
+        self._name = name
+        self._id = current_machine().rng.randbytes(16)
+        self._serial = self._ticket = 0
+        self._is_first = asyncio.Event()
+        self._link: Link | None = None
+        """The node that was asked last."""
+        self._task = background.start(self._keep_place())
+
+    async def wait(self) -> None:
+        """Wait until this waiter is first."""
+        await self._is_first.wait()
+
+    def leave(self) -> None:
+        """Give up the place. This may be repeated."""
+        self._task.cancel()
+        link, self._link = self._link, None
+        if link is not None:
+            self._background.finish(self._announce_leaving(link))
+
+    async def _announce_leaving(self, link: Link) -> None:
+        with contextlib.suppress(PaxosKVError, TimeoutError):  # The queue then drops the waiter a little later.
+            async with asyncio.timeout(CLOSE_S):
+                if not link.usable:
+                    link = self._pick([link]) or link
+                await link.call(QUEUE_CALL, self._request(leaves=True), Place, fails_over=True)
+
+    async def _keep_place(self) -> None:
+        while True:
+            place = await self._ask_any()
+            self._ticket = self._ticket if place is None else place.ticket
+            if place is not None and not place.is_first:
+                self.was_behind = True
+                self._is_first.clear()
+                continue
+            self._is_first.set()
+            await asyncio.sleep(FIRST_ASKS_S)
+            while self.steps_aside:  # noqa: ASYNC110 (the interval is that of the requests)
+                await asyncio.sleep(FIRST_ASKS_S)
+
+    async def _ask_any(self) -> Place | None:
+        """Return this waiter's place, or None if there is no queue to wait in. Waits through outages."""
+        router = self._router
+        tried: list[Link] = []
+        while True:
+            try:
+                router.check_open()
+                if (link := self._pick(tried)) is None:
+                    router.check_reachable()
+                    tried.clear()
+                    await router.back_off(FIRST_ASKS_S)
+                    continue
+                tried.append(link)
+                return await self._ask(link) if _has_queues(link) else None
+            except PaxosKVError as error:
+                # If the error is permanent, the write to the lock's key reports it.
+                if isinstance(error, Overloaded) or not is_transient(error):
+                    return None
+
+    def _pick(self, tried: list[Link]) -> Link | None:
+        return self._router.pick_replica(self._name, tried)
+
+    async def _ask(self, link: Link) -> Place:
+        link.check(self._name, None, None)
+        self._link, self._router.has_sent = link, True
+        connection, loop = link.connection, asyncio.get_running_loop()
+        assert connection is not None
+        sent_at, request = loop.time(), self._request(leaves=False)
+        limit = asyncio.timeout(2 * POLL_S)
+
+        def check_silence() -> None:
+            if connection.heard_at < sent_at and self._pick([link]) is not None and not limit.expired():
+                link.suspect(connection)
+                limit.reschedule(0)
+
+        delay_s = max(_SILENCE_S, 2 * self._router.hedging.delays_s[READ])
+        timer = None if request.waits else loop.call_later(delay_s, check_silence)
+        try:
+            async with limit:
+                return await link.call(QUEUE_CALL, request, Place, fails_over=True)
+        except TimeoutError:
+            raise NotReached(f"{link.address}: no answer from the lock's queue") from None
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _request(self, leaves: bool) -> Ask:
+        self._serial += 1
+        waits = self.was_behind and not self._is_first.is_set()
+        return Ask(self._name, self._id, self._serial, self._ticket, waits, leaves)
+
+
+def _has_queues(link: Link) -> bool:
+    hello = None if link.connection is None else link.connection.hello
+    return hello is not None and features.LOCK_QUEUES in hello.capabilities

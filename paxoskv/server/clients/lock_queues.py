@@ -1,0 +1,93 @@
+"""The queues that this node keeps for locks, without I/O (docs/internals/locks.md).
+
+A queue only tells one waiter that it may try for the lock. Exclusion rests on the lock's key, so a queue can be lost,
+duplicated or wrong at no cost but order and time. It is therefore kept in memory, and waiters have to keep asking.
+"""
+
+import bisect
+from collections.abc import Callable
+from dataclasses import dataclass
+from operator import attrgetter
+from typing import Final
+
+from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, Ask, Place
+
+WAITERS_MAX: Final = 100_000
+GRACE_S: Final = 0.5
+"""A waiter is dropped when its next request is this late. It regains its place by asking again."""
+
+_ORDER: Final = attrgetter("ticket", "id")
+
+
+@dataclass(slots=True)
+class _Waiter:
+    id: bytes
+    ticket: int
+    serial: int = 0
+    via: int = 0
+    """The node to which the waiter's client is connected."""
+    expires_at: float = 0.0
+
+
+class LockQueues:
+    """`send` delivers a place to the node with this id, which may be this node."""
+
+    def __init__(self, send: Callable[[int, Place], None]) -> None:
+        self._send = send
+        self._queues: dict[bytes, list[_Waiter]] = {}
+        self._waiters: dict[tuple[bytes, bytes], _Waiter] = {}
+
+    def __len__(self) -> int:
+        """Return the number of waiters."""
+        return len(self._waiters)
+
+    def on_ask(self, via: int, ask: Ask, now: float, wall_ms: int) -> None:
+        """Add, refresh or remove a waiter, and answer it unless it leaves."""
+        waiter = self._waiters.get((ask.name, ask.waiter))
+        if waiter is not None and ask.serial < waiter.serial:
+            self._send(via, Place(ask.waiter, ask.serial, waiter.ticket, is_first=False))
+        elif ask.leaves:
+            if waiter is not None:
+                self._remove(ask.name, [waiter], now)
+        elif waiter is None and len(self) >= WAITERS_MAX:
+            self._send(via, Place(ask.waiter, ask.serial, ask.ticket, is_first=True))  # It competes without a place.
+        else:
+            waiter = waiter or self._add(ask, wall_ms)
+            waiter.serial, waiter.via = ask.serial, via
+            waiter.expires_at = now + POLL_S + GRACE_S
+            self._tell(ask.name, waiter, now)
+
+    def tick(self, now: float) -> None:
+        """Drop the waiters that have stopped asking."""
+        for name, queue in list(self._queues.items()):
+            was_first_silent = queue[0].expires_at <= now
+            if silent := [waiter for waiter in queue if waiter.expires_at <= now]:
+                self._remove(name, silent, now)
+            if was_first_silent:
+                # The same failure may have silenced many. Finding them together keeps their delays from adding up.
+                for waiter in queue[1:]:
+                    self._tell(name, waiter, now, is_roll_call=True)
+
+    def _add(self, ask: Ask, wall_ms: int) -> _Waiter:
+        queue = self._queues.setdefault(ask.name, [])
+        waiter = _Waiter(ask.waiter, ask.ticket or max(1000 * wall_ms, queue[-1].ticket + 1 if queue else 1))
+        self._waiters[ask.name, ask.waiter] = waiter
+        bisect.insort(queue, waiter, key=_ORDER)
+        return waiter
+
+    def _remove(self, name: bytes, waiters: list[_Waiter], now: float) -> None:
+        queue = self._queues[name]
+        first = queue[0]
+        for waiter in waiters:
+            del self._waiters[name, waiter.id]
+            del queue[bisect.bisect_left(queue, _ORDER(waiter), key=_ORDER)]
+        if not queue:
+            del self._queues[name]
+        elif queue[0] is not first:
+            self._tell(name, queue[0], now)
+
+    def _tell(self, name: bytes, waiter: _Waiter, now: float, is_roll_call: bool = False) -> None:
+        is_first = self._queues[name][0] is waiter
+        if is_first or is_roll_call:
+            waiter.expires_at = min(waiter.expires_at, now + FIRST_ASKS_S * is_first + GRACE_S)
+        self._send(waiter.via, Place(waiter.id, waiter.serial, waiter.ticket, is_first, is_roll_call))

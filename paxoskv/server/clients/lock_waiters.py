@@ -1,0 +1,133 @@
+"""Serves the lock queue call: passes each waiter's requests to the node that keeps its queue (docs/internals/locks.md).
+
+That node, the keeper, is the first responsive replica of the lock's key, in the order in which clients try them. A
+request therefore needs a second hop only if the client cannot reach the keeper itself.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxoskv.core import errors, features
+from paxoskv.core.cluster.placement import Placement, home_index
+from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.clients.lock_queues import LockQueues
+from paxoskv.server.context import NodeContext
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.peers.peers import Peers
+from paxoskv.wire import framing
+from paxoskv.wire.lock_queue import POLL_S, QUEUE_CALL, Ask, Place
+
+_TICK_S: Final = 0.1
+# A keeper that takes longer to answer is passed over, until it answers or the failure detector has had time to notice.
+_ANSWER_S: Final = 0.15
+_PASSED_OVER_S: Final = 3.0
+
+
+class LockWaiters:
+    """Connects the clients' calls and the peers' messages to the queues."""
+
+    def __init__(self, context: NodeContext, cluster: ClusterState, peers: Peers, calls: CallTable) -> None:
+        self._context = context
+        self._cluster = cluster
+        self._peers = peers
+        self._queues = LockQueues(self._send)
+        self._placement = Placement(context.cluster_map)
+        self._listeners: dict[tuple[bytes, int], Callable[[Place], None]] = {}
+        """The requests in progress, by waiter and serial."""
+        self._passed_over_until: dict[int, float] = {}
+        self._is_ticking = False
+        peers.queue_listener = self._receive
+        calls.register(QUEUE_CALL, Ask, self._ask, Access.USER)
+
+    @property
+    def count(self) -> int:
+        """The number of waiters in the queues that this node keeps."""
+        return len(self._queues)
+
+    async def _ask(self, caller: Caller, ask: Ask) -> Place:
+        self._check(caller, ask)
+        if ask.leaves:
+            self._send(self._keeper_of(ask.name), ask)
+            return Place(ask.waiter, ask.serial, ask.ticket, is_first=False)
+        while (place := await self._poll(keeper := self._keeper_of(ask.name), ask)) is None:
+            self._passed_over_until[keeper] = self._context.now() + _PASSED_OVER_S
+        return place
+
+    def _check(self, caller: Caller, ask: Ask) -> None:
+        if len(ask.name) > (limit := self._context.config.limits.key_bytes_max):
+            raise errors.BadRequest(f"a lock's name has at most {limit} bytes")
+        if not (caller.may_read(ask.name) and caller.may_write(ask.name)):
+            raise errors.PermissionDenied("a lock needs the read and write rights for its key")
+        if (ask.waiter, ask.serial) in self._listeners:
+            raise errors.BadRequest("this request is already in progress")
+
+    async def _poll(self, keeper: int, ask: Ask) -> Place | None:
+        """Return the waiter's place, or None if the keeper does not answer."""
+        latest: Place | None = None
+        news: asyncio.Future[None] = self._context.loop.create_future()
+
+        def on_place(place: Place) -> None:
+            nonlocal latest
+            latest = place
+            if (place.is_first or place.is_roll_call or not ask.waits) and not news.done():
+                news.set_result(None)
+
+        self._listeners[ask.waiter, ask.serial] = on_place
+        try:
+            self._send(keeper, ask)
+            if latest is None:
+                await asyncio.wait([news], timeout=_ANSWER_S)
+            if latest is not None and not news.done():
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S - _ANSWER_S):
+                        await news
+        except asyncio.CancelledError:
+            self._send(keeper, replace(ask, leaves=True))  # The client has given up, or its connection has ended.
+            raise
+        finally:
+            del self._listeners[ask.waiter, ask.serial]
+        return latest
+
+    def _keeper_of(self, name: bytes) -> int:
+        context = self._context
+        if self._placement.map is not context.cluster_map:
+            self._placement = Placement(context.cluster_map)
+        replicas = self._placement.replicas(name).new
+        home = home_index(name, len(replicas))
+        for node in replicas[home:] + replicas[:home]:
+            if node == context.id or self._is_responsive(node):
+                return node
+        return context.id
+
+    def _is_responsive(self, node: int) -> bool:
+        link = self._peers.links.get(node)
+        is_passed_over = self._context.now() < self._passed_over_until.get(node, 0.0)
+        return link is not None and link.up and not is_passed_over and features.LOCK_QUEUES in self._cluster.features
+
+    def _send(self, node: int, message: Ask | Place) -> None:
+        if node == self._context.id:
+            self._receive(node, message)
+        elif (link := self._peers.links.get(node)) is not None:
+            link.send_if_writable(framing.pack(message))
+
+    def _receive(self, node: int, message: Ask | Place) -> None:
+        context = self._context
+        self._passed_over_until.pop(node, None)
+        if isinstance(message, Place):
+            if (listener := self._listeners.get((message.waiter, message.serial))) is not None:
+                listener(message)
+        elif not context.stopped:
+            self._queues.on_ask(node, message, context.now(), context.wall_ms())
+            if self._queues and not self._is_ticking:
+                self._is_ticking = True
+                context.spawn(self._tick())
+
+    async def _tick(self) -> None:
+        while self._queues:
+            await asyncio.sleep(_TICK_S)
+            self._queues.tick(self._context.now())
+        self._is_ticking = False

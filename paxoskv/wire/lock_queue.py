@@ -1,0 +1,42 @@
+"""The messages of lock queues (docs/internals/locks.md), between a client and its node and between nodes."""
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from paxoskv.core.message import Key, Number
+from paxoskv.wire.handshake import Extensible
+
+QUEUE_CALL: Final = "lock-queue"
+
+FIRST_ASKS_S: Final = 0.2
+"""How often the first waiter of a queue shows that it is alive."""
+POLL_S: Final = 2.0
+"""How long a node holds the request of any other waiter."""
+
+_Waiter = Annotated[bytes, Meta(min_length=16, max_length=16)]
+
+
+class Ask(Extensible, frozen=True, tag=20):
+    """Takes, keeps or leaves a place in the queue of a lock."""
+
+    name: Key
+    waiter: _Waiter
+    serial: Number
+    """Counts the waiter's requests, so that a late one changes nothing."""
+    ticket: Annotated[int, Meta(ge=0, lt=2**62)]
+    """From the waiter's last `Place`, or 0."""
+    waits: bool = False
+    """Hold the reply for up to `POLL_S`, until the waiter is first."""
+    leaves: bool = False
+
+
+class Place(Extensible, frozen=True, tag=21):
+    """The reply to an `Ask`. A queue's node sends it again when the waiter should ask anew."""
+
+    waiter: _Waiter
+    serial: Number
+    ticket: Number
+    """The time of arrival, in microseconds of cluster time. It orders the waiters, also on another node."""
+    is_first: bool
+    is_roll_call: bool = False
