@@ -1,22 +1,31 @@
 """`paxoskv lock`: runs a command while holding a lock."""
 
+import asyncio
+import contextlib
 import os
+import signal
+import sys
+import time
+from collections.abc import Iterator
 from typing import Any, Final
 
 import click
 
 import paxoskv
 from paxoskv.cli import Number
-from paxoskv.cli.data import DURATION, connection_options
+from paxoskv.cli.data import DURATION, connection_options, escaped
 from paxoskv.cli.ending import run_until_sigterm
-from paxoskv.cli.process_group import run_in_group
+from paxoskv.cli.job import CannotRun, Job, exit_code_of, handle_signals
+from paxoskv.cli.keeper import ENDING_SIGNALS, USER_SIGNALS
+from paxoskv.cli.streams import say
+from paxoskv.core.errors import BadRequest, LockLost, PaxosKVError, Unavailable
 
 # A holder gives up a tenth of the TTL before the key expires. The command gets half of that to exit.
 _GRACE_SHARE: Final = 0.05
-# Exit codes as in a shell.
-_NOT_EXECUTABLE: Final = 126
-_NOT_FOUND: Final = 127
-_SIGNALLED: Final = 128
+# A shorter --wait would not leave the time to connect to a healthy cluster.
+_CONNECT_S_MIN: Final = 1.0
+_NOTICE_AFTER_S: Final = 1.0
+_EXTEND_S_MIN: Final = 0.005
 
 
 @click.command(short_help="Run a command while holding a lock.")
@@ -34,35 +43,89 @@ _SIGNALLED: Final = 128
     "--wait",
     type=Number(min=0),
     metavar="SECONDS",
-    help="Give up if the lock stays taken this long.  [default: no limit]",
+    help="Give up after this long, including the time to connect. 0 tries once.  [default: no limit]",
 )
 @connection_options
 def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, **options: Any) -> None:
     """Wait for the lock NAME, run COMMAND, release the lock, and exit with the command's code.
 
-    The command finds its fencing token in PAXOSKV_LOCK_TOKEN. If the lock is lost, it gets SIGTERM, and SIGKILL a
-    twentieth of the TTL later, and the exit code is 4. If --wait ends first, nothing runs and the code is 3.
+    The command finds its fencing token in PAXOSKV_LOCK_TOKEN. If the lock is lost, the command and its descendants get
+    SIGTERM, and SIGKILL a twentieth of the TTL later. They are also stopped if paxoskv is signalled or killed. SIGUSR1
+    and SIGUSR2 are only passed on to the command. After a normal exit, its background processes keep running.
+
+    \b
+    Exit codes, besides the command's own:
+        3    the lock was not acquired, and nothing ran
+        4    the lock was lost after the command had started
+        126  the command could not be run
+        127  the command was not found
 
     \b
     Examples:
         paxoskv lock locks/migrate -- ./manage.py migrate
         paxoskv lock locks/report --wait 0 -- ./report.sh
     """
-
-    async def main() -> int:
-        async with (
-            paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=options["timeout"]) as kv,
-            kv.lock(os.fsencode(name), ttl, timeout=wait) as held,
-        ):
-            return await _run(command, held.token, _GRACE_SHARE * ttl)
-
-    raise SystemExit(run_until_sigterm(main()))
-
-
-async def _run(command: tuple[str, ...], token: int, grace_s: float) -> int:
     try:
-        code = await run_in_group(command, os.environ | {"PAXOSKV_LOCK_TOKEN": str(token)}, grace_s)
-    except OSError as error:
-        click.echo(f"cannot run {command[0]!r}: {error.strerror}", err=True)
-        return _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-    return code if code >= 0 else _SIGNALLED - code
+        code = run_until_sigterm(_lock_and_run(os.fsencode(name), Job(command), ttl, wait, options))
+    except CannotRun as error:
+        code = error.report()
+    raise SystemExit(code)
+
+
+async def _lock_and_run(name: bytes, job: Job, ttl: float, wait: float | None, options: dict[str, Any]) -> int:
+    began = time.monotonic()
+    handle_signals(USER_SIGNALS, job.forward)
+    connect_s = min(options["timeout"], max(wait, _CONNECT_S_MIN)) if wait else options["timeout"]
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(job)  # The keeper starts now, so that the lock is not held idle meanwhile.
+        with _notice(f"waiting for a connection to {options['endpoints']}"):
+            kv = await stack.enter_async_context(
+                paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=connect_s)
+            )
+        left_s = None if wait is None else max(0.0, wait - round(time.monotonic() - began, 1))
+        held = kv.lock(name, ttl, timeout=left_s)
+        try:
+            async with contextlib.AsyncExitStack() as holding:
+                with _notice(f"waiting for lock '{escaped(name)}'"):
+                    await holding.enter_async_context(held)
+                return await _run(job, held, ttl)
+        except PaxosKVError as error:
+            # The arguments have been checked, so a BadRequest means that the endpoints now lead to another cluster.
+            if not job.has_started and (not error.definite or type(error) is BadRequest):
+                raise Unavailable(f"the command was not run: {error}") from error
+            raise
+
+
+async def _run(job: Job, held: paxoskv.Lock, ttl: float) -> int:
+    handle_signals(ENDING_SIGNALS, job.forward)
+    for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):  # A suspended holder would lose the lock.
+        signal.signal(number, signal.SIG_IGN)
+    job.expire_at(held._valid_until)
+    extending = asyncio.create_task(_pass_on_renewals(job, held, ttl))
+    try:
+        status = await job.run({"PAXOSKV_LOCK_TOKEN": str(held.token)}, _GRACE_SHARE * ttl)
+    finally:
+        extending.cancel()
+    if status is None or job.has_expired:
+        if held.held:
+            raise LockLost(f"lock '{escaped(held.name)}' was given up, because its renewal came too late")
+        raise held.lost_error()
+    return exit_code_of(status)
+
+
+async def _pass_on_renewals(job: Job, held: paxoskv.Lock, ttl: float) -> None:
+    while held.held:
+        job.expire_at(held._valid_until)
+        await asyncio.sleep(max(min(ttl / 20, (held._valid_until - time.monotonic()) / 2), _EXTEND_S_MIN))
+
+
+@contextlib.contextmanager
+def _notice(text: str) -> Iterator[None]:
+    """Tell a user at a terminal what the block is waiting for, if it takes long."""
+    timer = asyncio.get_running_loop().call_later(_NOTICE_AFTER_S, lambda: say(text, err=True))
+    if not sys.stderr.isatty():
+        timer.cancel()
+    try:
+        yield
+    finally:
+        timer.cancel()
