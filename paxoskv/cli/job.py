@@ -55,7 +55,8 @@ class Job:
             # If the keeper dies, this process inherits its descendants. It could not tell them from other children's.
             self._is_subreaper = sys.platform == "linux" and not _has_children() and keeper.set_subreaper(True)
             try:
-                self._keeper = subprocess.Popen(
+                # Not through asyncio, whose thread would compete with `Descendants.reap`.
+                self._keeper = subprocess.Popen(  # noqa: ASYNC220
                     [*_KEEPER, str(theirs.fileno())], stdin=self._stdin, pass_fds=[theirs.fileno()], process_group=0
                 )
             except OSError as error:

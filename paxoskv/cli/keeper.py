@@ -323,8 +323,10 @@ class _Keeper:
             if self._descendants.spared in statuses:
                 self._descendants.spared = 0
             if self._status is None and pid in statuses:
-                if self._descendants.spared:
-                    os.kill(watchdog.pid, signal.SIGKILL)  # The group's id may be reused from now on.
+                if self._descendants.spared:  # The group's id may be reused from now on.
+                    watchdog.kill()
+                    watchdog.wait()
+                    self._descendants.spared = 0
                 self._record_exit(statuses[pid])
             now = time.monotonic()
             if self._status is not None:

@@ -1,0 +1,326 @@
+"""`paxoskv lock`, with real processes."""
+
+import contextlib
+import json
+import os
+import select
+import shlex
+import signal
+import sys
+from subprocess import PIPE
+
+import pytest
+from harness.commands import (
+    DAEMON,
+    ESCAPING,
+    IN_GROUP,
+    IN_OTHER_GROUP,
+    IN_OTHER_SESSION,
+    PROGRAM,
+    WAIT_S,
+    Fifo,
+    paused,
+    running,
+)
+from harness.processes import started
+
+import paxoskv.sync
+from paxoskv.cli import keeper
+
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper, setsid(1) and timeout(1)"),
+]
+
+# Runs the rest of its arguments with standard input as their controlling terminal.
+ON_TERMINAL = (
+    *(sys.executable, "-S", "-c"),
+    "import os, sys; out = os.dup(1); os.login_tty(0); os.dup2(out, 1); os.execvp(sys.argv[1], sys.argv[1:])",
+)
+# `paxoskv` with a keeper that takes the paths for other systems.
+WITHOUT_LINUX = (
+    *(sys.executable, "-c"),
+    """
+import sys
+from paxoskv.cli import job, keeper, main
+script = f"import runpy, subprocess, sys; sys.platform = 'other'; runpy.run_path({keeper.__file__!r}, None, '__main__')"
+keeper._IS_LINUX = False
+job._KEEPER = (sys.executable, "-S", "-c", script)
+main()
+""",
+)
+
+
+@pytest.fixture
+def kv(cluster):
+    with paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
+        yield client
+
+
+@pytest.fixture
+def name(request):
+    return request.node.name
+
+
+@pytest.fixture
+def fifo(tmp_path):
+    with contextlib.closing(Fifo(tmp_path / "fifo")) as opened:
+        yield opened
+
+
+@pytest.fixture
+def terminal():
+    """The keyboard and screen of a terminal, and the descriptor for a program."""
+    primary, secondary = os.openpty()
+    with open(primary, "r+b", buffering=0) as user, open(secondary, "rb") as device:
+        yield user, device
+
+
+def finish(cluster, *arguments, **options):
+    with running(cluster, "lock", *arguments, stdout=PIPE, stderr=PIPE, **options) as process:
+        output, errors = process.communicate(timeout=WAIT_S)
+    return process.returncode, output, errors
+
+
+def read_until(screen, text):
+    shown = b""
+    while text not in shown:
+        assert select.select([screen], [], [], WAIT_S)[0], shown
+        shown += screen.read(1000)
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [(["sh", "-c", "exit 7"], 7), (["sh", "-c", "kill -9 $$"], 137), (["no-such-program"], 127), (["/"], 126)],
+)
+def test_the_exit_code_is_the_commands_and_the_lock_is_released(cluster, kv, name, command, code):
+    found, _, errors = finish(cluster, name, "--ttl", "1h", "--wait", "0", "--", *command)
+    assert found == code
+    assert (f"cannot run {command[0]!r}" in errors) == (code in (126, 127))
+    assert kv.get(name).value is None
+
+
+def test_the_command_gets_its_token_and_the_exact_arguments_and_environment(cluster, kv, name):
+    odd = os.fsdecode(b"\xff \n" + "é".encode()) * 20_000
+    before = kv.put(name, "x")
+    kv.delete(name)
+    script = 'printf %s "$PAXOSKV_LOCK_TOKEN:$1:$ODD"'
+    command = ["--", "sh", "-c", script, "sh", odd]
+    code, output, errors = finish(cluster, name, *command, env=os.environ | {"ODD": odd}, text=False)
+    token, *rest = output.split(b":")
+    assert (code, errors, rest) == (0, b"", [os.fsencode(odd)] * 2)
+    assert int(token) > before
+
+
+def test_a_signal_ends_all_descendants_before_the_lock_is_released(cluster, kv, name, fifo):
+    slow = 'setsid sh -c \'trap "sleep 0.5; echo cleaned >&3; exit" TERM; sh -c "echo ready >&3; exec sleep 100"\' &'
+    with running(cluster, "lock", name, "--ttl", "1h", "--", *fifo.script(*ESCAPING, slow, "wait")) as holder:
+        fifo.wait_ready(len(ESCAPING) + 1)
+        holder.terminate()
+        with kv.lock(name, timeout=WAIT_S):
+            assert fifo.read_line(timeout=0) == "cleaned"
+            assert fifo.has_ended()
+        assert holder.wait(WAIT_S) == 128 + signal.SIGTERM
+
+
+def test_a_lost_lock_kills_descendants_that_ignore_sigterm(cluster, kv, name, fifo):
+    script = fifo.script("trap '' TERM;", *ESCAPING, "wait")
+    with running(cluster, "lock", name, "--ttl", "4", "--", *script, stderr=PIPE) as holder:
+        fifo.wait_ready(len(ESCAPING))
+        kv.delete(name)
+        assert holder.wait(WAIT_S) == 4
+        assert fifo.has_ended()
+        assert holder.stderr.read().startswith(f"lock-lost: lock '{name}' was lost: ")
+
+
+def test_killing_the_process_group_of_paxoskv_kills_all_descendants(cluster, name, fifo):
+    script = fifo.script("trap '' TERM;", *ESCAPING, "wait")
+    with running(cluster, "lock", name, "--ttl", "1h", "--", *script, process_group=0) as holder:
+        fifo.wait_ready(len(ESCAPING))
+        os.killpg(holder.pid, signal.SIGKILL)
+        assert fifo.read_line() == ""
+
+
+# Changes its pid as fast as it can, for longer than the test waits.
+HOPPER = f"""
+import os, time
+os.setsid()
+end, hops = time.monotonic() + {WAIT_S + 5}, 0
+while time.monotonic() < end and not os.fork():
+    hops += 1
+    if hops == 20:
+        os.write(3, b"ready" + os.linesep.encode())
+os._exit(0)
+"""
+
+
+def test_descendants_that_keep_forking_do_not_escape(cluster, name, fifo):
+    spawner = "setsid sh -c 'echo ready >&3; for n in $(seq 300); do (setsid sleep 100 &); done' &"
+    script = fifo.script(shlex.join([sys.executable, "-S", "-c", HOPPER]), ";", spawner, "sleep 100")
+    with running(cluster, "lock", name, "--", *script) as holder:
+        fifo.wait_ready(2)
+        holder.kill()
+        assert fifo.read_line() == ""
+
+
+def test_the_command_outlasts_renewals_but_not_the_lease_of_a_suspended_holder(cluster, kv, name, fifo):
+    script = fifo.script("trap '' TERM;", *ESCAPING, "sleep 2.2; echo renewed >&3; wait")
+    with running(cluster, "lock", name, "--ttl", "2", "--", *script) as holder:
+        fifo.wait_ready(len(ESCAPING))
+        assert fifo.read_line() == "renewed"
+        holder.send_signal(signal.SIGSTOP)
+        assert fifo.read_line() == ""
+        holder.send_signal(signal.SIGCONT)
+        assert holder.wait(WAIT_S) == 4
+
+
+@pytest.mark.parametrize("with_holder", [False, True])
+def test_the_command_does_not_outlive_its_keeper(cluster, name, fifo, with_holder):
+    children = [IN_GROUP] if with_holder else ESCAPING
+    script = fifo.script("trap 'echo $PPID >&3' USR1;", *children, "wait; wait")
+    with running(cluster, "lock", name, "--ttl", "1h", "--", *script, stderr=PIPE) as holder:
+        fifo.wait_ready(len(children))
+        holder.send_signal(signal.SIGUSR1)  # The keeper forwards this only once it is fully set up.
+        keeper_pid = int(fifo.read_line())
+        if with_holder:
+            holder.send_signal(signal.SIGSTOP)
+        os.kill(keeper_pid, signal.SIGKILL)
+        if with_holder:
+            holder.kill()
+            assert fifo.read_line() == ""
+        else:
+            assert holder.wait(WAIT_S) == 137
+            assert fifo.has_ended()
+            assert "keeper process of 'sh' has died" in holder.stderr.read()
+
+
+def test_other_children_of_paxoskv_and_their_orphans_are_not_signalled(cluster, name, fifo):
+    # The shell's child becomes a child of paxoskv. It leaves an orphan when told to, and that echoes a line.
+    parent = 'exec 4<&0; (read line; (echo orphan; read line; echo $line) <&4 &) <&4 & exec "$@"'
+    script = fifo.script(DAEMON, "sleep 100")
+    program = ["sh", "-c", parent, "sh", *PROGRAM]
+    with running(cluster, "lock", name, "--", *script, program=program, stdin=PIPE, stdout=PIPE) as holder:
+        fifo.wait_ready()
+        print(file=holder.stdin, flush=True)
+        assert holder.stdout.readline() == "orphan\n"
+        holder.terminate()
+        holder.wait(WAIT_S)
+        assert fifo.has_ended()
+        assert holder.communicate("alive\n", timeout=WAIT_S)[0] == "alive\n"
+
+
+def test_a_pid_that_has_passed_to_another_process_is_not_signalled():
+    with started(["sleep", "100"]) as process:
+        listed = keeper._read_proc(process.pid)
+        keeper._send(listed._replace(start=listed.start - 1), signal.SIGKILL)
+        keeper._send(listed, signal.SIGTERM)
+        assert process.wait(WAIT_S) == -signal.SIGTERM
+
+
+def test_background_processes_keep_running_after_a_normal_exit(cluster, kv, name, fifo):
+    echo = "sh -c 'read line <&4; echo $line >&3' &"
+    script = fifo.script("exec 4<&0;", echo, f"setsid {echo}", "exit 1")
+    with running(cluster, "lock", name, "--", *script, stdin=PIPE) as holder:
+        assert holder.wait(WAIT_S) == 1
+        assert kv.get(name).value is None
+        print("ready\nready", file=holder.stdin, flush=True)
+        fifo.wait_ready(2)
+
+
+def test_orphans_are_reaped_while_the_command_runs(cluster, name):
+    script = "pid=$(sleep 0.1 & echo $!); while [ -e /proc/$pid ]; do sleep 0.02; done"
+    assert finish(cluster, name, "--", "sh", "-c", script) == (0, "", "")
+
+
+def test_without_a_subreaper_descendants_are_found_through_ps(cluster, kv, name, fifo):
+    script = fifo.script(
+        "trap '' TERM;", IN_GROUP, IN_OTHER_GROUP, IN_OTHER_SESSION, "trap - TERM; echo ready >&3; wait"
+    )
+    with running(cluster, "lock", name, "--ttl", "4", "--", *script, program=WITHOUT_LINUX) as holder:
+        fifo.wait_ready(4)
+        kv.delete(name)
+        assert holder.wait(WAIT_S) == 4
+        assert fifo.read_line() == ""
+
+
+def test_user_signals_reach_only_the_command_and_are_dropped_while_waiting(cluster, kv, name, fifo, terminal):
+    screen, device = terminal
+    traps = "trap 'echo USR1 >&3' USR1; trap 'echo USR2 >&3; exit 0' USR2;"
+    child = "sh -c 'echo ready >&3; read line <&4; echo $line >&3' &"
+    script = fifo.script("exec 4<&0;", traps, child, "wait; wait")
+    other = kv.lock(name)
+    other.acquire()
+    with running(cluster, "lock", name, "--", *script, stdin=PIPE, stderr=device) as holder:
+        read_until(screen, f"waiting for lock '{name}'".encode())
+        holder.send_signal(signal.SIGUSR2)
+        other.release()
+        fifo.wait_ready()
+        for number in (signal.SIGUSR1, signal.SIGUSR2):
+            holder.send_signal(number)
+            assert f"SIG{fifo.read_line()}" == number.name
+        assert holder.wait(WAIT_S) == 0
+        print("alive", file=holder.stdin, flush=True)
+        assert fifo.read_line() == "alive"
+
+
+def test_sighup_reaches_only_the_commands_group_until_the_command_exits(cluster, name, fifo):
+    other = 'setsid sh -c \'trap "echo TERM >&3; exit" TERM; sh -c "echo ready >&3; exec sleep 100"\' &'
+    script = fifo.script("trap 'echo HUP >&3; exit 5' HUP;", other, "wait")
+    with running(cluster, "lock", name, "--", *script) as holder:
+        fifo.wait_ready()
+        holder.send_signal(signal.SIGHUP)
+        assert holder.wait(WAIT_S) == 5
+        assert [fifo.read_line() for _ in range(3)] == ["HUP", "TERM", ""]
+
+
+@pytest.mark.parametrize("ending", ["lost", "killed", "terminated", "ctrl-c"])
+def test_descendants_of_a_command_on_a_terminal_do_not_outlive_the_lock(cluster, kv, name, fifo, terminal, ending):
+    keyboard, device = terminal
+    step = "sh -c 'echo $0 >&3; exec sleep 100' $line; :"
+    script = fifo.script("read line;", IN_OTHER_GROUP, DAEMON, step)
+    # The shell reads the terminal afterwards. With SIGHUP ignored, the end of its session stops nothing.
+    shell = 'trap "" HUP; sh -c \'echo $$; exec "$@"\' sh "$@"; echo $?; read line; echo $line'
+    program = [*ON_TERMINAL, "sh", "-c", shell, "sh", *PROGRAM]
+    with running(
+        cluster, "lock", name, "--ttl", "4", "--", *script, program=program, stdin=device, stdout=PIPE
+    ) as user:
+        pid = int(user.stdout.readline())
+        keyboard.write(b"ready\n")
+        fifo.wait_ready(3)
+        match ending:
+            case "lost":
+                kv.delete(name)
+            case "ctrl-c":
+                keyboard.write(b"\x03")
+            case _:
+                os.kill(pid, signal.SIGKILL if ending == "killed" else signal.SIGTERM)
+        assert int(user.stdout.readline()) == {"lost": 4, "killed": 137, "terminated": 143, "ctrl-c": 130}[ending]
+        assert fifo.read_line(timeout=WAIT_S if ending == "killed" else 0) == ""
+        keyboard.write(b"returned\n")
+        output = user.communicate(timeout=WAIT_S)[0]
+        assert output == "returned\n" or ending == "killed"
+
+
+def test_a_taken_lock_gives_code_3_and_an_interrupted_wait_130(cluster, kv, name, terminal):
+    screen, device = terminal
+    with kv.lock(name):
+        code, output, errors = finish(cluster, name, "--wait", "0", "--json", "--", "echo", "ran")
+        assert (code, json.loads(output)["error"]) == (3, "lock-timeout")
+        assert errors.startswith("lock-timeout: ")
+        with running(cluster, "lock", name, "--", "echo", "ran", stdout=PIPE, stderr=device) as waiter:
+            read_until(screen, b"waiting for lock")
+            waiter.terminate()
+            assert (waiter.communicate(timeout=WAIT_S)[0], waiter.returncode) == ("", 130)
+
+
+@pytest.mark.parametrize("nodes", [(2, 3), (1, 2, 3)])
+def test_wait_holds_without_a_quorum_and_gives_code_3(cluster, name, nodes):
+    with paused(cluster, *nodes):
+        code, output, errors = finish(
+            cluster, name, "--wait", "0.5", "--timeout", "1000", "--json", "--", "echo", "ran"
+        )
+    assert (code, json.loads(output)["definite"]) == (3, True), errors
+
+
+def test_bad_arguments_give_code_2(cluster, name):
+    assert finish(cluster, name, "--ttl", "10ms", "--", "echo", "ran")[:2] == (2, "")
