@@ -12,12 +12,13 @@ from typing import Any, Final
 import click
 
 import paxoskv
-from paxoskv.cli import Number
-from paxoskv.cli.data import DURATION, connection_options, escaped
+from paxoskv.cli import Number, is_given
+from paxoskv.cli.data import DURATION, connection_options
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.job import CannotRun, Job, exit_code_of, handle_signals
 from paxoskv.cli.keeper import ENDING_SIGNALS, USER_SIGNALS
 from paxoskv.cli.streams import say
+from paxoskv.client.coordination.lock import LIMIT_MAX
 from paxoskv.core.errors import BadRequest, LockLost, PaxosKVError, Unavailable
 
 # A holder gives up a tenth of the TTL before the key expires. The command gets half of that to exit.
@@ -26,6 +27,7 @@ _GRACE_SHARE: Final = 0.05
 _CONNECT_S_MIN: Final = 1.0
 _NOTICE_AFTER_S: Final = 1.0
 _EXTEND_S_MIN: Final = 0.005
+_CAUSE_S: Final = 0.05
 
 
 @click.command(short_help="Run a command while holding a lock.")
@@ -45,13 +47,23 @@ _EXTEND_S_MIN: Final = 0.005
     metavar="SECONDS",
     help="Give up after this long, including the time to connect. 0 tries once.  [default: no limit]",
 )
+@click.option(
+    "--limit",
+    type=click.IntRange(1, LIMIT_MAX),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Let up to N commands hold the lock at once. All must give the same N.",
+)
 @connection_options
-def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, **options: Any) -> None:
+def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, limit: int, **options: Any) -> None:
     """Wait for the lock NAME, run COMMAND, release the lock, and exit with the command's code.
 
-    The command finds its fencing token in PAXOSKV_LOCK_TOKEN. If the lock is lost, the command and its descendants get
-    SIGTERM, and SIGKILL a twentieth of the TTL later. They are also stopped if paxoskv is signalled or killed. SIGUSR1
-    and SIGUSR2 are only passed on to the command. After a normal exit, its background processes keep running.
+    The command finds its fencing token in PAXOSKV_LOCK_TOKEN, and its slot, from 0 to N-1, in PAXOSKV_LOCK_SLOT.
+
+    If the lock is lost, the command and its descendants get SIGTERM, and SIGKILL a twentieth of the TTL later. They are
+    also stopped before the lock is free if paxoskv is interrupted, killed or suspended. SIGUSR1 and SIGUSR2 are passed
+    on to the command alone. If the command exits by itself, its background processes keep running.
 
     \b
     Exit codes, besides the command's own:
@@ -64,29 +76,34 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, **
     Examples:
         paxoskv lock locks/migrate -- ./manage.py migrate
         paxoskv lock locks/report --wait 0 -- ./report.sh
+        paxoskv lock locks/builds --limit 4 -- make
     """
+    # One try has no time limit of its own, so an explicit --timeout applies in full.
+    if wait is not None and (wait or not is_given("timeout")):
+        options["timeout"] = min(options["timeout"], max(wait, _CONNECT_S_MIN))
     try:
-        code = run_until_sigterm(_lock_and_run(os.fsencode(name), Job(command), ttl, wait, options))
+        code = run_until_sigterm(_lock_and_run(os.fsencode(name), Job(command), ttl, wait, limit, options))
     except CannotRun as error:
         code = error.report()
     raise SystemExit(code)
 
 
-async def _lock_and_run(name: bytes, job: Job, ttl: float, wait: float | None, options: dict[str, Any]) -> int:
+async def _lock_and_run(
+    name: bytes, job: Job, ttl: float, wait: float | None, limit: int, options: dict[str, Any]
+) -> int:
     began = time.monotonic()
     handle_signals(USER_SIGNALS, job.forward)
-    connect_s = min(options["timeout"], max(wait, _CONNECT_S_MIN)) if wait else options["timeout"]
     async with contextlib.AsyncExitStack() as stack:
         await stack.enter_async_context(job)  # The keeper starts now, so that the lock is not held idle meanwhile.
         with _notice(f"waiting for a connection to {options['endpoints']}"):
             kv = await stack.enter_async_context(
-                paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=connect_s)
+                paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=options["timeout"])
             )
         left_s = None if wait is None else max(0.0, wait - round(time.monotonic() - began, 1))
-        held = kv.lock(name, ttl, timeout=left_s)
+        held = kv.lock(name, ttl, timeout=left_s) if limit == 1 else kv.semaphore(name, limit, ttl, timeout=left_s)
         try:
             async with contextlib.AsyncExitStack() as holding:
-                with _notice(f"waiting for lock '{escaped(name)}'"):
+                with _notice(f"waiting for {held._shown}"):
                     await holding.enter_async_context(held)
                 return await _run(job, held, ttl)
         except PaxosKVError as error:
@@ -100,23 +117,32 @@ async def _run(job: Job, held: paxoskv.Lock, ttl: float) -> int:
     handle_signals(ENDING_SIGNALS, job.forward)
     for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):  # A suspended holder would lose the lock.
         signal.signal(number, signal.SIG_IGN)
-    job.expire_at(held._valid_until)
+    job.expire_at(_valid_until(held))
     extending = asyncio.create_task(_pass_on_renewals(job, held, ttl))
+    variables = {"PAXOSKV_LOCK_TOKEN": str(held.token), "PAXOSKV_LOCK_SLOT": str(held.slot)}
     try:
-        status = await job.run({"PAXOSKV_LOCK_TOKEN": str(held.token)}, _GRACE_SHARE * ttl)
+        status = await job.run(variables, _GRACE_SHARE * ttl)
     finally:
         extending.cancel()
     if status is None or job.has_expired:
-        if held.held:
-            raise LockLost(f"lock '{escaped(held.name)}' was given up, because its renewal came too late")
-        raise held.lost_error()
+        # The keeper may be a moment ahead of the lock, which knows the cause.
+        if await held.wait_lost(_CAUSE_S):
+            raise held.lost_error()
+        raise LockLost(f"{held._shown} was given up: its renewal came too late")
     return exit_code_of(status)
 
 
 async def _pass_on_renewals(job: Job, held: paxoskv.Lock, ttl: float) -> None:
+    """Keep the keeper's copy of the lease's end up to date, checking more often as that end comes closer."""
     while held.held:
-        job.expire_at(held._valid_until)
-        await asyncio.sleep(max(min(ttl / 20, (held._valid_until - time.monotonic()) / 2), _EXTEND_S_MIN))
+        job.expire_at(_valid_until(held))
+        await asyncio.sleep(max(min(ttl / 20, (_valid_until(held) - time.monotonic()) / 2), _EXTEND_S_MIN))
+
+
+def _valid_until(held: paxoskv.Lock) -> float:
+    """Return the monotonic time at which `held.held` turns false without another renewal."""
+    assert held._claim is not None
+    return held._claim._valid_until
 
 
 @contextlib.contextmanager

@@ -130,7 +130,7 @@ def test_a_lost_lock_kills_descendants_that_ignore_sigterm(cluster, kv, name, fi
         kv.delete(name)
         assert holder.wait(WAIT_S) == 4
         assert fifo.has_ended()
-        assert holder.stderr.read().startswith(f"lock-lost: lock '{name}' was lost: ")
+        assert holder.stderr.read() == f"lock-lost: lock '{name}' was lost: its key was deleted or has expired\n"
 
 
 def test_killing_the_process_group_of_paxoskv_kills_all_descendants(cluster, name, fifo):
@@ -322,5 +322,31 @@ def test_wait_holds_without_a_quorum_and_gives_code_3(cluster, name, nodes):
     assert (code, json.loads(output)["definite"]) == (3, True), errors
 
 
-def test_bad_arguments_give_code_2(cluster, name):
-    assert finish(cluster, name, "--ttl", "10ms", "--", "echo", "ran")[:2] == (2, "")
+def test_the_command_is_stopped_during_an_outage(cluster, name, fifo):
+    with running(cluster, "lock", name, "--ttl", "2", "--", *fifo.script(DAEMON, "sleep 100"), stderr=PIPE) as holder:
+        fifo.wait_ready()
+        with paused(cluster, 2, 3):
+            assert holder.wait(WAIT_S) == 4
+        assert fifo.has_ended()
+        assert "was lost: it could not be renewed in time" in holder.stderr.read()
+
+
+def test_a_lock_that_is_lost_before_the_command_starts_gives_code_3(cluster, name):
+    late = "from paxoskv.cli import lock, main; lock._valid_until = lambda held: 0.0; main()"
+    code, output, errors = finish(cluster, name, "--", "echo", "ran", program=[sys.executable, "-c", late])
+    assert (code, output) == (3, "")
+    assert "the command was not run" in errors
+
+
+def test_a_limit_admits_that_many_commands_each_with_its_own_slot(cluster, kv, name):
+    with kv.semaphore(name, 2) as mine:
+        arguments = [name, "--limit", "2", "--wait", "0", "--", "sh", "-c", "echo $PAXOSKV_LOCK_SLOT; cat"]
+        with running(cluster, "lock", *arguments, stdin=PIPE, stdout=PIPE) as second:
+            assert {mine.slot, int(second.stdout.readline())} == {0, 1}
+            assert finish(cluster, *arguments)[:2] == (3, "")
+        assert second.returncode == 0
+
+
+@pytest.mark.parametrize("option", [("--ttl", "10ms"), ("--limit", "0"), ("--prefer", "no address")])
+def test_bad_arguments_give_code_2(cluster, name, option):
+    assert finish(cluster, name, *option, "--", "echo", "ran")[:2] == (2, "")
