@@ -1,0 +1,410 @@
+"""One key of a lease, and the task that makes all its writes, one at a time.
+
+Values are stored as given, and another writer may store the same bytes. So the lease knows its value only by version:
+
+(L1) Every write is conditional. Only the application's `put` may name a version that the lease did not write itself.
+(L2) A version is the lease's own only if the reply to its write said so. After an unknown outcome, a new version with
+     the same bytes could be anyone's. The lease leaves it to expire, and gives up if someone renews it.
+(L3) A key that is absent before it could have expired was deleted on purpose, and is not written again.
+(L4) A key counts as held for 90% of the TTL from the moment that its last successful write was sent.
+
+A caller only queues a request and waits for it, so cancelling the caller never interrupts a write.
+"""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from paxoskv.client.coordination.lease_loss import Cause, LeaseLoss
+from paxoskv.client.coordination.lease_store import LeaseStore
+from paxoskv.client.coordination.store import is_transient
+from paxoskv.client.routing import CLOSED
+from paxoskv.core.errors import ClientClosed, ConditionFailed, OutcomeUnknown, PaxosKVError, Unavailable
+from paxoskv.wire.net.machine import current_machine
+
+# Fractions of the TTL. The part that the lease does not use allows for clock differences between nodes.
+_RENEW_AFTER: Final = 1 / 3
+_USABLE: Final = 0.9
+_RETRY_S: Final = 0.05
+_DOUBTS_MAX: Final = 8
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    """A put, or with the value None a delete."""
+
+    value: bytes | None
+    deadline: float
+    outcome: "asyncio.Future[int | PaxosKVError]"
+    """A put's version, 1 or 0 for whether a delete found the lease's value, or the error."""
+    version: int | None = None
+    """The version that a put is to replace, once a conflict has shown it."""
+    error: PaxosKVError | None = None
+    """The first unknown outcome, or else the latest failure."""
+    is_sending: bool = False
+
+    def record_failure(self, error: PaxosKVError) -> None:
+        if self.error is None or self.error.definite:
+            self.error = error
+
+
+class LeaseKey:
+    """Calls `on_loss` for each loss, and `on_idle` when its task ends."""
+
+    def __init__(
+        self, store: LeaseStore, key: bytes, on_loss: Callable[[LeaseLoss], None], on_idle: Callable[["LeaseKey"], None]
+    ) -> None:
+        self.key = key
+        self.task: asyncio.Task[None] | None = None
+        self._store = store
+        self._on_loss = on_loss
+        self._on_idle = on_idle
+        self._machine = current_machine()
+        self._requests: deque[_Request] = deque()
+        self._wakeup: asyncio.Future[None] | None = None
+        self._putters = 0
+        """The callers that are inside `put`."""
+        self._is_wanted = False
+        """Whether a `put` has returned, and no delete was requested since. Only such a key is reported on."""
+        self._value: bytes | None = None
+        """The value to keep in the store, if any."""
+        self._version = 0
+        """The version of the lease's last write (L2), or 0 once the key is known to have another."""
+        self._doubts: deque[tuple[bytes, int]] = deque(maxlen=_DOUBTS_MAX)
+        """The value and the condition of each write that may have taken effect unnoticed, or still may."""
+        self._unclaimed = 0
+        """A version that such a write may have created, and that is being left to expire."""
+        self._due_at = 0.0
+        self._valid_until = 0.0
+        self._valid_until_ms = 0.0
+        """The same moment in cluster time."""
+        self._lapse: asyncio.TimerHandle | None = None
+        self._error: PaxosKVError | None = None
+        """The latest failure since the last successful write."""
+        self._loss: LeaseLoss | None = None
+
+    # State. Any thread may read it.
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the application has put the key and not deleted it."""
+        return self._is_wanted
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether there is nothing to do or to report."""
+        return self.task is None and not self._is_wanted and not self._putters
+
+    @property
+    def loss(self) -> LeaseLoss | None:
+        """Why the key is not held. This reads the clock, so it is right at once after a long pause (L4)."""
+        if (loss := self._loss) is not None and loss.is_final:
+            return loss
+        if self._store.background.is_closing:
+            return LeaseLoss(self.key, "refused", ClientClosed(CLOSED))
+        return loss if loss is not None or self._is_valid() else self._explain_lapse()
+
+    def _is_valid(self) -> bool:
+        return self._machine.monotonic() < self._valid_until
+
+    def _explain_lapse(self) -> LeaseLoss:
+        error = self._error
+        return LeaseLoss(self.key, "outage" if error is None or is_transient(error) else "refused", error)
+
+    # Requests.
+
+    async def put(self, value: bytes, timeout: float) -> int:
+        """See `Lease.put`."""
+        request = self._enqueue(value, timeout)
+        self._putters += 1
+        try:
+            await asyncio.wait([request.outcome], timeout=None if timeout == math.inf else timeout)
+            if request.is_sending:  # Its call ends at the same deadline, and knows more.
+                request.deadline = 0.0
+                await asyncio.wait([request.outcome])
+            if not request.outcome.done():
+                raise request.error or Unavailable(
+                    f"not sent within {timeout:g} s: the lease's earlier calls are stuck"
+                )
+            if isinstance(outcome := request.outcome.result(), PaxosKVError):
+                raise outcome
+            if self._value is not None and not self._is_removing():
+                self._is_wanted = True
+            return outcome
+        finally:
+            self._putters -= 1
+            if request in self._requests:
+                self._requests.remove(request)
+            if not self._is_wanted and not self._putters:
+                self.remove()  # The write may have succeeded, but no caller knows of the key.
+
+    def remove(self) -> "asyncio.Future[int | PaxosKVError]":
+        """Stop renewing the key and delete it, after the puts that are already queued."""
+        self._is_wanted = False
+        if self._requests and self._requests[-1].value is None:
+            return self._requests[-1].outcome
+        return self._enqueue(None, self._store.ttl).outcome  # After that long, the key has expired.
+
+    def refuse_puts(self, error: PaxosKVError) -> None:
+        """Fail the puts that are not in flight, and allow the one in flight no further attempt."""
+        for request in [each for each in self._requests if each.value is not None]:
+            request.deadline = 0.0
+            if not request.is_sending:
+                request.record_failure(error)
+                self._finish(request, request.error or error)
+
+    def on_client_closing(self) -> None:
+        """Stop at once, unless the key is to be deleted."""
+        if self.task is not None and not self._is_removing():
+            self.task.cancel()
+
+    def _is_removing(self) -> bool:
+        return any([request.value is None for request in self._requests])
+
+    def _enqueue(self, value: bytes | None, timeout: float) -> _Request:
+        request = _Request(value, self._machine.monotonic() + timeout, asyncio.get_running_loop().create_future())
+        if self.task is None and self._store.background.is_closing:
+            request.outcome.set_result(ClientClosed(CLOSED))
+            return request
+        self._requests.append(request)
+        if self.task is None:
+            self._start()
+        self._wake()
+        return request
+
+    def _finish(self, request: _Request, outcome: int | PaxosKVError) -> None:
+        if request in self._requests:
+            self._requests.remove(request)
+        if not request.outcome.done():
+            request.outcome.set_result(outcome)
+
+    # The task.
+
+    def _start(self) -> None:
+        self.task = self._store.background.finish(self._run())
+        self.task.add_done_callback(self._on_task_done)
+
+    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+        self.task = None
+        if task.cancelled() or task.exception() is not None:
+            # An application that cancels all tasks to shut down still gets its keys deleted.
+            keeps_deletes = task.cancelled() and not self._store.background.is_closing
+            for request in [each for each in self._requests if each.value is not None or not keeps_deletes]:
+                if request.is_sending:
+                    request.is_sending = False
+                    request.record_failure(OutcomeUnknown("the client was closed; the write may still take effect"))
+                is_in_doubt = request.error is not None and not request.error.definite
+                self._finish(request, request.error if request.error and is_in_doubt else ClientClosed(CLOSED))
+        if self._requests:  # Deletes, or requests that came after the task's last step.
+            self._start()
+        else:
+            self._cancel_lapse()
+            self._on_idle(self)
+        if not task.cancelled():
+            task.result()  # A defect goes to the loop's exception handler.
+
+    async def _run(self) -> None:
+        backoff_s = _RETRY_S
+        while self._requests or (self._value is not None and not self._store.background.is_closing):
+            if not self._requests and (delay_s := self._due_at - self._machine.monotonic()) > 0:
+                await self._sleep(delay_s)
+                continue
+            try:
+                await self._step()
+            except PaxosKVError as error:
+                self._error = error.with_traceback(None)
+                if self._loss is not None and not self._loss.is_final:
+                    self._report(self._explain_lapse())
+                await self._sleep(backoff_s * self._machine.rng.uniform(0.5, 1.0))
+                backoff_s = min(2 * backoff_s, _RENEW_AFTER * self._store.ttl, 1.0 if is_transient(error) else 5.0)
+            else:
+                backoff_s = _RETRY_S
+
+    async def _step(self) -> None:
+        async with self._store.window(self.key):
+            if self._requests:
+                await self._serve(self._requests[0])
+            elif self._value is None:
+                return
+            elif self._unclaimed:
+                await self._await_expiry()
+            else:
+                await self._renew(self._value)
+
+    async def _sleep(self, seconds: float) -> None:
+        """Sleep until a request arrives, or for this long."""
+        loop = asyncio.get_running_loop()
+        self._wakeup = loop.create_future()
+        timer = loop.call_later(seconds, self._wake)
+        try:
+            await self._wakeup
+        finally:
+            timer.cancel()
+
+    def _wake(self) -> None:
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
+
+    # Serving the application.
+
+    async def _serve(self, request: _Request) -> None:
+        """Make one attempt. Raises PaxosKVError if there is to be another after a pause."""
+        timeout = min(request.deadline - self._machine.monotonic(), self._store.call_s)
+        if request.value is None and not self._version:
+            self._forget(None)
+            self._finish(request, self._explain_leftover())
+            return
+        try:
+            if timeout <= 0:
+                raise request.error or Unavailable("not sent in time: the lease's earlier calls are stuck")
+            request.is_sending = True
+            if request.value is None:
+                outcome = await self._delete(request, timeout)
+            else:
+                condition = self._version if request.version is None else request.version
+                outcome = await self._write(request.value, condition, timeout, is_renewal=False)
+        except ConditionFailed as conflict:
+            request.is_sending, request.version = False, conflict.version
+            if self._value is not None:
+                self._due_at = 0.0  # If the put is withdrawn, a renewal has to find out what happened.
+            if self._machine.monotonic() >= request.deadline:
+                self._finish(request, conflict if request.error is None or request.error.definite else request.error)
+        except PaxosKVError as error:
+            request.is_sending = False
+            request.record_failure(error)
+            if is_transient(error) and self._machine.monotonic() < request.deadline:
+                raise
+            if request.value is None:
+                self._forget(None)
+            self._finish(request, request.error or error)
+        else:
+            request.is_sending = False
+            self._finish(request, outcome)
+
+    async def _delete(self, request: _Request, timeout: float) -> int | PaxosKVError:
+        self._value = None
+        try:
+            await self._store.client.delete(self.key, if_version=self._version, timeout=timeout)
+        except ConditionFailed as conflict:
+            self._forget(None)
+            if conflict.value is None:
+                return int(request.error is not None and not request.error.definite)
+            if not any([value == conflict.value for value, _ in self._doubts]):
+                return 0
+            return self._explain_leftover()
+        self._forget(None)
+        return 1
+
+    def _explain_leftover(self) -> int | PaxosKVError:
+        """Return the outcome of a delete that has no version to name."""
+        if self._doubts or self._unclaimed:
+            return OutcomeUnknown("an earlier write has an unknown outcome; if it took effect, the key will expire")
+        return 0
+
+    # Keeping the key.
+
+    async def _write(self, value: bytes, condition: int, timeout: float, is_renewal: bool) -> int:
+        """Write the key if it has the version `condition` (L1). A renewal does not send the value."""
+        store, sent_at, sent_at_ms = self._store, self._machine.monotonic(), self._store.estimate_time_ms()
+        try:
+            if is_renewal:
+                version = await store.client.expire(self.key, store.ttl, if_version=condition, timeout=timeout)
+            else:
+                version = await store.client.put(self.key, value, ttl=store.ttl, if_version=condition, timeout=timeout)
+        except PaxosKVError as error:
+            # Of the writes that name one version, at most one takes effect. A key can be absent many times.
+            if not error.definite and not (condition and (value, condition) in self._doubts):
+                self._doubts.append((value, condition))
+            raise
+        if self._lapse is not None and not self._is_valid():
+            self._on_lapse()  # After a pause, a reply can overtake the timer.
+        if self._doubts:
+            self._doubts = deque([doubt for doubt in self._doubts if not doubt[1]], maxlen=_DOUBTS_MAX)
+        for request in self._requests:
+            if request.value is None:  # A delete has waited for this write, which has given the key a new TTL.
+                request.deadline = self._machine.monotonic() + store.ttl
+        self._value, self._version, self._unclaimed = value, version, 0
+        self._due_at, self._valid_until = sent_at + _RENEW_AFTER * store.ttl, sent_at + _USABLE * store.ttl
+        # The client may have connected only during the call.
+        sent_at_ms = sent_at_ms or store.estimate_time_ms() - 1000 * (self._machine.monotonic() - sent_at)
+        self._valid_until_ms = sent_at_ms + 1000 * _USABLE * store.ttl
+        self._cancel_lapse()
+        if self._is_valid() or self._loss is None or self._loss.is_final:
+            self._loss = self._error = None
+            left_s = self._valid_until - self._machine.monotonic()
+            self._lapse = asyncio.get_running_loop().call_later(max(left_s, 0.0), self._on_lapse)
+        return version
+
+    async def _renew(self, value: bytes) -> None:
+        """Extend the key's TTL, or write the key again if it has expired."""
+        try:
+            await self._write(value, self._version, self._store.call_s, is_renewal=self._version != 0)
+        except ConditionFailed as conflict:
+            if conflict.value is not None:
+                self._on_other_version(conflict.value, conflict.version)
+            elif await self._was_deleted():
+                self._forget("deleted")
+            else:
+                self._version = 0
+                self._on_lapse()
+
+    async def _was_deleted(self) -> bool:
+        """Whether the key, which is absent, cannot have expired yet (L3).
+
+        This machine's clock is not enough: it stops while the machine is suspended, and the cluster time can jump.
+        """
+        return self._is_valid() and await self._store.read_time_ms(self.key) < self._valid_until_ms
+
+    def _on_other_version(self, value: bytes, version: int) -> None:
+        """Handle a version that no reply has reported. Each write in doubt can account for one such version (L2)."""
+        for doubt in self._doubts:
+            if doubt[0] == value:
+                self._doubts.remove(doubt)
+                self._version, self._unclaimed = 0, version
+                self._on_lapse()
+                return
+        self._forget("overwritten")
+
+    async def _await_expiry(self) -> None:
+        """Look at the unclaimed version, and schedule the next look for when it expires."""
+        store = self._store
+        value, version = await store.client.get(self.key, timeout=store.call_s)
+        if value is None:
+            self._unclaimed = 0
+        elif version != self._unclaimed:
+            self._on_other_version(value, version)
+        elif (left_s := await store.client.ttl(self.key, timeout=store.call_s)) == math.inf:
+            self._forget("overwritten")
+        elif left_s is not None:
+            self._due_at = self._machine.monotonic() + min(max(left_s, _RETRY_S), _RENEW_AFTER * store.ttl)
+
+    # Losses.
+
+    def _forget(self, cause: Cause | None) -> None:
+        """Stop keeping the key, because of another writer or a delete."""
+        self._value, self._version, self._valid_until = None, 0, 0.0
+        self._cancel_lapse()
+        if cause is None:
+            self._loss = None
+        else:
+            self._doubts.clear()
+            self._unclaimed = 0
+            self._report(LeaseLoss(self.key, cause))
+
+    def _on_lapse(self) -> None:
+        self._valid_until = 0.0
+        self._cancel_lapse()
+        self._report(self._explain_lapse())
+
+    def _cancel_lapse(self) -> None:
+        if self._lapse is not None:
+            self._lapse.cancel()
+            self._lapse = None
+
+    def _report(self, loss: LeaseLoss) -> None:
+        earlier, self._loss = self._loss, loss
+        if self._is_wanted and (earlier is None or earlier.cause != loss.cause):
+            self._on_loss(loss)

@@ -1,0 +1,59 @@
+"""What the keys of one lease share: the client, the limits on its calls, and the cluster's time."""
+
+import asyncio
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final
+
+from paxoskv.core.cluster.quorum import ReplicaSet
+from paxoskv.core.errors import Unavailable
+
+if TYPE_CHECKING:
+    from paxoskv.client.client import Client
+
+CALLS_PER_SHARD_MAX: Final = 128
+_RESENT_CALL_S_MIN: Final = 30.0
+_SINGLE_CALL_S_MAX: Final = 2.0
+
+
+class LeaseStore:
+    """The only part of a lease that looks inside the client."""
+
+    def __init__(self, client: "Client", ttl: float) -> None:
+        self.client = client
+        self.ttl = ttl
+        self.background = client._background
+        self.default_timeout = client._timeout
+        self._router = client._router
+        is_resent = self._router.key_window is not None
+        self.call_s = max(3 * ttl, _RESENT_CALL_S_MIN) if is_resent else min(ttl / 6, _SINGLE_CALL_S_MAX)
+        """The timeout of a write. One that the client resends gets long enough to learn its outcome after an outage."""
+        self._windows: dict[ReplicaSet | None, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(CALLS_PER_SHARD_MAX)
+        )
+
+    def check_loop(self) -> None:
+        """Raise if the client belongs to another process or event loop."""
+        self.client._start()
+
+    def window(self, key: bytes) -> asyncio.Semaphore:
+        """Return the limit on calls to the key's shard. A shard without a quorum fills only its own."""
+        placement = self._router._topology._placement
+        return self._windows[None if placement is None else placement.replicas(key)]
+
+    def estimate_time_ms(self) -> float:
+        """Return the cluster time according to the latest report from a node, or 0 without a connection."""
+        connections = [link.connection for link in self._router.links if link.connection is not None]
+        if not connections:
+            return 0.0
+        latest = max(connections, key=lambda connection: connection.clock_read_at)
+        return latest.clock_offset_ms + 1000 * asyncio.get_running_loop().time()
+
+    async def read_time_ms(self, key: bytes) -> float:
+        """Ask for the cluster time. `key` is any key that the user may read."""
+        for link in self._router.links:
+            if link.connection is not None and link.usable:
+                link.connection.probe()
+        await self.client.get(key, timeout=self.call_s)  # The node that answers this has answered its probe.
+        if not (time_ms := self.estimate_time_ms()):
+            raise Unavailable("the connection to the cluster was lost")
+        return time_ms
