@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 
 from paxoskv.client.client import Client, connect
 from paxoskv.client.coordination.election import Election
+from paxoskv.client.coordination.lease import Lease
+from paxoskv.client.coordination.lease_loss import LeaseLoss
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
@@ -75,6 +77,8 @@ __all__ = [
     "Event",
     "Found",
     "IntegerOverflow",
+    "Lease",
+    "LeaseLoss",
     "Lock",
     "LockLost",
     "LockTimeout",

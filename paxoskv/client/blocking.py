@@ -14,6 +14,7 @@ from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
 from paxoskv.client.caller import Caller
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.coordination.blocking_lease import BlockingLease
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.credentials import Tls
 from paxoskv.client.endpoints import parse_endpoints
@@ -245,6 +246,10 @@ class BlockingClient:
         """See `Client.delete_many`."""
         return self._run_batches(bulk.keys_of(keys), partial(self._client.delete_many, timeout=timeout))
 
+    def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: float | None = None) -> int:
+        """See `Client.delete_prefix`."""
+        return self._run(self._client.delete_prefix(prefix, all_keys=all_keys, timeout=timeout))
+
     def _run_batches(self, items: Iterator[Any], call: Callable[[list[Any]], Coroutine[Any, Any, list[T]]]) -> list[T]:
         """Consume the items on the caller's thread, since their iterator may block or use this client."""
         results: list[T] = []
@@ -283,6 +288,10 @@ class BlockingClient:
     def election(self, name: Data, ttl: float = 10.0) -> BlockingElection:
         """See `Client.election`."""
         return BlockingElection(self._thread, self._client.election(name, ttl))
+
+    def lease(self, ttl: float = 10.0) -> BlockingLease:
+        """See `Client.lease`."""
+        return BlockingLease(self._thread, self._client.lease(ttl))
 
     def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
         """See `Client.status`."""

@@ -13,6 +13,7 @@ from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Data, bytes_of, seconds_of
 from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.election import Election
+from paxoskv.client.coordination.lease import Lease
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.coordination.strays import Strays
@@ -204,6 +205,14 @@ class Client(KeyOperations):
         """Delete the keys, not atomically. Returns, in order, whether each existed, or its error."""
         return await bulk.run_each(bulk.keys_of(keys), lambda key: self.delete(key, timeout=timeout))
 
+    async def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: float | None = None) -> int:
+        """Delete the keys that start with `prefix`, one by one, and return how many. An empty prefix needs `all_keys`.
+
+        `timeout` applies to each request. The first failure ends the call. If keys may have been deleted by then, the
+        error is an OutcomeUnknown, whose `deleted` counts those that certainly were.
+        """
+        return await bulk.PrefixDeletion(prefix, all_keys, timeout).run(self)
+
     async def update(
         self,
         key: Data,
@@ -254,6 +263,10 @@ class Client(KeyOperations):
     def election(self, name: Data, ttl: float = 10.0) -> Election:
         """Return a candidate in the election on the key `name`. A dead leader is replaced within `ttl` seconds."""
         return Election(self, name, ttl)
+
+    def lease(self, ttl: float = 10.0) -> Lease:
+        """Return a lease, for ``async with``. Its keys renew themselves, and a crash ends them within `ttl`."""
+        return Lease(self, ttl)
 
     async def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
         """Return each node's status in endpoint order; ``{"address", "up": False, "error"}`` if it is unreachable."""
