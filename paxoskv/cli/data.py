@@ -15,6 +15,7 @@ import click
 
 from paxoskv import sync
 from paxoskv.cli import ABSENT_OR_CONFLICT, Number, json_option, value_fields
+from paxoskv.cli.delete_prefix import delete_prefix
 from paxoskv.cli.streams import printing_result
 from paxoskv.client.arguments import TTL_S_MAX
 from paxoskv.client.blocking import BlockingClient
@@ -353,19 +354,42 @@ def _escape_character(character: str) -> str:
     return "".join([f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape")])
 
 
-@click.command(short_help="Delete a key.")
-@click.argument("key")
+@click.command(short_help="Delete a key, or all keys with a prefix.")
+@click.argument("key", required=False)
+@click.option("--prefix", "is_prefix", is_flag=True, help="Delete every key that starts with KEY, and print how many.")
+@click.option("--all-keys", is_flag=True, help="Allow an empty prefix, which deletes every key in the cluster.")
 @_IF_VERSION
 @connection_options
-def delete(key: str, if_version: int | None, **options: Any) -> None:
-    """Delete KEY. Exits with 1 if the key is absent.
+def delete(key: str | None, is_prefix: bool, all_keys: bool, if_version: int | None, **options: Any) -> None:
+    """Delete KEY, or with --prefix all keys that start with it. Exits with 1 if there is no such key.
+
+    A prefix is deleted key by key, not atomically. After an error or Ctrl-C, the command says how many keys it has
+    deleted, and can be repeated.
 
     \b
     Examples:
         paxoskv delete greeting
         paxoskv delete lock --if-version 269484033   # only if it is still ours
+        paxoskv delete --prefix session/
+        paxoskv delete --prefix '' --all-keys        # empty the cluster
     """
-    (name,) = _arguments(key)
+    if all_keys and not is_prefix:
+        raise click.UsageError("--all-keys needs --prefix")
+    if key is None and not all_keys:
+        raise click.UsageError("Missing argument 'KEY'.")
+    (name,) = _arguments(key or "")
+    if is_prefix:
+        if if_version is not None:
+            raise click.UsageError("--if-version applies to one key, not to --prefix")
+        if not name and not all_keys:
+            raise click.UsageError("an empty prefix would delete every key; add --all-keys if you mean that")
+        count = delete_prefix(name, options)
+        _print(options, {"deleted": count}, str(count))
+        if not count:
+            if not options["as_json"]:
+                click.echo(f"no key begins with '{escaped(name)}'" if name else "there are no keys", err=True)
+            raise SystemExit(ABSENT_OR_CONFLICT)
+        return
     with _client(options) as kv:
         found = kv.delete(name, if_version=if_version)
     _print(options, {"version": 0, "found": found})

@@ -1,0 +1,152 @@
+"""Leases and `delete_prefix` on real clusters. The faults are in tests/sim/system/test_leases.py, in virtual time."""
+
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from click.testing import CliRunner
+from harness.monitoring import wait_until
+from harness.processes import running_cluster
+
+import paxoskv.sync
+from paxoskv.cli import main
+from paxoskv.client import bulk
+
+WAIT_S = 30
+one_mode = pytest.mark.parametrize("cluster", ["sharded"], indirect=True)
+
+
+@pytest.fixture(scope="module", params=["sharded", "raft"])
+def cluster(request, shared_cluster):
+    return shared_cluster(request.param)
+
+
+@pytest.fixture
+def kv(cluster):
+    with paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
+        yield client
+
+
+def keys(kv, prefix):
+    return [found.key for found in kv.scan(prefix, keys_only=True)]
+
+
+def test_threads_share_a_blocking_lease_which_deletes_only_its_own_values(kv):
+    with ThreadPoolExecutor(4) as threads, kv.lease(ttl=60) as lease:
+        waiter = threads.submit(lease.wait_lost)
+        assert all(threads.map(lambda number: lease.put(f"shared/{number}", "mine"), range(20)))
+        assert (lease.delete("shared/0"), len(keys(kv, "shared/"))) == (True, 19)
+        assert (lease.holds("shared/0"), lease.holds("shared/1"), lease.lost) == (False, True, {})
+        kv.put("shared/1", "mine")
+    assert (waiter.result(), keys(kv, "shared/")) == (None, [b"shared/1"])
+
+
+@pytest.mark.extended
+def test_a_blocking_lease_renews_and_reports_another_writer(kv):
+    with kv.lease(ttl=1.5) as lease:
+        version = lease.put("renewed", "mine")
+        wait_until(lambda: kv.get("renewed").version > version)
+        kv.put("renewed", "theirs")
+        while not (loss := lease.wait_lost(WAIT_S)).is_final:  # A busy machine may miss a renewal.
+            pass
+        assert str(loss) == "key 'renewed' was lost: another writer has changed it"
+    assert kv.get("renewed").value == b"theirs"
+
+
+@one_mode
+def test_closing_a_blocking_client_ends_the_wait_and_leaves_the_keys(cluster, kv):
+    with ThreadPoolExecutor(1) as threads, paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as own:
+        with own.lease(ttl=60) as lease:
+            lease.put("left", "mine")
+            waiter = threads.submit(lease.wait_lost)
+            own.close()
+        assert isinstance(waiter.exception(), paxoskv.ClientClosed)
+    assert (lease.holds("left"), kv.get("left").value) == (False, b"mine")
+
+
+@one_mode
+@pytest.mark.extended
+def test_a_forked_child_neither_holds_nor_deletes_the_keys_of_its_parent(cluster):
+    script = f"""
+import asyncio, os, signal, sys, paxoskv.sync
+run = asyncio.new_event_loop().run_until_complete
+other = run(paxoskv.connect({cluster.endpoints!r}))
+awaited = other.lease(60)
+run(awaited.put("fork/awaited", "v"))
+with paxoskv.sync.connect({cluster.endpoints!r}) as kv, kv.lease(60) as lease:
+    lease.put("fork/parent", "v")
+    if (child := os.fork()) == 0:
+        signal.alarm(20)
+        assert not lease.holds("fork/parent") and list(lease.lost) == [b"fork/parent"]
+        assert not awaited.holds("fork/awaited") and not run(awaited.close())
+        try:
+            lease.put("fork/inherited", "v")
+        except paxoskv.ClientClosed:
+            with kv.lease(60) as own:
+                own.put("fork/child", "v")
+            sys.exit(0)
+        sys.exit(2)
+    print(os.waitpid(child, 0)[1], lease.holds("fork/parent"), *[found.key.decode() for found in kv.scan("fork/")])
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
+    assert done.stdout.split() == ["0", "True", "fork/awaited", "fork/parent"], done
+
+
+@one_mode
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda kv: kv.lease(0.01),
+        lambda kv: kv.lease(None),
+        lambda kv: kv.lease(float("nan")),
+        lambda kv: kv.lease().put("k", 1),
+        lambda kv: kv.lease().put("", "v"),
+        lambda kv: kv.lease().put("k", "v", timeout=0),
+        lambda kv: kv.lease().wait_lost(-1),
+        lambda kv: kv.delete_prefix(""),
+        lambda kv: kv.delete_prefix(None, all_keys=True),
+        lambda kv: kv.delete_prefix("", all_keys="no"),
+    ],
+)
+def test_invalid_arguments_are_refused(kv, call):
+    with pytest.raises(paxoskv.BadRequest):
+        call(kv)
+
+
+def test_delete_prefix_deletes_exactly_its_keys_and_counts_them(kv):
+    inside = [b"p/", b"p/\xff", *[b"p/%d" % number for number in range(2 * bulk.CALLS_MAX)]]
+    kv.put_many(dict.fromkeys([*inside, b"p", b"p0"], b"v"))
+    assert (kv.delete_prefix("p/"), kv.delete_prefix("p/")) == (len(inside), 0)
+    assert keys(kv, "p") == [b"p", b"p0"]
+    assert kv.delete_prefix("", all_keys=True) >= 2
+    assert keys(kv, "") == []
+
+
+@pytest.mark.extended
+def test_missing_rights_and_a_changed_password_are_reported(tmp_path):
+    with running_cluster(tmp_path, 1) as cluster:
+
+        def user(*words, password="", login="root"):
+            variables = {"PAXOSKV_USER": login, "PAXOSKV_PASSWORD": login and "root-password"}
+            arguments = ["user", *words, "--endpoints", cluster.endpoints[0], "--timeout", str(WAIT_S)]
+            result = CliRunner().invoke(main, arguments, input=password, env=variables)
+            assert result.exit_code == 0, result.output
+
+        user("add", "root", "--admin", password="root-password", login=None)
+        rights = "--read a/ --write a/ --write b/ --read b/x --read c/ --write c/x"
+        user("add", "app", *rights.split(), password="app-password")
+        with paxoskv.sync.connect(cluster.endpoints, user="app", password="app-password", timeout=WAIT_S) as kv:
+            kv.put_many({"a/1": "v", "b/x": "v", "b/y": "v", "c/x": "v"})
+            for prefix, right in (("b/", "read"), ("c/", "write"), ("", "write")):
+                with pytest.raises(paxoskv.PermissionDenied, match=f"lacks the {right} right"):
+                    kv.delete_prefix(prefix, all_keys=True)
+            assert (kv.delete_prefix("a/"), keys(kv, "")) == (1, [b"b/x", b"c/x"])
+            with kv.lease(ttl=1) as lease:
+                with pytest.raises(paxoskv.PermissionDenied):
+                    lease.put("b/y", "v")
+                lease.put("a/k", "v")
+                user("passwd", "app", password="another-password")
+                while (loss := lease.wait_lost(WAIT_S)).cause == "outage":
+                    pass
+                assert (loss.cause, type(loss.error)) == ("refused", paxoskv.AuthenticationFailed)

@@ -1,0 +1,96 @@
+"""Runs a script against real nodes and clients in virtual time."""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+from paxoskv.core.limits import Capacity
+from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.scenario import draw
+from paxoskv.sim.system.world import World, new_client
+
+ROOMY = {
+    "latency_s": 0.0005,
+    "disk_s": 0.001,
+    "batch_s": 0.00002,
+    "cache_bytes": 1 << 24,
+    "journal_bytes": 1 << 24,
+    "operations_max": 65_536,
+    "capacity": Capacity(),
+    "page_rows": 64,
+    "window_bytes": 1 << 20,
+}
+
+
+class Stage:
+    """The script runs on the host `here`. `remote` acts from another host."""
+
+    def __init__(self, world, cluster):
+        self.world, self.cluster = world, cluster
+        self.here, self._there = world.add_host("here"), world.add_host("there")
+
+    def connect(self, **options):
+        return new_client(self.cluster.first_endpoints, **options)
+
+    async def remote(self, action):
+        """Return `await action(kv)`, run in a new process on another host."""
+        results = []
+
+        async def main(loop):
+            async with self.connect() as kv:
+                results.append(await action(kv))
+
+        self.world.start_process(self._there, main)
+        assert await self.world.wait_until(lambda: results, 60, poll_s=0.005)
+        return results[0]
+
+    async def read(self, key):
+        return (await self.remote(lambda kv: kv.get(key))).value
+
+    @contextlib.contextmanager
+    def cut_off(self, requests=True):
+        """Hold back the nodes' replies to this host, and perhaps its requests. They arrive afterwards."""
+        network, own = self.world.network, self.here.address
+        routes = [(server.host.address, own) for server in self.cluster.servers]
+        routes += [(own, node) for node, _ in routes if requests]
+        network.blocked.update(routes)
+        try:
+            yield
+        finally:
+            network.blocked.subtract(routes)
+            network.retransmit()
+
+    @contextlib.contextmanager
+    def killed(self, *nodes):
+        servers = [self.cluster.servers[node - 1] for node in nodes]
+        for server in servers:
+            server.kill()
+        try:
+            yield
+        finally:
+            for server in servers:
+                server.start()
+
+
+def run(script, mode="paxos", nodes=3, replicas=0, **options):
+    """Run `script(stage, kv)`. `options` are those of the client."""
+    world = World(replace(draw(0, mode, nodes=nodes, replicas=replicas), **ROOMY), None)
+    stage, finished = Stage(world, Cluster(world)), []
+
+    async def main(loop):
+        for server in stage.cluster.servers:
+            server.start()
+        assert await world.wait_until(stage.cluster.has_formed, 10)
+        await asyncio.sleep(2)
+        async with asyncio.timeout(600), stage.connect(**options) as kv:
+            await script(stage, kv)
+        finished.append(True)
+        world.scheduler.is_stopped = True
+
+    try:
+        world.start_process(stage.here, main)
+        world.scheduler.run()
+    finally:
+        world.shut_down()
+    assert world.failure is None, world.failure.message
+    assert finished
