@@ -40,7 +40,7 @@ class Lease:
         self._removals: list[asyncio.Future[int | PaxosKVError]] | None = None
         """The outcomes of the final deletes, once the lease is closed."""
         self._sentinel: asyncio.Task[object] | None = None
-        """A task that only closing the client ends. It exists while the lease has keys or a waiter."""
+        """Stands for the keys' tasks in the client's background, while the lease has keys or a waiter."""
         self._waiters = 0
         self._process = 0
 
@@ -189,3 +189,16 @@ class Lease:
             self._changed.set()
             for each in self._keys.values():
                 each.on_client_closing()
+            if self._store.background.is_closing:
+                self._store.background.finish(self._drain()).add_done_callback(self._cancel_tasks)
+
+    async def _drain(self) -> None:
+        while tasks := self._tasks():
+            await asyncio.wait(tasks)
+
+    def _cancel_tasks(self, drain: "asyncio.Task[None]") -> None:
+        for task in self._tasks():
+            task.cancel()
+
+    def _tasks(self) -> "list[asyncio.Task[None]]":
+        return [each.task for each in self._keys.values() if each.task is not None]

@@ -209,6 +209,22 @@ def test_an_exit_during_an_outage_is_bounded_and_the_client_finishes_it():
     run(script)
 
 
+def test_closing_the_client_ends_an_exit_that_is_stuck():
+    async def script(stage, kv):
+        lease = kv.lease(60)
+        await lease.put("k", "mine")
+        with stage.cut_off():
+            closing = asyncio.create_task(lease.close())
+            await asyncio.sleep(0.1)
+            async with asyncio.timeout(1):
+                await kv.close()
+                assert not await closing
+            await asyncio.sleep(0.01)
+            assert lease._tasks() == []
+
+    run(script)
+
+
 def test_closing_the_client_leaves_the_keys_for_their_ttl():
     async def script(stage, kv):
         async with stage.connect() as own:
@@ -333,7 +349,7 @@ def test_a_shutdown_that_cancels_all_tasks_of_the_lease_still_deletes_its_keys()
     async def script(stage, kv):
         async with kv.lease(60) as lease:
             await lease.put("k", "mine")
-            for task in [*kv._background._tasks, *kv._background._cleanups]:
+            for task in [*kv._background._tasks, *lease._tasks()]:
                 task.cancel()
         assert (await kv.get("k")).value is None
 
