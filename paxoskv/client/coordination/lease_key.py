@@ -2,11 +2,11 @@
 
 Values are stored as given, and another writer may store the same bytes. So the lease knows its value only by version:
 
-(K1) Every write is conditional. Only the application's `put` may name a version that the lease did not write itself.
-(K2) A version is the lease's own only if the reply to its write said so. After an unknown outcome, a new version with
+(E1) Every write is conditional. Only the application's `put` may name a version that the lease did not write itself.
+(E2) A version is the lease's own only if the reply to its write said so. After an unknown outcome, a new version with
      the same bytes could be anyone's. The lease leaves it to expire, and gives up if someone renews it.
-(K3) A key that is absent before it could have expired was deleted on purpose, and is not written again.
-(K4) A key counts as held for 90% of the TTL from the moment that its last successful write was sent.
+(E3) A key that is absent before it could have expired was deleted on purpose, and is not written again.
+(E4) A key counts as held for 90% of the TTL from the moment that its last successful write was sent.
 
 A caller only queues a request and waits for it, so cancelling the caller never interrupts a write.
 """
@@ -72,7 +72,7 @@ class LeaseKey:
         self._value: bytes | None = None
         """The value to keep in the store, if any."""
         self._version = 0
-        """The version of the lease's last write (K2), or 0 once the key is known to have another."""
+        """The version of the lease's last write (E2), or 0 once the key is known to have another."""
         self._doubts: deque[tuple[bytes, int]] = deque(maxlen=_DOUBTS_MAX)
         """The value and the condition of each write that may have taken effect unnoticed, or still may."""
         self._unclaimed = 0
@@ -100,7 +100,7 @@ class LeaseKey:
 
     @property
     def loss(self) -> LeaseLoss | None:
-        """Why the key is not held. This reads the clock, so it is right at once after a long pause (K4)."""
+        """Why the key is not held. This reads the clock, so it is right at once after a long pause (E4)."""
         if (loss := self._loss) is not None and loss.is_final:
             return loss
         if self._store.background.is_closing:
@@ -307,7 +307,7 @@ class LeaseKey:
     # Keeping the key.
 
     async def _write(self, value: bytes, condition: int, timeout: float, is_renewal: bool) -> int:
-        """Write the key if it has the version `condition` (K1). A renewal does not send the value."""
+        """Write the key if it has the version `condition` (E1). A renewal does not send the value."""
         store, sent_at, sent_at_ms = self._store, self._machine.monotonic(), self._store.estimate_time_ms()
         try:
             if is_renewal:
@@ -352,14 +352,14 @@ class LeaseKey:
                 self._on_lapse()
 
     async def _was_deleted(self) -> bool:
-        """Whether the key, which is absent, cannot have expired yet (K3).
+        """Whether the key, which is absent, cannot have expired yet (E3).
 
         This machine's clock is not enough: it stops while the machine is suspended, and the cluster time can jump.
         """
         return self._is_valid() and await self._store.read_time_ms(self.key) < self._valid_until_ms
 
     def _on_other_version(self, value: bytes, version: int) -> None:
-        """Handle a version that no reply has reported. Each write in doubt can account for one such version (K2)."""
+        """Handle a version that no reply has reported. Each write in doubt can account for one such version (E2)."""
         for doubt in self._doubts:
             if doubt[0] == value:
                 self._doubts.remove(doubt)
