@@ -47,6 +47,7 @@ _BOTH_MODES: Final = (
     "key expired",
     "lock acquired",
     "lock lost",
+    "semaphore slot acquired",
     "watch event",
     "redis transaction",
     "redis watch conflict",

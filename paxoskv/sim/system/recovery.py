@@ -14,7 +14,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator, abort_move
 from paxoskv.sim.system.expiry import Expirer
-from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers
+from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.watchers import Watcher
 from paxoskv.sim.system.world import new_client
@@ -89,9 +89,9 @@ class Recovery:
         world = self._world
 
         async def take_lock(kv: Client) -> None:
-            earlier_token = lockers.last_token
+            earlier_tokens = list(lockers.last_tokens)
             async with kv.lock(LOCK_KEY, timeout=2 * LOCK_TTL_S_MAX) as lock:
-                lockers.record_acquisition("director", lock, earlier_token)
+                lockers.record_acquisition("director", lock, earlier_tokens)
 
         if not await world.wait_until(lambda: self._is_time_known() or not world.trusts_clocks, _SERVICE_S):
             raise Stalled("a member does not learn the time, although a majority of the clocks is right")
@@ -99,8 +99,15 @@ class Recovery:
             await self._repeat("reading the keys with a TTL", expirer.check_all)
         if world.scenario.lockers and world.trusts_clocks:
             await self._repeat("taking the lock", take_lock)
+            await self._repeat("serving waiters in order", lambda kv: check_order(self._cluster.endpoints(), kv))
         for watcher in watchers:
             await self._check_watcher(watcher)
+
+    async def check_quitter(self, quitter: Quitter) -> None:
+        """Check that a client removes what its cancelled and failed calls have left. Raises Stalled."""
+        # A client whose endpoints have all left may not have learned of the other members.
+        if set(self._cluster.first_endpoints).intersection(self._cluster.endpoints()):
+            await self._repeat("freeing an abandoned lock", quitter.check_free)
 
     def _is_time_known(self) -> bool:
         return all([server.node and server.node.context.clocks.knows_time() for server in self._cluster.surviving()])

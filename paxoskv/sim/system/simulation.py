@@ -17,7 +17,7 @@ from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.faults import Nemesis
-from paxoskv.sim.system.lockers import Lockers
+from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
@@ -49,6 +49,7 @@ class _Simulation:
         self._nemesis = Nemesis(self._cluster)
         self._operator = Operator(self._cluster)
         self._lockers = Lockers(world)
+        self._quitters: dict[Quitter, ProcessLoop] = {}
         self._expirers: list[Expirer] = []
         self._watchers: dict[Watcher, ProcessLoop] = {}
         self._writers: list[ProcessLoop] = []
@@ -122,6 +123,9 @@ class _Simulation:
         if not world.trusts_clocks:
             world.marks["locks and TTLs not checked"] += 1
         await recovery.check_coordination(self._lockers, self._expirers, watchers)
+        for quitter, loop in self._quitters.items():
+            if loop.is_alive:
+                await recovery.check_quitter(quitter)
 
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario
@@ -148,6 +152,10 @@ class _Simulation:
             watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == DATA_PREFIX)
             self._start_native(watcher.name, watcher.run)
             self._watchers[watcher] = world.client_processes[-1]
+        if scenario.lockers:
+            quitter = Quitter(world)
+            self._start_native("quitter", quitter.run)
+            self._quitters[quitter] = world.client_processes[-1]
 
     def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
         rng = self._world.new_rng(f"{name} calls")

@@ -13,6 +13,7 @@ import pytest
 from harness.mutants import MethodMutant, planted
 
 from paxoskv.client.connection import UNSENT
+from paxoskv.client.coordination.claim import Claim
 from paxoskv.client.routing import Router
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.quorum import is_majority
@@ -29,6 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 RUNS_MAX = 40
 SAFETY = ("illegal", "lost", "duplicate", "indefinite", "assertion")
 create_router, checkpoint, apply_batch = Router.__init__, Checkpointer._checkpoint, View.apply
+remove_claim = Claim._remove
 serials = itertools.count(0, 1 << 40)
 
 
@@ -76,6 +78,11 @@ async def trim_first(self):
 def write_unconditionally(self, state, read):
     kind = operations.DELETE if state.value is None else operations.PUT
     return Operation(kind, self._key, state.value)
+
+
+async def remove_if_written(self):
+    self._taking = None
+    return await remove_claim(self)
 
 
 def hand_in_as_unsent(self, first_attempts):
@@ -152,9 +159,15 @@ CASES = [
     ),
     Case(
         "a lock's holder ignores the time",
-        {"client.coordination.lock:Lock.held": lambda self: self._valid_until > 0},
+        {"client.coordination.claim:Claim.held": lambda self: self._valid_until > 0},
         ("lock",),
         lambda scenario: scenario.lockers and scenario.ambush and scenario.duration_s == 4,
+    ),
+    Case(
+        "a cancelled acquire does not wait for its write",
+        {"client.coordination.claim:Claim._remove": remove_if_written},
+        ("liveness",),
+        lambda scenario: scenario.lockers and scenario.duration_s <= 4,
     ),
     Case(
         "a watcher misses deletions",
