@@ -134,7 +134,7 @@ class ValueUnavailable(OutcomeUnknown):
 
 
 class LockTimeout(PaxosKVError, TimeoutError):
-    """A lock or election was still held by another client when the timeout ended."""
+    """A lock, semaphore or election was still taken, or had no quorum, when the timeout ended."""
 
     code = "lock-timeout"
 

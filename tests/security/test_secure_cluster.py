@@ -220,3 +220,22 @@ def test_traces_contain_no_password_hash(tmp_path, mode):
         assert process.wait(60) == 0
     events = str([json.loads(line) for path in traces.iterdir() for line in path.read_text().splitlines()])
     assert events.count('"password"') == events.count('"password":[redacted,') > 0
+
+
+@pytest.mark.extended
+def test_a_lock_needs_rights_and_names_a_changed_password_as_the_cause_of_its_loss(variables):
+    assert run("user add locker --read mine/ --write mine/ --read seen/", "first-secret\n").exit_code == 0
+    endpoints = variables["PAXOSKV_ENDPOINTS"]
+    wait_until(lambda: run("put mine/k v", PAXOSKV_USER="locker", PAXOSKV_PASSWORD="first-secret").exit_code == 0)
+    with (
+        paxoskv.sync.connect(endpoints, timeout=30) as admin,
+        paxoskv.sync.connect(endpoints, user="locker", password="first-secret", timeout=30) as kv,
+    ):
+        with admin.lock("seen/lock"), pytest.raises(paxoskv.PermissionDenied):
+            kv.lock("seen/lock").acquire()
+        semaphore = kv.semaphore("mine/lock", 2, ttl=6)
+        semaphore.acquire()
+        assert run("user passwd locker", "second-secret\n").exit_code == 0
+        assert semaphore.wait_lost(30)
+        assert isinstance(semaphore.lost_error().__cause__, paxoskv.AuthenticationFailed)
+    assert run("user remove locker").exit_code == 0

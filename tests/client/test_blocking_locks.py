@@ -1,0 +1,64 @@
+"""Locks, semaphores and elections of the blocking client, and their interruption by Ctrl-C."""
+
+import threading
+
+import pytest
+from harness.native import wait_until
+
+import paxoskv.sync
+
+DAY = 86_400
+
+
+@pytest.fixture(params=["sharded", "raft"])
+def kv(request, shared_cluster):
+    with paxoskv.sync.connect(shared_cluster(request.param).endpoints, timeout=30) as client:
+        yield client
+
+
+def test_threads_share_a_semaphore_and_get_different_slots(kv):
+    together, slots = threading.Barrier(3, timeout=30), []
+
+    def work():
+        with kv.semaphore("threads", limit=3) as semaphore:
+            slots.append(semaphore.slot)
+            together.wait()
+
+    threads = [threading.Thread(target=work) for _ in range(6)]
+    [thread.start() for thread in threads]
+    [thread.join() for thread in threads]
+    assert sorted(slots[:3]) == sorted(slots[3:]) == [0, 1, 2]
+
+
+def test_a_holder_is_told_why_it_lost_the_lock(kv):
+    def hold():
+        with kv.lock("overwritten", DAY) as lock:
+            kv.put("overwritten", "other")
+            assert lock.wait_lost(30)
+            assert "overwritten" in str(lock.lost_error())
+
+    with pytest.raises(paxoskv.LockLost, match="its key was overwritten"):
+        hold()
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("call", ["acquire", "release", "campaign", "resign"])
+def test_an_interrupt_just_before_or_after_a_call_runs_leaves_the_lock_free(kv, monkeypatch, call, moment):
+    name = f"interrupted/{call}/{moment}"
+    lock, election = kv.lock(name, DAY), kv.election(name, DAY)
+    if call == "release":
+        lock.acquire()
+    elif call == "resign":
+        election.campaign()
+
+    def interrupted(coroutine):
+        monkeypatch.undo()
+        coroutine.close() if moment == "before" else kv._thread.run(coroutine)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(kv._thread, "run", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        getattr(lock if call in ("acquire", "release") else election, call)()
+    assert not lock.held
+    assert not election.is_leader
+    wait_until(lambda: kv.get(name).value is None)
