@@ -1,6 +1,7 @@
 """The built-in models, and loading a model by name. Operation names follow Jepsen's workloads."""
 
 import importlib
+import math
 import os
 import sys
 from collections.abc import Hashable, Iterator
@@ -32,6 +33,69 @@ class Mutex(Model[bool]):
 
     def describe_state(self, state: bool) -> str:
         return "locked" if state else "unlocked"
+
+
+_Slots = frozenset[tuple[int, str, float]]
+"""The number, use and last known token of each slot that was ever used."""
+_FREE: Final = "free after"
+_HELD: Final = "held with"
+_TAKEN: Final = "taken by an unanswered call after"
+_UNUSED: Final = (_FREE, -math.inf)
+
+
+class Semaphore(Model[_Slots]):
+    """A semaphore with fencing tokens. With a limit of 1, it is a fenced lock.
+
+    `acquire(limit)` returns `(slot, token)`: a free slot from 0 to `limit - 1`, and a token above all earlier ones of
+    that slot. `release((slot, token))` frees the slot, and any client may call it.
+    """
+
+    anonymous = True
+
+    def initial(self) -> _Slots:
+        return frozenset()
+
+    def validate(self, operation: ModelOperation) -> None:
+        _require_kind(operation, "semaphore", "acquire", "release")
+        if operation.kind == "release":
+            _require_grant(operation.argument, "release takes")
+            if operation.answered and operation.result is False:
+                raise ValueError("release returned false; if it had no effect, record it as failed")
+        elif type(operation.argument) is not int or operation.argument < 1:
+            raise ValueError(f"acquire takes the limit, an integer from 1 up, not {abbreviate(operation.argument)}")
+        elif operation.answered:
+            _require_grant(operation.result, "acquire must return")
+
+    def step(self, state: _Slots, operation: ModelOperation) -> Iterator[_Slots]:
+        slots = {slot: (use, token) for slot, use, token in state}
+
+        def with_slot(slot: int, use: str, token: float) -> _Slots:
+            return frozenset((number, *each) for number, each in (slots | {slot: (use, token)}).items())
+
+        if operation.kind == "release":
+            slot, token = operation.argument
+            use, last = slots.get(slot, _UNUSED)
+            if (use == _HELD and token == last) or (use == _TAKEN and token > last):
+                yield with_slot(slot, _FREE, token)
+        elif operation.answered:
+            slot, token = operation.result
+            use, last = slots.get(slot, _UNUSED)
+            if 0 <= slot < operation.argument and use == _FREE and token > last:
+                yield with_slot(slot, _HELD, token)
+        else:
+            for slot in range(operation.argument):
+                use, last = slots.get(slot, _UNUSED)
+                if use == _FREE:
+                    yield with_slot(slot, _TAKEN, last)
+
+    def describe_operation(self, operation: ModelOperation) -> str:
+        if operation.kind == "release":
+            return "release(slot {}, token {})".format(*operation.argument)
+        grant = " -> slot {}, token {}".format(*operation.result) if operation.answered else ""
+        return f"acquire(limit {operation.argument}){grant}"
+
+    def describe_state(self, state: _Slots) -> str:
+        return ", ".join(f"slot {slot} {use} token {token}" for slot, use, token in sorted(state)) or "unused"
 
 
 class Set(Model[frozenset[Hashable]]):
@@ -153,6 +217,7 @@ class MultiRegister(Model[_Registers]):
 
 BUILT_IN: Final[dict[str, type[Model[Any]]]] = {
     "mutex": Mutex,
+    "semaphore": Semaphore,
     "set": Set,
     "queue": Queue,
     "multi-register": MultiRegister,
@@ -215,6 +280,11 @@ def _requests(accesses: object) -> list[tuple[Hashable, ...]]:
 def _require_kind(operation: ModelOperation, model: str, *kinds: str) -> None:
     if operation.kind not in kinds:
         raise ValueError(f"the {model} model has no operation {abbreviate(operation.kind)}; it has {', '.join(kinds)}")
+
+
+def _require_grant(grant: object, subject: str) -> None:
+    if not isinstance(grant, list | tuple) or [type(each) for each in grant] != [int, int]:
+        raise ValueError(f"{subject} two integers, the slot and the token, not {abbreviate(grant)}")
 
 
 def _require_element(operation: ModelOperation) -> None:

@@ -11,7 +11,7 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.check import Model, ModelHistory, ModelOperation, Verdict, check
-from paxoskv.check.models import MultiRegister, Mutex, Queue, Set
+from paxoskv.check.models import MultiRegister, Mutex, Queue, Semaphore, Set
 
 BLOCKED = "blocked"
 
@@ -32,6 +32,24 @@ def run_mutex(lock: dict[str, str], kind: str, argument: None) -> Any:
         return BLOCKED
     lock["last"] = kind
     return None
+
+
+def run_semaphore(slot: int, token: int) -> Callable[[dict[int, tuple[int, str]], str, Any], Any]:
+    """The behaviour in which an acquire gets this slot and token."""
+
+    def run(slots: dict[int, tuple[int, str]], kind: str, argument: Any) -> Any:
+        if kind == "release":
+            if slots.get(argument[0]) != (argument[1], "held"):
+                return BLOCKED
+            slots[argument[0]] = argument[1], "free"
+            return None
+        last, use = slots.get(slot, (0, "free"))
+        if slot >= argument or use == "held" or token <= last:
+            return BLOCKED
+        slots[slot] = token, "held"
+        return slot, token
+
+    return run
 
 
 def run_set(items: set[int], kind: str, argument: int) -> Any:
@@ -69,8 +87,11 @@ class Subject:
 
 ACCESSES = [("read", "a", None), ("read", "b", None), ("write", "a", 1), ("write", "a", 2), ("write", "b", 0)]
 QUEUE_CALLS = [("enqueue", 0), ("enqueue", 1), ("dequeue", None), ("dequeue", None)]
+GRANTS = [(0, 1), (0, 2), (1, 1)]
+SEMAPHORE_CALLS = [("acquire", 1), ("acquire", 2), ("acquire", 2), *[("release", grant) for grant in GRANTS]]
 SUBJECTS = {
     "mutex": Subject(Mutex(), dict, [run_mutex], [("acquire", None), ("release", None)]),
+    "semaphore": Subject(Semaphore(), dict, [run_semaphore(*grant) for grant in GRANTS], SEMAPHORE_CALLS),
     "set": Subject(Set(), set, [run_set], [("add", 0), ("add", 1), ("remove", 0), ("read", None), ("read", None)]),
     "queue": Subject(Queue(), list, [run_queue], QUEUE_CALLS),
     "lossy queue": Subject(LossyQueue(), list, [run_queue, run_lost], QUEUE_CALLS),

@@ -25,7 +25,7 @@ from paxoskv.check import (
     write_html,
 )
 from paxoskv.check.linearization import write_order
-from paxoskv.check.models import MultiRegister, Mutex, Queue, Set, load_model
+from paxoskv.check.models import MultiRegister, Mutex, Queue, Semaphore, Set, load_model
 
 
 def sequence(*calls: tuple[str, Any, Any], origin: int = 0) -> list[ModelOperation]:
@@ -115,6 +115,23 @@ def test_keys_and_partitions_are_independent_even_if_they_print_the_same() -> No
     assert verdicts == {b"1": "ok", b"1 #1": "ok", b"2": "illegal", b"k/1": "ok"}
 
 
+@pytest.mark.parametrize(
+    ("last", "verdict"),
+    [
+        (("acquire", 2, (0, 6)), "ok"),
+        (("release", (1, 9), None), "ok"),
+        (("acquire", 2, (0, 5)), "illegal"),
+        (("acquire", 2, (1, 10)), "illegal"),
+        (("acquire", 2, (2, 10)), "illegal"),
+        (("acquire", 2, (-1, 10)), "illegal"),
+        (("release", (1, 8), None), "illegal"),
+    ],
+)
+def test_a_semaphore_grants_only_a_free_slot_below_its_limit_with_a_higher_token(last, verdict) -> None:
+    calls = ("acquire", 2, (0, 5)), ("acquire", 2, (1, 9)), ("release", (0, 5), None), last
+    assert check(ModelHistory(Semaphore(), sequence(*calls))).verdict.value == verdict
+
+
 def test_a_set_read_with_a_duplicate_is_a_violation() -> None:
     assert check(ModelHistory(Set(), sequence(("add", 1, None), ("read", None, [1, 1])))).violations
 
@@ -124,6 +141,10 @@ def test_a_set_read_with_a_duplicate_is_a_violation() -> None:
     [
         (Mutex(), ("lock", None, None), "no operation 'lock'; it has acquire, release"),
         (Mutex(), ("acquire", None, False), "record it as failed"),
+        (Semaphore(), ("acquire", None, (0, 1)), "takes the limit"),
+        (Semaphore(), ("acquire", 2, 7), "must return two integers"),
+        (Semaphore(), ("release", (0, None), None), "takes two integers"),
+        (Semaphore(), ("release", (0, 1), False), "record it as failed"),
         (Set(), ("add", [1], None), "not hashable"),
         (Set(), ("read", None, 3), "must return a collection"),
         (Queue(), ("enqueue", None, None), "needs an element"),
@@ -186,7 +207,7 @@ def test_a_model_from_the_working_directory_runs_in_worker_processes() -> None:
 @pytest.mark.parametrize(
     ("name", "message"),
     [
-        ("stack", "use mutex, set, queue, multi-register or module:Class"),
+        ("stack", "use mutex, semaphore, set, queue, multi-register or module:Class"),
         ("absent_model:Own", "No module named"),
         ("own_model:Absent", "no attribute"),
         ("exiting_model:Own", "SystemExit"),

@@ -24,7 +24,7 @@ KINDS_BY_MODEL: Final = {
 
 _NO_MODEL: Final = "which no built-in model checks; define one and pass --model module:Class"
 _OTHER_WORKLOADS: Final = {
-    **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex"),
+    **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex, or semaphore if it has tokens"),
     **dict.fromkeys(("enqueue", "dequeue"), "a queue workload; use --model queue"),
     "drain": f"a total-queue workload, {_NO_MODEL}",
     "remove": "a set workload; use --model set",
