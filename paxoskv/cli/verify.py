@@ -20,6 +20,7 @@ from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
+    from paxoskv.tools.verify.lock_history import LockReport
     from paxoskv.tools.verify.run import Report
 
 # Above this CPU utilization, this process distorts the latencies that it measures.
@@ -74,6 +75,7 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     callback=_faults,
     help="Comma-separated faults to inject, or none. Add membership to remove, replace and add nodes throughout.",
 )
+@click.option("--locks/--no-locks", default=True, show_default=True, help="Also test a lock and a semaphore.")
 @click.option("--seed", type=int, default=1, show_default=True, help="Random seed for the workload and faults.")
 @click.option(
     "--endpoints",
@@ -95,6 +97,7 @@ def verify(
     keys: int,
     workload: str,
     faults: tuple[str, ...],
+    locks: bool,
     seed: int,
     endpoints: str | None,
     base_port: int | None,
@@ -107,7 +110,10 @@ def verify(
     node, and writes history.jsonl, report.html and summary.json to --out. Ctrl-C stops early and checks the history so
     far.
 
-    Exits with 0 if the history is linearizable, 1 if it is not, and 3 if the check is undecided or a node did not
+    Further clients compete for a lock and a semaphore, which must keep to their limits and give rising tokens. Their
+    history and report are locks.jsonl and locks.html.
+
+    Exits with 0 if both histories are linearizable, 1 if one is not, and 3 if a check is undecided or a node did not
     recover.
 
     \b
@@ -121,6 +127,7 @@ def verify(
     kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and
     one-way or two-way partitions. A seed fixes the faults and operations, but not their exact timing.
     """
+    from paxoskv.tools.verify.lock_history import LOCKS_NAME
     from paxoskv.tools.verify.nemesis import WITHOUT_PROCESSES
     from paxoskv.tools.verify.run import HISTORY_NAME, Plan, judge, record
 
@@ -162,6 +169,7 @@ def verify(
         base_port,
         trace,
         replicas,
+        locks,
     )
     began = time.monotonic()
 
@@ -178,6 +186,8 @@ def verify(
     except BaseException as error:
         if isinstance(error, KeyboardInterrupt) and history.exists():
             click.echo(f"the check was interrupted; for a verdict: paxoskv check {shlex.quote(str(history))}", err=True)
+            if (out / LOCKS_NAME).exists():
+                click.echo(f"and for the locks: {_lock_check_command(out)}", err=True)
         with contextlib.suppress(OSError):
             out.rmdir()  # Free the name if nothing was written.
         raise
@@ -240,9 +250,48 @@ def _show(report: "Report") -> None:
             click.echo(f"    {describe(operation)}")
     if len(wrong) > _KEYS_SHOWN_MAX:
         click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX} more keys, which the report shows")
+    if report.locks is None:
+        click.echo(f"locks were not tested: {recording.locks.skipped}")
+    else:
+        _show_locks(report.locks)
     for sentence in recording.unmended:
         click.echo(f"the cluster did not recover, so there is no verdict: {sentence}")
     if recording.unread:
         console.print(f"{recording.unread} reads after the faults got no answer; see the logs of the nodes")
     click.echo(f"seed {recording.plan.seed}; history and summary are in {recording.plan.out}")
     click.echo(f"report: {recording.plan.out / REPORT_NAME}")
+
+
+def _show_locks(report: "LockReport") -> None:
+    from rich.table import Table
+
+    from paxoskv.tools.verify.lock_history import LIMITS, LOCKS_REPORT_NAME
+
+    console, counts = make_console(), report.history.counts
+    columns = ("acquired", "lost", "timed_out", "cancelled", "failed")
+    table = Table(title="locks")
+    table.add_column("kind")
+    for column in ("limit", *columns):
+        table.add_column(column.replace("_", " "), justify="right")
+    for kind, limit in LIMITS.items():
+        table.add_row(kind, str(limit), *[f"{counts[kind][column]:,}" for column in columns])
+    console.print(table)
+    words = {"ok": "limits kept and tokens rising", "illegal": "NOT safe", "unknown": "undecided"}
+    acquired, late = (sum(each[name] for each in counts.values()) for name in ("acquired", "after_clock_step"))
+    console.print(f"{acquired:,} acquisitions: [bold]{words[report.verdict.value]}[/bold]")
+    if late:
+        click.echo(f"{late:,} of them were checked only for their slots and tokens: clock faults may have ended leases")
+    for doubt in report.doubts:
+        click.echo(doubt)
+    for key in report.violations:
+        click.echo(f"{key.key.decode()}: {key.sentence}")
+        for line in key.counterexample.lines() if key.counterexample else ():
+            click.echo(f"    {line}")
+    if report.violations:
+        click.echo(f"see {report.out / LOCKS_REPORT_NAME}, or check again: {_lock_check_command(report.out)}")
+
+
+def _lock_check_command(out: Path) -> str:
+    from paxoskv.tools.verify.lock_history import LOCKS_NAME
+
+    return f"paxoskv check --model semaphore {shlex.quote(str(out / LOCKS_NAME))}"

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from harness.processes import running_cluster, started
 
 import paxoskv.sync
+from paxoskv.cli import main
 from paxoskv.cli.verify import verify as verify_command
 from paxoskv.core.errors import ConfigurationError, NotReached
 from paxoskv.server import config
@@ -43,6 +44,11 @@ def test_the_history_under_all_faults_is_linearizable(tmp_path: Path) -> None:
     assert summary["operations"] > 100
     assert summary["faults"]
     assert summary["unread"] == 0
+    assert summary["locks"]["verdict"] == "ok"
+    for kind in ("lock", "semaphore"):
+        assert summary["locks"][kind]["acquired"] >= 6, "three before the faults and three after them"
+        assert summary["locks"][kind]["timed_out"] + summary["locks"][kind]["cancelled"]
+    assert CliRunner().invoke(main, ["check", "--model", "semaphore", summary["locks"]["history"]]).exit_code == 0
     lines = (tmp_path / "out" / "history.jsonl").read_text().splitlines()
     assert len(lines) == summary["operations"] + len(summary["faults"])
     page = reading_reports.read(tmp_path / "out" / "report.html")

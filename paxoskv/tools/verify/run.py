@@ -1,6 +1,7 @@
 """One verification: a cluster, clients, faults, and then the checker."""
 
 import asyncio
+import contextlib
 import dataclasses
 import json
 import shutil
@@ -21,6 +22,8 @@ from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
 from paxoskv.tools.verify.clients import CallRecorder, Clients
+from paxoskv.tools.verify.lock_history import LockHistory, LockReport, judge_locks
+from paxoskv.tools.verify.lockers import Lockers
 from paxoskv.tools.verify.nemesis import Incident, Nemesis
 from paxoskv.tools.verify.watchers import watching
 from paxoskv.wire.net import collector
@@ -59,6 +62,8 @@ class Plan:
     trace: bool = False
     """Whether the nodes write traces, to be merged into one."""
     replicas: int | None = None
+    locks: bool = True
+    """Whether further clients compete for a lock and a semaphore."""
 
 
 @dataclass(slots=True)
@@ -80,6 +85,7 @@ class Recording:
     interrupted: bool
     began: float
     """Monotonic start time."""
+    locks: LockHistory
 
 
 @dataclass(slots=True)
@@ -91,13 +97,18 @@ class Report:
     outcomes: dict[str, Counter[str]]
     """Operation counts by kind and outcome."""
     seconds: float
+    locks: LockReport | None
+    """None if locks were not tested."""
 
     @property
     def verdict(self) -> check.Verdict:
-        """The checker's verdict, with ok downgraded to unknown if a fault was not healed."""
-        if self.recording.unmended and self.result.verdict is check.Verdict.OK:
+        """The worse of the verdicts on keys and locks, with ok downgraded to unknown if a fault was not healed."""
+        verdicts = (self.result.verdict, self.locks.verdict if self.locks else check.Verdict.OK)
+        if check.Verdict.ILLEGAL in verdicts:
+            return check.Verdict.ILLEGAL
+        if self.recording.unmended or check.Verdict.UNKNOWN in verdicts:
             return check.Verdict.UNKNOWN
-        return self.result.verdict
+        return check.Verdict.OK
 
     def to_json(self) -> dict[str, Any]:
         """summary.json."""
@@ -129,6 +140,7 @@ class Report:
             "unread": recording.unread,
             "unmended": recording.unmended,
             "violations": [key.sentence for key in self.result.violations],
+            "locks": self.locks.to_json() if self.locks else None,
             "check_s": round(self.result.seconds, 3),
             "report": str(plan.out / REPORT_NAME),
         }
@@ -159,25 +171,36 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     if plan.endpoints:
         mode = await clients.record_initial_state()
         await adversary.check_fault_injection()
+    locks = LockHistory(lambda: adversary.clock_step_at - recorder.began)
+    locks.skipped = "" if plan.locks else "--no-locks was given"
+    lockers = Lockers(list(endpoints.values()), plan.seed, prefix, recorder.now, locks)
     interrupted = False
     unread = 0
     loaded_at, ran_s = time.monotonic(), time.process_time()
     until = loaded_at + plan.duration_s
     try:
-        async with watching(paxoskv.connect(list(endpoints.values())), clients.workload.keys, recorder):
+        async with (
+            contextlib.aclosing(lockers),
+            watching(paxoskv.connect(list(endpoints.values())), clients.workload.keys, recorder),
+        ):
+            await lockers.begin()
+            loaded_at, ran_s = time.monotonic(), time.process_time()
+            until = loaded_at + plan.duration_s
             with collector.suspended():
                 async with asyncio.TaskGroup() as group:
                     group.create_task(adversary.run(until))
                     group.create_task(clients.run(until))
+                    group.create_task(lockers.run(until, cuts_off_holders=nemesis.PARTITION in plan.faults))
             say("all faults healed; reading every key through every node")
             await asyncio.sleep(_CALM_S)
             unread = await clients.read_everything()
+            await lockers.finish()
     except asyncio.CancelledError:
         interrupted = True
         say("interrupted; checking what was recorded so far")
     finally:
         busy = (time.process_time() - ran_s) / (min(time.monotonic(), until) - loaded_at)
-        ending = asyncio.create_task(_end(plan, recorder, adversary.incidents, cluster, links, say))
+        ending = asyncio.create_task(_end(plan, recorder, locks, adversary.incidents, cluster, links, say))
         try:
             await asyncio.shield(ending)
         except asyncio.CancelledError:
@@ -194,23 +217,26 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         adversary.incidents,
         interrupted,
         began,
+        locks,
     )
 
 
 async def _end(
     plan: Plan,
     recorder: CallRecorder,
+    locks: LockHistory,
     incidents: Sequence[Incident],
     cluster: LocalCluster | None,
     links: proxy.Links | None,
     say: Callable[[str], None],
 ) -> None:
-    """Stop the cluster and proxies, and write the history and trace."""
+    """Stop the cluster and proxies, and write the histories and the trace."""
     if cluster is not None:
         await asyncio.to_thread(cluster.stop_all)
     for link in (links or {}).values():
         await link.stop()
     _write_history(plan.out, recorder, incidents)
+    locks.write(plan.out)
     if plan.trace:
         say("merging the traces of the nodes")
         _write_trace(plan.out, incidents)
@@ -254,7 +280,8 @@ def judge(recording: Recording, say: Callable[[str], None]) -> Report:
     outcomes: dict[str, Counter[str]] = {}
     for operation in history:
         outcomes.setdefault(operation.kind, Counter())[operation.outcome] += 1
-    report = Report(recording, result, outcomes, time.monotonic() - recording.began)
+    locks = None if recording.locks.skipped else judge_locks(recording.locks, plan.out, history.faults, source)
+    report = Report(recording, result, outcomes, time.monotonic() - recording.began, locks)
     summary = {**report.to_json(), "interrupted": recording.interrupted}
     (plan.out / SUMMARY_NAME).write_text(json.dumps(summary, indent=2) + "\n", encoding="utf-8")
     return report

@@ -1,0 +1,187 @@
+"""`paxoskv verify` catches broken locks and semaphores, and does not pass without having tested them."""
+
+import asyncio
+import contextlib
+import json
+import math
+import os
+import shlex
+import subprocess
+import sys
+import time
+
+import pytest
+from click.testing import CliRunner
+
+import paxoskv
+from paxoskv.cli import main
+from paxoskv.tools.verify import lockers
+from paxoskv.tools.verify.lock_history import LIMITS, LockHistory, judge_locks
+
+
+def judged(history, folder):
+    history.write(folder)
+    return judge_locks(history, folder, [], "a test")
+
+
+def history_of(*holds, clock_step_at=math.inf):
+    """Three orderly turns on each object, then `holds` of the lock: token, asked at, acquired at and last held at."""
+    history = LockHistory(lambda: clock_step_at)
+    for kind in LIMITS:
+        for turn in (1, 2, 3):
+            history.add_hold(kind, kind, (0, turn), turn, turn + 0.1, turn + 0.2, turn + 0.3, False)
+    for client, (token, *times) in enumerate(holds):
+        history.add_hold("lock", f"client-{client}", (0, token), *times, max(times) + 5, False)
+    return history
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "clock_step_at", "verdict"),
+    [
+        pytest.param((7, 10, 11, 13), (8, 10, 14, 15), math.inf, "ok", id="the loss is noticed late"),
+        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), math.inf, "illegal", id="two holders"),
+        pytest.param((7, 10, 11, 13), (7, 10, 14, 15), math.inf, "illegal", id="the same token"),
+        pytest.param((7, 10, 11, 13), (6, 10, 14, 15), math.inf, "illegal", id="a lower token"),
+        pytest.param((7, 10, 13, 10), (8, 10, 12, 15), math.inf, "ok", id="lost before acquire returns"),
+        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), 11.5, "ok", id="two holders after a clock step"),
+        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), 12.5, "illegal", id="two holders before a clock step"),
+        pytest.param((7, 10, 11, 13), (6, 14, 15, 16), 5, "illegal", id="a lower token after a clock step"),
+    ],
+)
+def test_a_hold_lasts_as_long_as_its_holder_believes(first, second, clock_step_at, verdict, tmp_path):
+    assert judged(history_of(first, second, clock_step_at=clock_step_at), tmp_path).verdict.value == verdict
+
+
+def test_locks_that_were_not_tested_or_stay_taken_do_not_pass(tmp_path):
+    never_served, stuck = LockHistory(), history_of()
+    never_served.add_failure("lock", "a", 0, 1, "timed_out")
+    stuck.unserved = ["still taken"]
+    for history, doubt in (
+        (LockHistory(), "too rarely"),
+        (never_served, "too rarely"),
+        (history_of(clock_step_at=0), "too rarely"),
+        (stuck, "After all faults were healed: still taken"),
+    ):
+        summary = judged(history, tmp_path).to_json()
+        assert summary["verdict"] == "unknown"
+        assert doubt in summary["doubts"][0]
+
+
+@pytest.fixture(scope="module")
+def cluster(shared_cluster):
+    return shared_cluster("paxos")
+
+
+def never_notice_a_loss(patch):
+    patch.setattr(paxoskv.Lock, "held", True)
+
+
+def ignore_conditions(patch):
+    never_notice_a_loss(patch)
+    put = paxoskv.Client.put
+    patch.setattr(paxoskv.Client, "put", lambda *arguments, if_version=None, **options: put(*arguments, **options))
+
+
+def admit_one_more(patch):
+    semaphore = paxoskv.Client.semaphore
+    patch.setattr(
+        paxoskv.Client,
+        "semaphore",
+        lambda kv, name, limit, *a, **options: semaphore(kv, name, limit + 1, *a, **options),
+    )
+
+
+def repeat_tokens(patch):
+    add_hold = LockHistory.add_hold
+    patch.setattr(
+        LockHistory, "add_hold", lambda it, kind, client, grant, *rest: add_hold(it, kind, client, (grant[0], 1), *rest)
+    )
+
+
+def expire_early(patch):
+    never_notice_a_loss(patch)
+    put = paxoskv.Client.put
+    patch.setattr(paxoskv.Client, "put", lambda *arguments, ttl, **options: put(*arguments, ttl=0.01, **options))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("plant", "caught"),
+    [
+        (None, []),
+        (ignore_conditions, [b"lock"]),
+        (admit_one_more, [b"semaphore"]),
+        (repeat_tokens, [b"lock", b"semaphore"]),
+        (expire_early, [b"lock", b"semaphore"]),
+    ],
+)
+async def test_planted_faults_are_caught(cluster, plant, caught, monkeypatch, tmp_path):
+    monkeypatch.setattr(lockers, "_TTL_S", 30.0)
+    monkeypatch.setattr(lockers, "_SHORT_HOLD_S", 0.1 if plant is None else 0.5)
+    if plant is not None:
+        plant(monkeypatch)
+    history = LockHistory()
+    clients = lockers.Lockers(cluster.endpoints, 1, os.urandom(4).hex().encode(), time.monotonic, history)
+    async with asyncio.timeout(60), contextlib.aclosing(clients):
+        await clients.begin()
+    report = judged(history, tmp_path)
+    assert {key.key for key in report.violations} >= set(caught)
+    assert report.verdict.value == ("illegal" if caught else "ok")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("overstays", "verdict"), [(False, "ok"), (True, "illegal")])
+async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
+    cluster, overstays, verdict, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(lockers, "_CUT_OFF_PROBABILITY", 1.0)
+    monkeypatch.setattr(lockers, "_LONG_HOLD_PROBABILITY", 0.0)
+    monkeypatch.setattr(lockers, "_CUT_OFF_S", 60.0)
+    if overstays:
+        never_notice_a_loss(monkeypatch)
+    history = LockHistory()
+    clients = lockers.Lockers(cluster.endpoints, 1, os.urandom(4).hex().encode(), time.monotonic, history)
+    async with asyncio.timeout(60), contextlib.aclosing(clients):
+        await clients.begin()
+        await clients.run(time.monotonic() + 4, cuts_off_holders=True)
+    assert judged(history, tmp_path).verdict.value == verdict
+    assert overstays or any(counts["lost"] for counts in history.counts.values())
+
+
+BROKEN_LOCK = """
+import sys, uuid, paxoskv
+from paxoskv.cli import main
+
+lock = paxoskv.Client.lock
+paxoskv.Client.lock = lambda kv, name, *arguments, **options: lock(kv, uuid.uuid4().hex, *arguments, **options)
+main(sys.argv[1:])
+"""
+
+
+@pytest.mark.extended
+def test_a_broken_lock_fails_the_run_and_can_be_checked_again(cluster, tmp_path):
+    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "1", "--clients", "1", "--out", str(tmp_path)]
+    done = subprocess.run([sys.executable, "-c", BROKEN_LOCK, "verify", *options], capture_output=True, text=True)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "acquisitions: NOT safe" in done.stdout
+    summary = json.loads((tmp_path / "summary.json").read_text())
+    assert (summary["verdict"], summary["locks"]["verdict"], summary["violations"]) == ("illegal", "illegal", [])
+    [violation] = summary["locks"]["violations"]
+    assert violation.startswith("lock: acquire(limit 1)")
+    assert violation in done.stdout
+    assert (tmp_path / "locks.html").stat().st_size
+
+    command = done.stdout.partition("check again: paxoskv ")[2].splitlines()[0]
+    again = CliRunner().invoke(main, shlex.split(command))
+    assert again.exit_code == 1
+    assert violation.removeprefix("lock: ") in " ".join(again.stdout.split())
+
+
+@pytest.mark.extended
+def test_no_locks_leaves_them_out(cluster, tmp_path):
+    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "0.5", "--out", str(tmp_path), "--no-locks"]
+    done = subprocess.run([sys.executable, "-m", "paxoskv", "verify", *options], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "locks were not tested" in done.stdout
+    assert json.loads((tmp_path / "summary.json").read_text())["locks"] is None
+    assert not (tmp_path / "locks.jsonl").exists()
