@@ -18,6 +18,7 @@ from paxoskv.client.coordination.lease import Lease
 from paxoskv.client.coordination.lease_loss import LeaseLoss
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.store import Event
+from paxoskv.client.coordination.watch import Watch
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.core.errors import (
     AuthenticationFailed,
@@ -100,6 +101,7 @@ __all__ = [
     "Unavailable",
     "ValueTooLarge",
     "ValueUnavailable",
+    "Watch",
     "__version__",
     "connect",
 ]

@@ -2,5 +2,6 @@
 
 from paxoskv.client.blocking import BlockingClient, connect
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.coordination.blocking_watch import BlockingWatch
 
-__all__ = ["BlockingClient", "BlockingElection", "BlockingLock", "BlockingSemaphore", "connect"]
+__all__ = ["BlockingClient", "BlockingElection", "BlockingLock", "BlockingSemaphore", "BlockingWatch", "connect"]

@@ -15,7 +15,7 @@ from paxoskv.client.arguments import Data
 from paxoskv.client.caller import Caller
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.coordination.blocking_lease import BlockingLease
-from paxoskv.client.coordination.store import Event
+from paxoskv.client.coordination.blocking_watch import BlockingWatch
 from paxoskv.client.credentials import Tls
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.loop_thread import LoopThread
@@ -271,9 +271,11 @@ class BlockingClient:
             pass
         return entry
 
-    def watch(self, key: Data | None = None, *, prefix: Data | None = None) -> Generator[Event, None, None]:
+    def watch(
+        self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False
+    ) -> BlockingWatch:
         """See `Client.watch`. Closing the client from another thread ends the watch with ClientClosed."""
-        return self._thread.follow(self._client.watch(key, prefix=prefix))
+        return BlockingWatch(self._thread, self._client.watch(key, prefix=prefix, skip_renewals=skip_renewals))
 
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> BlockingLock:
         """See `Client.lock`."""

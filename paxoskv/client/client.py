@@ -15,10 +15,9 @@ from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.election import Election
 from paxoskv.client.coordination.lease import Lease
 from paxoskv.client.coordination.lock import Lock, Semaphore
-from paxoskv.client.coordination.store import Event
 from paxoskv.client.coordination.strays import Strays
 from paxoskv.client.coordination.update import Update
-from paxoskv.client.coordination.watch import watch_events
+from paxoskv.client.coordination.watch import Watch
 from paxoskv.client.credentials import Credentials, Tls
 from paxoskv.client.first_attempt import FirstAttempts, Operands, new_call
 from paxoskv.client.key_operations import KeyOperations
@@ -234,19 +233,13 @@ class Client(KeyOperations):
     def _begin_update(self, key: Data, ttl: float | None, timeout: float | None) -> Update:
         return Update(self, key, ttl, self._timeout if timeout is None else seconds_of(timeout))
 
-    async def watch(self, key: Data | None = None, *, prefix: Data | None = None) -> AsyncGenerator[Event, None]:
-        """Yield the current state of a key, or of all keys with `prefix`, and then their changes.
+    def watch(self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False) -> Watch:
+        """Return a watch that yields the current state of a key, or of all keys with `prefix`, and then their changes.
 
         Events are in order for each key. Intermediate values may be skipped, but the last one always arrives. The watch
-        outlasts failed nodes and outages.
+        outlasts failed nodes and outages. `skip_renewals` leaves out events that change only a key's TTL.
         """
-        watched = prefix if key is None else key
-        if watched is None or (key is not None and prefix is not None):
-            raise BadRequest("watch takes either a key or a prefix")
-        self._start()
-        async with contextlib.aclosing(watch_events(self._router, bytes_of(watched, "key"), key is None)) as events:
-            async for event in events:
-                yield event
+        return Watch(self, key, prefix, skip_renewals)
 
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> Lock:
         """Return a lock on the key `name`, for ``async with``. It outlives a dead holder by up to `ttl` seconds.

@@ -6,6 +6,7 @@ import asyncio
 import collections
 import contextlib
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
@@ -26,7 +27,9 @@ from paxoskv.core.errors import (
     Unavailable,
 )
 from paxoskv.core.operations import Argument
-from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
+from paxoskv.wire.net.machine import Machine, current_machine
 from paxoskv.wire.net.names import Name
 
 T = TypeVar("T")
@@ -41,6 +44,10 @@ _ABANDON_S: Final = 0.3
 # A refused password is tried again at this interval, in case the user has been created since.
 _LOGIN_RETRY_S: Final = 5.0
 _PROBE_S: Final = 0.1
+# A link is steady if checks at this interval run on time, and find that the node was heard within _QUIET_S_MAX. That
+# exceeds the longest interval between the probes of `Health`.
+_STEADY_CHECK_S: Final = 0.5
+_QUIET_S_MAX: Final = 2.5
 # Maximum operations in flight per connection. Further callers wait.
 _IN_FLIGHT_MAX: Final = 8192
 # The node times out this much earlier than the caller, so that its more precise error arrives in time.
@@ -150,11 +157,25 @@ class Link:
         self._suspected_at = 0.0
         self._probe_at = 0.0
         self._silence_timer: asyncio.TimerHandle | None = None
+        self.has_plain_watches = False
+        """Whether the connected node knows only the plain fields of the watch call."""
+        self._machine = Machine()
+        self._steady_until = 0.0
+        self._steadiness_timer: asyncio.TimerHandle | None = None
 
     @property
     def usable(self) -> bool:
         """Whether the node is connected, verified and not suspected."""
         return self.connection is not None and self.connection.verified and not self.connection.suspect
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether this process and the node have both been running and in contact, so that no reply can be overdue.
+
+        It is known only after `check_steadiness`, and while calls are pending. Any thread may ask.
+        """
+        connection = self.connection
+        return connection is not None and not connection.suspect and self._machine.monotonic() < self._steady_until
 
     @property
     def is_unresponsive(self) -> bool:
@@ -288,7 +309,7 @@ class Link:
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
         if self.connection is connection or self.connection is None:
-            self.connection = None
+            self.connection, self.has_plain_watches = None, False
             self._hooks.route()
             self.reason = self._named(reason)
             self._lost.set()
@@ -374,6 +395,32 @@ class Link:
         if connection.suspect:
             after(_ABANDON_S, self._abandon_calls, connection)
         return await connection.call(name, request, result_type, fails_over)
+
+    def notify(self, name: str, request: object) -> None:
+        """Send a named call if the node is connected, and ignore its reply."""
+        if (connection := self.connection) is not None and connection.verified:
+            connection._write((wire.CALL, connection.next_id(), name, framing.encode(request)))
+
+    def check_steadiness(self) -> None:
+        """Keep `is_steady` up to date from now until no call is pending."""
+        if self._steadiness_timer is None:
+            self._machine = current_machine()
+            self._steady_until = self._machine.monotonic() + 2 * _STEADY_CHECK_S
+            self._schedule_steadiness_check(True)
+
+    def _schedule_steadiness_check(self, was_heard: bool) -> None:
+        deadline = self._machine.monotonic() + 2 * _STEADY_CHECK_S if was_heard else -math.inf
+        self._steadiness_timer = asyncio.get_running_loop().call_later(_STEADY_CHECK_S, self._on_check, deadline)
+
+    def _on_check(self, deadline: float) -> None:
+        """After a gap it takes two checks to be steady again, by when the overdue replies have been handled."""
+        connection, now = self.connection, self._machine.monotonic()
+        self._steadiness_timer = None
+        if connection is not None and connection.has_pending:
+            is_heard = not connection.suspect and connection.loop.time() < connection.heard_at + _QUIET_S_MAX
+            if is_heard and now < deadline:
+                self._steady_until = now + 2 * _STEADY_CHECK_S
+            self._schedule_steadiness_check(is_heard)
 
     def _abandon_calls(self, connection: Connection) -> None:
         # With no other node to go to, waiting is better than starting over.

@@ -58,9 +58,12 @@ class ScanOperation(Operation):
 
     `version_bound` is at least every version returned before the request for a key in the page's range, even a deleted
     one, unless its tombstone has been collected. It covers those that this node has collected, whatever their keys.
+
+    With `skips_unreachable`, the page may leave out slots that have no quorum. `unread` is then their bit set, and
+    `version_bound` does not cover them.
     """
 
-    __slots__ = ("end", "following", "items", "keys_only", "limit", "version_bound")
+    __slots__ = ("end", "following", "items", "keys_only", "limit", "skips_unreachable", "unread", "version_bound")
 
     def __init__(
         self,
@@ -78,6 +81,8 @@ class ScanOperation(Operation):
         self.items: list[Item] = []
         self.following: bytes | None = None
         self.version_bound = 0
+        self.skips_unreachable = False
+        self.unread = 0
 
     def __repr__(self) -> str:
         return f"<scan {self.key!r} to {self.end!r}>"

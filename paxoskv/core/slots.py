@@ -4,6 +4,8 @@ from binascii import crc_hqx
 from typing import Final
 
 SLOTS: Final = 16384
+ALL_SLOTS: Final = (1 << SLOTS) - 1
+"""A set of slots is an integer with one bit for each."""
 
 
 def hash_tag(key: bytes) -> bytes:
@@ -19,3 +21,8 @@ def hash_tag(key: bytes) -> bytes:
 def key_slot(key: bytes) -> int:
     """Return the key's slot."""
     return crc_hqx(hash_tag(key) if 123 in key else key, 0) % SLOTS
+
+
+def is_in_slots(key: bytes, slots: int) -> bool:
+    """Whether the key's slot is in the bit set."""
+    return slots != 0 and slots >> key_slot(key) & 1 == 1

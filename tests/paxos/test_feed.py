@@ -7,7 +7,8 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.operations import DELETE, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.watch.hub import Hub
-from paxoskv.core.watch.view import Batch, View
+from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.view import View
 from paxoskv.paxos.messages import Accepted, Hints, MapStatus, Subscribe
 
 MUTANTS = []

@@ -15,7 +15,7 @@ from harness.native import NativeConnection, node_in_thread, wait_until
 from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
-from paxoskv.core.watch.view import Poll
+from paxoskv.core.watch.messages import Poll
 from paxoskv.server.admin.user_calls import UserCalls
 from paxoskv.server.auth import login, user_store
 from paxoskv.server.auth.scan_filter import ScanFilter

@@ -8,13 +8,15 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final, Protocol
 
+from paxoskv.core import errors
 from paxoskv.core.interests import Interest, Interests
 from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, prefix_end
+from paxoskv.core.slots import SLOTS, is_in_slots
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
-from paxoskv.core.watch.view import Batch
+from paxoskv.core.watch.messages import Batch
 
 TICK_S: Final = 0.05
 DIRTY_KEYS_MAX: Final = 1024
@@ -26,6 +28,14 @@ _BATCH_BYTES: Final = 256 * 1024
 _READS_MIN: Final = 4
 _READS_MAX: Final = 256
 _EXPIRIES_BYTES: Final = 16 * 1024 * 1024
+# A batch is current if it completes a round of reads that began this recently, even if more hints have come since.
+_ROUND_S_MAX: Final = 1.0
+# How long a node keeps a watch of which it cannot read all shards. The watcher's next node scans again, so the time
+# grows with the prefix.
+_PARTIAL_S: Final = 3.0
+_PARTIAL_PAGE_S: Final = 0.1
+_NEVER: Final = float("inf")
+_PARTIAL: Final = Result(errors.Unavailable.status, b"this node reaches no quorum for some of the watched keys", 0)
 
 Reply = Callable[[Batch | Result], None]
 """Receives a batch, or the error of a read. After an error the watch must be closed."""
@@ -50,14 +60,32 @@ class Host(Protocol):
 class Watch:
     """One watcher's pending work."""
 
-    __slots__ = ("cursor", "dirty", "interest", "is_reading", "needs_scan", "reply", "window")
+    __slots__ = (
+        "cursor",
+        "dirty",
+        "ends_at",
+        "interest",
+        "is_reading",
+        "needs_scan",
+        "pages",
+        "reply",
+        "scan_began_at",
+        "unread",
+        "window",
+    )
 
-    def __init__(self, interest: Interest) -> None:
+    def __init__(self, interest: Interest, cursor: bytes | None, unread: int) -> None:
         self.interest = interest
         self.needs_scan = interest[1]
         self.dirty: dict[bytes, None] = {} if self.needs_scan else {interest[0]: None}
-        self.cursor: bytes | None = None
+        self.cursor = cursor
         """Where the scan in progress continues."""
+        self.unread = unread
+        """The slots that the latest scan has left out."""
+        self.pages = 0
+        self.scan_began_at = -_NEVER
+        self.ends_at = _NEVER
+        """When to send the watcher to another node, because some slots are unread."""
         self.reply: Reply | None = None
         self.is_reading = False
         self.window = _READS_MIN
@@ -73,32 +101,40 @@ class Hub:
         self._watches: dict[Interest, dict[Watch, None]] = {}
         self._expiries = TimerWheel(TICK_S, _EXPIRIES_BYTES)
         """Reading a key when it expires deletes it, even if the node that should do so has failed."""
-        self._probe_at = 0.0 if probes else float("inf")
+        self._probe_at = 0.0 if probes else _NEVER
+        self._partial: dict[Watch, None] = {}
+        """The watches that have an `ends_at`."""
 
-    def open(self, interest: Interest) -> Watch:
-        """Start a watch. Its first batches are the current state."""
+    def open(self, interest: Interest, cursor: bytes | None = None, unread: int = 0) -> Watch:
+        """Start a watch. Its first batches are the current state.
+
+        With `cursor`, they first finish the watcher's earlier scan, which has left out the `unread` slots (W5).
+        """
         if interest not in self._watches:
             self._watches[interest] = {}
             self._interests.update(interest, True)
             self._host.follow(interest, True)
-        watch = Watch(interest)
+        watch = Watch(interest, cursor, unread)
         self._watches[interest][watch] = None
         return watch
 
     def close(self, watch: Watch) -> None:
         """End a watch, without answering its poll."""
         watch.reply = None
+        self._partial.pop(watch, None)
         del self._watches[watch.interest][watch]
         if not self._watches[watch.interest]:
             del self._watches[watch.interest]
             self._interests.update(watch.interest, False)
             self._host.follow(watch.interest, False)
 
-    def poll(self, watch: Watch, reply: Reply) -> None:
-        """Call `reply` once, when something may have changed."""
+    def poll(self, watch: Watch, reply: Reply, waits: bool = True) -> None:
+        """Call `reply` once, when something may have changed. Without `waits`, call it in any case."""
         assert watch.reply is None
         watch.reply = reply
         self._serve(watch)
+        if not waits and watch.reply is reply and not watch.is_reading:
+            self._answer(watch, self._batch(watch, [], -_NEVER))
 
     def on_hints(self, hints: Iterable[Interest]) -> None:
         """Handle `Effects.hints`."""
@@ -108,6 +144,8 @@ class Hub:
                 continue
             for interest in [(key, True)] if is_prefix else self._interests.covering(key):
                 for watch in self._watches.get(interest, ()):
+                    if not is_prefix and is_in_slots(key, watch.unread):
+                        continue  # Its read would hold up the others. The next scan covers it.
                     touched[watch] = None
                     if is_prefix or (interest[1] and len(watch.dirty) >= self._dirty_keys_max):
                         watch.needs_scan, watch.dirty = True, {}
@@ -120,6 +158,8 @@ class Hub:
         """Handle expiries and probe the cluster. Call this every `TICK_S` while there are watches."""
         now = self._host.now()
         self.on_hints([(key, False) for key in self._expiries.take(now, DIRTY_KEYS_MAX)])
+        for watch in list(self._partial):
+            self._serve(watch)
         if self._probe_at <= now and self._watches:
             self._probe_at = now + _PROBE_S
             self._host.read(Operation(GET, MAP_KEY, deadline=now + _PROBE_S), self._on_probe)
@@ -134,32 +174,55 @@ class Hub:
         # A scan always runs to its end. Restarting it under steady overflow would starve the last keys.
         if watch.cursor is not None:
             self._scan(watch, watch.cursor, False)
+        elif watch.ends_at <= self._host.now():
+            self._answer(watch, _PARTIAL)
         elif watch.needs_scan:
-            watch.needs_scan, watch.dirty = False, {}
+            watch.needs_scan, watch.dirty, watch.unread = False, {}, 0
+            watch.pages, watch.scan_began_at = 0, self._host.now()
             self._scan(watch, watch.interest[0], True)
         elif watch.dirty:
             self._read_dirty(watch)
 
     def _scan(self, watch: Watch, start: bytes, is_first: bool) -> None:
         page = ScanOperation(start, prefix_end(watch.interest[0]), deadline=self._host.now() + _READ_TIMEOUT_S)
+        page.skips_unreachable = True
 
         def on_result(result: Result) -> None:
-            watch.cursor = page.following
+            if result.status != OK:
+                self._answer(watch, result)
+                return
+            self._record_page(watch, page)
             items = [item for item in page.items if not is_system_key(item.key)]
-            self._answer(watch, Batch(items, is_first, page.following is None) if result.status == OK else result)
+            self._answer(watch, self._batch(watch, items, watch.scan_began_at, is_first, page.following is None))
 
         watch.is_reading = True
         self._host.read(page, on_result)
 
+    def _record_page(self, watch: Watch, page: ScanOperation) -> None:
+        watch.cursor = page.following
+        watch.pages += 1
+        if page.unread:
+            watch.unread |= page.unread
+            watch.dirty = {key: None for key in watch.dirty if not is_in_slots(key, watch.unread)}
+        if watch.cursor is not None or watch.reply is None:
+            return
+        if not watch.unread:
+            watch.ends_at = _NEVER
+            self._partial.pop(watch, None)
+        elif watch not in self._partial:
+            watch.ends_at = self._host.now() + _PARTIAL_S + _PARTIAL_PAGE_S * watch.pages
+            self._partial[watch] = None
+
     def _read_dirty(self, watch: Watch) -> None:
         keys = list(islice(watch.dirty, watch.window))
+        began_at = self._host.now() if len(keys) == len(watch.dirty) else -_NEVER
         results: dict[bytes, Result] = {}
 
         def read(key: bytes) -> None:
             def on_result(result: Result) -> None:
                 results[key] = result
                 if len(results) == len(keys):
-                    self._answer(watch, self._pack(watch, results))
+                    self._answer(watch, self._pack(watch, results, began_at))
 
             # Cleared before the read, so that a hint that arrives during it causes another.
             del watch.dirty[key]
@@ -169,20 +232,31 @@ class Hub:
         for key in keys:
             read(key)
 
-    def _pack(self, watch: Watch, results: dict[bytes, Result]) -> Batch | Result:
+    def _pack(self, watch: Watch, results: dict[bytes, Result], began_at: float) -> Batch | Result:
         """Build a batch of bounded size. Keys that do not fit are read again."""
         items: list[Item] = []
         room = _BATCH_BYTES
         for key, result in results.items():
             if result.status != OK or isinstance(result.value, int):
-                return result
-            if room < 0:
-                watch.dirty[key] = None
+                if not watch.interest[1]:
+                    return result
+                watch.needs_scan, began_at = True, -_NEVER  # The scan finds out which shards still answer.
+            elif room < 0:
+                watch.dirty[key], began_at = None, -_NEVER
             else:
                 items.append(Item(key, result.value, result.version, result.expires_at))
                 room -= len(key) + len(result.value or b"")
-        watch.window = len(items) if room < 0 else min(_READS_MIN * len(items), _READS_MAX)
-        return Batch(items)
+        watch.window = len(items) if room < 0 else min(_READS_MIN * max(len(items), 1), _READS_MAX)
+        return self._batch(watch, items, began_at)
+
+    def _batch(
+        self, watch: Watch, items: list[Item], began_at: float, begins_scan: bool = False, ends_scan: bool = False
+    ) -> Batch:
+        """`began_at` is when the round of reads began, if this batch completes one that covers all earlier hints."""
+        is_recent = not (watch.needs_scan or watch.dirty) or self._host.now() < began_at + _ROUND_S_MAX
+        is_current = is_recent and watch.cursor is None and not watch.unread
+        unread = watch.unread.to_bytes(SLOTS // 8, "little") if watch.unread else b""
+        return Batch(items, begins_scan, ends_scan, watch.cursor or b"", unread, is_current)
 
     def _answer(self, watch: Watch, outcome: Batch | Result) -> None:
         reply, watch.reply, watch.is_reading = watch.reply, None, False

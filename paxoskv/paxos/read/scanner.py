@@ -6,6 +6,8 @@ includes a replica that has each key chosen before the scan began.
 
 A long page costs each node a read of its disk, so it is first requested only from the nodes that answered the last one.
 If one of them is late, the others are asked too, and take its place for the following pages.
+
+A watch's scan leaves out the replica sets that have no quorum, and says so (watch.md).
 """
 
 from bisect import bisect_left
@@ -14,6 +16,7 @@ from itertools import chain
 from typing import Any
 
 from paxoskv.core import errors
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -82,7 +85,7 @@ class Scanner(Component):
     def submit(self, operation: ScanOperation) -> None:
         """Start reading one page."""
         context = self._context
-        if any(map(context.is_unreachable, context.unreachable)):
+        if any(map(context.is_unreachable, context.unreachable)) and not operation.skips_unreachable:
             context.answer(operation, SLOT_UNREACHABLE)
             return
         scan = _Scan(context.next_batch(), operation, context.now)
@@ -218,7 +221,9 @@ class Scanner(Component):
     def _proceed(self, scan: _Scan) -> None:
         context = self._context
         operation = scan.operation
-        if not all([is_quorum(group, scan.answers) for group in context.placement.groups]):
+        groups = [group for group in context.placement.groups if is_quorum(group, scan.answers)]
+        missing = [group for group in context.placement.groups if group not in groups]
+        if missing and not (groups and self._may_skip(scan, missing)):
             return
         if scan.reads_own and context.node not in scan.answers:
             # Without the local page every value must be fetched, which adds load to a node that is already slow. So
@@ -229,13 +234,16 @@ class Scanner(Component):
             if context.now < scan.others_at + max(took, context.timeout(context.timing.load_timeout_s)):
                 return
         del self._scans[scan.number]
-        if scan.is_long:
+        if scan.is_long and not missing:
             self._fastest = self._fastest or FastestQuorum(context, context.placement.groups)
             self._fastest.record_answers(scan.answers, scan.began)
         ends = [following for _, following in scan.answers.values() if following is not None]
         following = min(ends, default=None)
         pages = [versions for versions, _ in scan.answers.values()]
         keys = sorted(dict.fromkeys(chain.from_iterable(pages)))
+        if missing:
+            operation.unread = _slots_of(missing, context.placement.map)
+            keys = [key for key in keys if context.placement.replicas(key) in groups]
         if following is not None:
             del keys[bisect_left(keys, following) :]
         if operation.limit is not None and len(keys) > operation.limit:
@@ -243,7 +251,7 @@ class Scanner(Component):
             following = keys[operation.limit]
             del keys[operation.limit :]
         found: list[tuple[bytes, tuple[bytes | None, int, int] | None]] = []
-        reports = {group: _reports_of(scan, group, context.node) for group in context.placement.groups}
+        reports = {group: _reports_of(scan, group, context.node) for group in groups}
         for key in keys:
             agreed, sources = reports[context.placement.replicas(key)]
             register = sources.get(key)
@@ -262,6 +270,14 @@ class Scanner(Component):
         operation.version_bound = max(self._acceptor.floor, *highest)
         page_bytes = context.capacity.page_bytes
         PageBuilder(operation, found, following, page_bytes, self._get, context.answer, _unversioned(pages)).advance()
+
+    def _may_skip(self, scan: _Scan, missing: list[ReplicaSet]) -> bool:
+        """Whether to stop waiting for these replica sets. Half of the time is left for reading the others' values."""
+        context, operation = self._context, scan.operation
+        if not operation.skips_unreachable:
+            return False
+        is_late = context.now >= (scan.began + operation.deadline) / 2
+        return is_late or all([group in context.unreachable for group in missing])
 
     def tick(self) -> None:
         """Retransmit overdue requests and fail scans that are past their deadline."""
@@ -286,6 +302,16 @@ class Scanner(Component):
     def status(self) -> dict[str, Any]:
         """Counters."""
         return dict(self.counters)
+
+
+def _slots_of(groups: list[ReplicaSet], cluster_map: ClusterMap) -> int:
+    """Return the bit set of the slots that these replica sets hold."""
+    members = [(group.old, group.new) for group in groups]
+    slots = 0
+    for each, end in cluster_map.spans():
+        if (each.old, each.new or each.old) in members:
+            slots |= (1 << end) - (1 << each.start)
+    return slots
 
 
 def _unversioned(pages: list[dict[bytes, int]]) -> set[bytes]:

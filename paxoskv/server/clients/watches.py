@@ -11,14 +11,18 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
-from paxoskv.core.watch.view import WATCH_CALL, Batch, Poll
+from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WATCH_CALL, Batch, Poll
 from paxoskv.server.clients.calls import Access, Caller, CallTable
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 
 WATCHES_MAX: Final = 100_000
-# A watch is forgotten this long after its last batch. A slower watcher then starts again with the current state.
+# A watch is forgotten this long after its last batch. A slower watcher then finishes its scan, and scans again.
 _IDLE_S: Final = 30.0
+_BOOKMARKS_MAX: Final = 4096
+
+_Name = tuple[bytes, bytes, bool]
+"""A watch's id and interest."""
 
 
 class Watches:
@@ -28,8 +32,10 @@ class Watches:
         self._context = context
         self._driver = driver
         self._hub = Hub(self, probes=context.config.mode == "raft")
-        self._idle: dict[Poll, tuple[Watch, float]] = {}
+        self._idle: dict[_Name, tuple[Watch, float]] = {}
         """Watches between two polls, oldest first, with the time of their last batch."""
+        self._bookmarks: dict[_Name, tuple[bytes, int]] = {}
+        """The cursors and unread slots of forgotten watches, oldest first. A plain poll does not bring its own."""
         self._polling = 0
         self._is_ticking = False
         driver.on_hints = self._hub.on_hints
@@ -40,37 +46,51 @@ class Watches:
         """The number of open watches."""
         return self._polling + len(self._idle)
 
-    async def _poll(self, caller: Caller, poll: Poll) -> Batch:
+    async def _poll(self, caller: Caller, poll: Poll) -> object:
+        name = poll.watch_id, poll.key, poll.is_prefix
+        if poll.action == CLOSE:
+            self._bookmarks.pop(name, None)
+            if name in self._idle:
+                self._hub.close(self._idle.pop(name)[0])
+            return None
         self._check(caller, poll)
-        watch = self._idle.pop(poll)[0] if poll in self._idle else self._open(poll)
+        watch = self._idle.pop(name)[0] if name in self._idle else self._open(name, poll.cursor)
         future: asyncio.Future[Batch | Result] = self._context.loop.create_future()
         self._polling += 1
         try:
-            self._hub.poll(watch, lambda outcome: None if future.done() else future.set_result(outcome))
+            self._hub.poll(
+                watch, lambda outcome: None if future.done() else future.set_result(outcome), poll.action != CONFIRM
+            )
             outcome = await future
             if not isinstance(outcome, Batch):
                 reason = outcome.value.decode(errors="replace") if isinstance(outcome.value, bytes) else ""
                 raise errors.Unavailable(reason)
             self._check(caller, poll)  # The right may have been revoked during the wait.
-            if poll in self._idle:
+            if name in self._idle:
                 raise errors.BadRequest("a watch allows only one poll at a time")
         except BaseException:
             self._hub.close(watch)
             raise
         finally:
             self._polling -= 1
-        self._idle[poll] = watch, self.now()
+        self._idle[name] = watch, self.now()
+        if poll.action == PLAIN:
+            # Such a client would take the keys of the unread slots to be deleted (W6).
+            return outcome.items, outcome.begins_scan, outcome.ends_scan and not outcome.unread
         return outcome
 
     def _check(self, caller: Caller, poll: Poll) -> None:
         limit = self._context.config.limits.key_bytes_max
         if len(poll.key) > limit or not (poll.key or poll.is_prefix) or len(poll.watch_id) != 16:
             raise errors.BadRequest(f"a watch needs a 16-byte id and a key or prefix of at most {limit} bytes")
+        is_in_prefix = poll.is_prefix and poll.cursor.startswith(poll.key) and len(poll.cursor) <= limit + 1
+        if poll.cursor and not is_in_prefix:
+            raise errors.BadRequest("the cursor of a watch must lie within its prefix")
         # Rights are granted by prefix, so the right to read a prefix covers all keys under it.
         if is_system_key(poll.key) or not caller.may_read(poll.key):
             raise errors.PermissionDenied("a watch needs the read right for its key, or for its whole prefix")
 
-    def _open(self, poll: Poll) -> Watch:
+    def _open(self, name: _Name, cursor: bytes) -> Watch:
         if self._polling >= WATCHES_MAX:
             raise errors.Overloaded(f"the node serves its limit of {WATCHES_MAX} watches")
         if self.count >= WATCHES_MAX:
@@ -78,10 +98,17 @@ class Watches:
         if not self._is_ticking:
             self._is_ticking = True
             self._context.spawn(self._tick())
-        return self._hub.open((poll.key, poll.is_prefix))
+        bookmark, unread = self._bookmarks.pop(name, (b"", 0))
+        return self._hub.open((name[1], name[2]), cursor or bookmark or None, unread)
 
     def _forget_oldest(self) -> None:
-        self._hub.close(self._idle.pop(next(iter(self._idle)))[0])
+        name = next(iter(self._idle))
+        watch = self._idle.pop(name)[0]
+        self._hub.close(watch)
+        if watch.cursor is not None:
+            self._bookmarks[name] = watch.cursor, watch.unread
+            if len(self._bookmarks) > _BOOKMARKS_MAX:
+                del self._bookmarks[next(iter(self._bookmarks))]
 
     async def _tick(self) -> None:
         while self.count:

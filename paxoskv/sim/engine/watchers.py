@@ -13,7 +13,8 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
-from paxoskv.core.watch.view import Batch, View
+from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.view import View
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica

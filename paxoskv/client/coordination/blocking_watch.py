@@ -1,0 +1,133 @@
+"""The blocking client's watch."""
+
+from collections import deque
+from collections.abc import Callable, Generator
+from types import TracebackType
+from typing import Any
+
+from paxoskv.client.coordination.store import Event
+from paxoskv.client.coordination.watch import Watch, seconds_of_wait
+from paxoskv.client.loop_thread import LoopThread
+from paxoskv.core.errors import BadRequest, ClientClosed
+
+
+class BlockingWatch(Generator[Event, None, None]):
+    """See `paxoskv.Watch`. Any thread may use it, and a wait that is interrupted, as by Ctrl-C, loses no event."""
+
+    def __init__(self, thread: LoopThread, watch: Watch) -> None:
+        self._thread = thread
+        self._watch = watch
+        self._handed: deque[Event] = deque()
+        """Events on their way from the loop to a caller. They stay here if that caller is interrupted."""
+        self._is_handing = False
+        self._was_complete = False
+        self._has_reported_close = False
+
+    @property
+    def is_complete(self) -> bool:
+        """See `Watch.is_complete`."""
+        return self._was_complete or (self._watch.is_complete and self._has_delivered_all)
+
+    @property
+    def is_connected(self) -> bool:
+        """See `Watch.is_connected`."""
+        return self._watch.is_connected
+
+    @property
+    def is_current(self) -> bool:
+        """See `Watch.is_current`."""
+        return self._watch.is_current and self._has_delivered_all
+
+    @property
+    def is_closed(self) -> bool:
+        """See `Watch.is_closed`."""
+        return self._watch.is_closed
+
+    @property
+    def error(self) -> BaseException | None:
+        """See `Watch.error`."""
+        return self._watch.error
+
+    @property
+    def _has_delivered_all(self) -> bool:
+        return not self._is_handing and not self._handed
+
+    def next(self, timeout: float | None = None) -> Event | None:
+        """See `Watch.next`."""
+        if self._has_reported_close:
+            raise BadRequest("this watch is closed")
+        event = self._next(timeout)
+        self._has_reported_close = event is None and self.is_closed
+        return event
+
+    def first_state(self, timeout: float | None = None) -> list[Event]:
+        """See `Watch.first_state`."""
+        self._thread.run(self._hand_first_state(timeout))
+        if self._was_complete:
+            return []
+        events, self._handed = list(self._handed), deque()
+        return events
+
+    def close(self) -> None:
+        """See `Watch.close`."""
+        self._watch.close()
+
+    def __enter__(self) -> "BlockingWatch":
+        self._thread.run(self._watch.__aenter__())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def __iter__(self) -> "BlockingWatch":
+        return self
+
+    def __next__(self) -> Event:
+        if (event := self._next(None)) is None:
+            raise StopIteration
+        return event
+
+    def send(self, value: None) -> Event:
+        """Return the next event, as a generator does."""
+        return self.__next__()
+
+    def throw(self, kind: Any, error: Any = None, traceback: Any = None) -> Event:
+        """Close the watch and raise the exception, as a generator does."""
+        self.close()
+        return super().throw(kind, error, traceback)
+
+    def _next(self, timeout: float | None) -> Event | None:
+        while not self.is_closed:
+            try:
+                if not self._thread.run(self._hand_next(timeout)):
+                    break
+            except ClientClosed:
+                if not self.is_closed:
+                    raise
+            try:
+                return self._handed.popleft()
+            except IndexError:
+                pass  # Another thread has taken it.
+        return None
+
+    # In the loop's thread.
+
+    async def _hand_next(self, timeout: float | None) -> bool:
+        if self._handed:
+            return True
+        if not await self._watch._wait_for_event(seconds_of_wait(timeout)):
+            return False
+        self._hand(lambda: [self._watch._take()])
+        return True
+
+    async def _hand_first_state(self, timeout: float | None) -> None:
+        await self._watch._wait_for_first_state(timeout)
+        self._hand(self._watch._take_first_state)
+
+    def _hand(self, take: Callable[[], list[Event]]) -> None:
+        self._was_complete = self.is_complete
+        self._is_handing = True
+        self._handed += take()
+        self._is_handing = False

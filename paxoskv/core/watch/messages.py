@@ -1,0 +1,50 @@
+"""The request and the reply of the watch call.
+
+Release e889a799 knows only the first `PLAIN_FIELDS` fields of each, and refuses a longer tuple.
+"""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+WATCH_CALL: Final = "watch"
+PLAIN_FIELDS: Final = 3
+
+# The actions of a poll.
+PLAIN: Final = 0
+"""Like `WAIT`, from a client that knows only the plain fields."""
+WAIT: Final = 1
+"""Answer when something may have changed."""
+CONFIRM: Final = 2
+"""Answer even if nothing has changed."""
+CLOSE: Final = 3
+"""Forget the watch."""
+
+
+class Poll(NamedTuple):
+    """Asks for a watch's next batch. A node that does not know the id starts with the current state."""
+
+    watch_id: bytes
+    key: bytes
+    is_prefix: bool
+    action: int = PLAIN
+    cursor: bytes = b""
+    """From the last batch. A node that does not know the id first finishes that scan."""
+
+
+class Batch(NamedTuple):
+    """The reply to a poll: results of reads that began after the poll arrived."""
+
+    items: Sequence[tuple[bytes, bytes | None, int, int]]
+    """`Item`s. An absent key has the value None and version 0.
+
+    The field types are spelled out because the decoder needs them, and the compiled `Item` does not keep them.
+    """
+    begins_scan: bool = False
+    ends_scan: bool = False
+    """The batches since the last `begins_scan` list all keys of the prefix, except those in their `unread` slots."""
+    cursor: bytes = b""
+    """Where the scan continues, if one is in progress."""
+    unread: bytes = b""
+    """The slots that this node's scan has had to leave out, as a little-endian bit set."""
+    is_current: bool = False
+    """The watcher now has the state of all its keys, as of a moment ago."""
