@@ -1,0 +1,168 @@
+"""`paxoskv watch`, with real processes."""
+
+import base64
+import contextlib
+import hashlib
+import json
+import signal
+import sys
+from subprocess import PIPE
+
+import pytest
+from harness.commands import ESCAPING, WAIT_S, Fifo, paused, running
+
+from paxoskv import sync
+
+pytestmark = pytest.mark.extended
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper, setsid(1) and timeout(1)")
+
+SHOW = 'echo "$PAXOSKV_WATCH_KEY $PAXOSKV_WATCH_PRESENT $PAXOSKV_WATCH_VERSION $(cat)"'
+
+
+@pytest.fixture
+def kv(cluster):
+    with sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
+        yield client
+
+
+@pytest.fixture
+def fifo(tmp_path):
+    with contextlib.closing(Fifo(tmp_path / "fifo")) as opened:
+        yield opened
+
+
+@contextlib.contextmanager
+def watching(cluster, *arguments, **options):
+    """Run `paxoskv watch`, and check that Ctrl-C ends it with no further output."""
+    with running(cluster, "watch", *arguments, stdout=PIPE, **options) as process:
+        yield process
+        process.send_signal(signal.SIGINT)
+        assert process.wait(WAIT_S) == 130
+        assert not process.stdout.read()
+
+
+def test_events_are_printed_until_interrupted(cluster, kv):
+    with watching(cluster, "c/", "--prefix", "--json") as as_json, watching(cluster, "--", "c/k") as as_text:
+        assert as_text.stdout.readline() == "c/k\n"
+        version = kv.put("c/k", "a\nb")
+        assert as_text.stdout.readline() == "c/k\ta\\x0ab\n"
+        assert json.loads(as_json.stdout.readline()) == {"key": "c/k", "value": "a\nb", "version": version}
+
+
+def test_a_second_key_is_refused_and_not_run(paxoskv):
+    for arguments in (["a", "true"], ["a", "true", "--", "x"]):
+        result = paxoskv("watch", *arguments)
+        assert result.exit_code == 2
+        assert "-- before a command" in result.stderr
+
+
+def test_a_command_runs_for_the_state_and_each_change_with_its_details(cluster, kv):
+    with watching(cluster, "d", "--", "sh", "-c", SHOW) as watcher:
+        assert watcher.stdout.readline() == "d 0 0 \n"
+        for value in ("$(exit 1); `x`", ""):
+            version = kv.put("d", value)
+            assert watcher.stdout.readline() == f"d 1 {version} {value}\n"
+        kv.delete("d")
+        assert watcher.stdout.readline() == "d 0 0 \n"
+
+
+def test_keys_and_large_values_may_have_any_bytes(cluster, kv):
+    key, value = b"b/\xff\0 $x", bytes(range(256)) * 4096
+    kv.put(key, value)
+    script = """
+import hashlib, os, sys
+print(os.environb[b"PAXOSKV_WATCH_KEY"].hex(), os.environ["PAXOSKV_WATCH_KEY_BASE64"],
+      hashlib.sha256(sys.stdin.buffer.read()).hexdigest())
+"""
+    with watching(cluster, "b/", "--prefix", "--", sys.executable, "-S", "-c", script) as watcher:
+        shown, exact, digest = watcher.stdout.readline().split()
+        assert (bytes.fromhex(shown), base64.b64decode(exact)) == (b"b/\xff\\x00 $x", key)
+        assert digest == hashlib.sha256(value).hexdigest()
+
+
+def test_runs_do_not_overlap_and_each_keys_last_value_gets_one(cluster, kv, tmp_path):
+    kv.put("o/a", "first")
+    script = 'echo "$PAXOSKV_WATCH_KEY $(cat)"; until [ -e go ]; do sleep 0.02; done; echo end'
+    with watching(cluster, "o/", "--prefix", "--", "sh", "-c", script, cwd=tmp_path) as watcher:
+        assert watcher.stdout.readline() == "o/a first\n"
+        for number in range(20):
+            kv.put_many({"o/a": str(number), "o/b": str(number)})
+        (tmp_path / "go").touch()
+        seen = {}
+        while watcher.stdout.readline() == "end\n" and seen != {"o/a": "19", "o/b": "19"}:
+            seen.update([watcher.stdout.readline().split()])
+        assert seen == {"o/a": "19", "o/b": "19"}
+
+
+def test_renewals_are_printed_but_run_no_command_unless_an_option_says_otherwise(cluster, kv):
+    kv.put("r", "old", ttl=1000)
+    command = ["--", "sh", "-c", 'printf "r\\t%s\\n" "$(cat)"']
+    with (
+        watching(cluster, "r") as printing,
+        watching(cluster, "r", "--no-skip-renewals", *command) as running_all,
+        watching(cluster, "r", "--skip-renewals") as printing_changes,
+        watching(cluster, "r", *command) as running_changes,
+    ):
+        watchers = [printing, running_all, printing_changes, running_changes]
+        assert [each.stdout.readline() for each in watchers] == ["r\told\n"] * 4
+        kv.expire("r", 2000)
+        assert [each.stdout.readline() for each in watchers[:2]] == ["r\told\n"] * 2
+        kv.put("r", "new", ttl=1000)
+        assert [each.stdout.readline() for each in watchers] == ["r\tnew\n"] * 4
+
+
+def test_failed_runs_are_reported_and_the_watch_goes_on(cluster, kv, tmp_path):
+    program = tmp_path / "program"
+    with running(cluster, "watch", "f", "--", str(program), stderr=PIPE) as mistyped:
+        assert mistyped.wait(WAIT_S) == 127
+        assert "cannot run" in mistyped.stderr.read()
+    program.write_text('#!/bin/sh\n[ "$PAXOSKV_WATCH_PRESENT" = 1 ] && kill -9 $$\nexit 7\n')
+    program.chmod(0o755)
+    with watching(cluster, "f", "--", "./program", stderr=PIPE, cwd=tmp_path) as watcher:
+        assert watcher.stderr.readline() == "warning: the run for 'f' (absent) failed: './program' exited with code 7\n"
+        version = kv.put("f", bytes(1 << 20))  # The command does not read it.
+        assert f"(version {version}) failed: './program' was ended by signal 9" in watcher.stderr.readline()
+        program.unlink()
+        kv.delete("f")
+        assert "failed: cannot run './program'" in watcher.stderr.readline()
+
+
+@on_linux
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_ending_the_watch_stops_the_command_and_its_descendants(cluster, fifo, number):
+    script = fifo.script("trap 'echo USR1 >&3' USR1;", *ESCAPING, "wait; wait")
+    with running(cluster, "watch", "s", "--", *script) as watcher:
+        fifo.wait_ready(len(ESCAPING))
+        watcher.send_signal(signal.SIGUSR1)
+        assert fifo.read_line() == "USR1"
+        watcher.send_signal(number)
+        assert watcher.wait(WAIT_S) == (-number if number == signal.SIGKILL else 130)
+        assert fifo.read_line(timeout=WAIT_S if number == signal.SIGKILL else 0) == ""
+
+
+@on_linux
+def test_a_second_ctrl_c_kills_a_command_that_does_not_exit(cluster, fifo):
+    script = fifo.script("trap 'echo TERM >&3' TERM; echo ready >&3; while :; do sleep 0.05; done")
+    with running(cluster, "watch", "s", "--", *script, stderr=PIPE) as watcher:
+        fifo.wait_ready()
+        watcher.send_signal(signal.SIGINT)
+        assert fifo.read_line() == "TERM"
+        watcher.send_signal(signal.SIGINT)
+        assert watcher.wait(WAIT_S) == 130
+        assert fifo.has_ended()
+        assert "Traceback" not in watcher.stderr.read()
+
+
+def test_an_outage_and_its_end_are_reported_even_during_a_run(cluster, kv):
+    with (
+        watching(cluster, "q", stderr=PIPE) as printing,
+        watching(cluster, "q", "--", "sh", "-c", "echo q; exec sleep 100", stderr=PIPE) as busy,
+    ):
+        assert [each.stdout.readline() for each in (printing, busy)] == ["q\n"] * 2
+        with paused(cluster, 2, 3):
+            for each in (printing, busy):
+                assert each.stderr.readline().startswith("warning: the watch has no connection to a quorum")
+        for each in (printing, busy):
+            assert each.stderr.readline() == "the watch is connected, and can read all its keys\n"
+        kv.put("q", "after")
+        assert printing.stdout.readline() == "q\tafter\n"
