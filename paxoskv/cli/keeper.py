@@ -19,7 +19,6 @@ rest of its start. `job.py` is the other end of its socket, which carries one JS
 """
 
 import contextlib
-import ctypes
 import json
 import math
 import os
@@ -52,6 +51,10 @@ def encode(*message: object) -> bytes:
 
 def set_subreaper(is_on: bool) -> bool:
     """Start or stop adopting orphaned descendants. Return whether the system supports it."""
+    try:
+        import ctypes
+    except ImportError:  # Python can be built without it.
+        return False
     arguments = map(ctypes.c_ulong, (is_on, 0, 0, 0))
     return _IS_LINUX and ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *arguments) == 0
 
@@ -325,7 +328,7 @@ class _Keeper:
             if self._status is None and pid in statuses:
                 if self._descendants.spared:  # The group's id may be reused from now on.
                     watchdog.kill()
-                    watchdog.wait()
+                    watchdog.communicate()
                     self._descendants.spared = 0
                 self._record_exit(statuses[pid])
             now = time.monotonic()
