@@ -350,3 +350,14 @@ def test_a_limit_admits_that_many_commands_each_with_its_own_slot(cluster, kv, n
 @pytest.mark.parametrize("option", [("--ttl", "10ms"), ("--limit", "0"), ("--prefer", "no address")])
 def test_bad_arguments_give_code_2(cluster, name, option):
     assert finish(cluster, name, *option, "--", "echo", "ran")[:2] == (2, "")
+
+
+@pytest.mark.slow
+def test_descendants_that_ignore_a_forwarded_signal_are_killed_before_the_release(cluster, kv, name, fifo):
+    script = fifo.script("trap '' TERM;", *ESCAPING, "trap - TERM; echo ready >&3; wait")
+    with running(cluster, "lock", name, "--", *script) as holder:
+        fifo.wait_ready(len(ESCAPING) + 1)
+        holder.terminate()
+        with kv.lock(name, timeout=WAIT_S):
+            assert fifo.has_ended()
+        assert holder.wait(WAIT_S) == 128 + signal.SIGTERM

@@ -166,3 +166,15 @@ def test_an_outage_and_its_end_are_reported_even_during_a_run(cluster, kv):
             assert each.stderr.readline() == "the watch is connected, and can read all its keys\n"
         kv.put("q", "after")
         assert printing.stdout.readline() == "q\tafter\n"
+
+
+@pytest.mark.slow
+def test_a_shard_without_a_quorum_is_reported(shared_cluster):
+    sharded = shared_cluster("sharded")
+    with sync.connect(sharded.endpoints) as kv:
+        kv.put("p/a", "x")
+    with watching(sharded, "p/", "--prefix", stderr=PIPE) as watcher:
+        assert watcher.stdout.readline() == "p/a\tx\n"
+        with paused(sharded, 3, 4):
+            assert any("cannot read some of its keys" in line for line in watcher.stderr)
+        assert "the watch is connected, and can read all its keys\n" in watcher.stderr
