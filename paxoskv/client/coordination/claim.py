@@ -58,12 +58,12 @@ class Claim:
         self.key = keys[0]
         """The key that was written last."""
         self.token = 0
+        self.has_seen_holder = False
         self.error: PaxosKVError | None = None
         """The failure of the latest write, unless that got an answer."""
         self.loss = ""
         """Why the claim was lost, if that is known."""
         self.is_ended = False
-        self._has_seen_holder = False
         self._store = store
         self._background = store._background
         self._keys = keys
@@ -74,8 +74,8 @@ class Claim:
         self._version = 0
         """The last version at which `key` had this claim's value, or 0."""
         self._valid_until = 0.0
-        self._in_doubt: dict[bytes, None] = {}
-        """The keys that may get this claim's value at any time, or may have kept it."""
+        self._in_doubt: dict[bytes, bool] = {}
+        """The keys that may have this claim's value. True if a write can also put it there at any later time."""
         self._turn: Turn | None = None
         self._taking: asyncio.Task[bool] | None = None
         self._renewer: asyncio.Task[None] | None = None
@@ -89,9 +89,9 @@ class Claim:
         return self._machine.monotonic() < self._valid_until and not has_stopped
 
     @property
-    def has_met_others(self) -> bool:
-        """Whether a holder or an earlier waiter was seen."""
-        return self._has_seen_holder or (self._turn is not None and self._turn.was_behind)
+    def was_behind(self) -> bool:
+        """Whether other waiters have been ahead."""
+        return self._turn is not None and self._turn.was_behind
 
     # Waiting.
 
@@ -106,9 +106,12 @@ class Claim:
     async def _contend(self, waits: bool) -> bool:
         is_lock = len(self._keys) == 1
         key = self.key if is_lock else None
+        if (link := self._store._router.pick_replica(self.key, ())) is not None:
+            link.check(self._keys[-1], None, None)
         try:
             while not self.held:
-                if self._turn is not None:
+                # The first waiter would wait for this claim's value, so a claim that may have written it goes on.
+                if self._turn is not None and not (self._in_doubt or self._version):
                     await self._turn.wait()
                 if key is None:
                     if (key := await self._search(waits)) is None:
@@ -134,7 +137,7 @@ class Claim:
         return keys[0]
 
     def _record_answer(self) -> None:
-        self._has_seen_holder, self.error = True, None
+        self.has_seen_holder, self.error = True, None
         if self._turn is not None:
             self._turn.steps_aside = False
 
@@ -158,7 +161,7 @@ class Claim:
         except PaxosKVError as error:
             self.error = error
             if not error.definite:
-                self._in_doubt[self.key] = None
+                self._in_doubt[self.key] = True
             if self._turn is not None:
                 self._turn.steps_aside = True
         else:
@@ -235,6 +238,8 @@ class Claim:
         """End the lease. The key stays until `end`, since the holder may still be at work."""
         self.loss = loss
         self._stop()
+        if self._turn is not None:
+            self._turn.leave()
         on_lost()
 
     async def wait_ended(self, timeout: float | None) -> None:
@@ -248,7 +253,6 @@ class Claim:
         """Stop waiting or holding, and start the clean-up. Its result is False if the key had another value."""
         if self._removal is None:
             self.is_ended = True
-            # The delete goes first, so that the next waiter's write queues behind it.
             self._removal = self._background.finish(self._remove())
             self._stop()
         return self._removal
@@ -258,29 +262,30 @@ class Claim:
         for task in self._tasks:
             task.cancel()
         self._tasks.clear()
-        if self._turn is not None:
-            self._turn.leave()
 
     async def _remove(self) -> bool:
+        if self._turn is not None:
+            # The next waiter's write needs two more hops than the delete, so it queues behind it.
+            self._turn.leave()
         try:
             if self._taking is not None and not self._taking.done():
                 await asyncio.wait([self._taking])
             if self._version:
                 return await delete_own(self._store, self.key, self._value, self._version, self._call_s)
         except PaxosKVError:
-            self._in_doubt[self.key] = None
+            self._abandon_key()
         finally:
             self._hand_over_strays()
         return True
 
     def _abandon_key(self) -> None:
         if self._version:
-            self._in_doubt[self.key], self._version = None, 0
+            self._in_doubt.setdefault(self.key, False)
+            self._version = 0
 
     def _hand_over_strays(self, except_for: bytes = b"") -> None:
         for key in [key for key in self._in_doubt if key != except_for]:
-            del self._in_doubt[key]
-            self._store._strays.add(self._store, key, self._value, self._ttl)
+            self._store._strays.add(self._store, key, self._value, self._ttl, self._in_doubt.pop(key))
 
 
 def _change_of(value: bytes | None) -> str:

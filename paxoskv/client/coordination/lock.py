@@ -7,15 +7,17 @@ from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
 from paxoskv.client.coordination.claim import Claim, LockStore
+from paxoskv.client.hedging import WRITE
 from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
 
 LIMIT_MAX: Final = 1024
 
 _TTL_S_MIN: Final = 0.1
-# Taking a free lock takes time too. A timeout of 0 asks for one attempt, and gets enough for a failover.
-_WAIT_S_MIN: Final = 0.1
-_ATTEMPT_S: Final = 1.0
+# Taking a free lock takes two round trips, and no timeout cuts that short. A timeout of 0 allows for a failover too.
+_ATTEMPT_S_MIN: Final = 0.1
+_ATTEMPT_S_MAX: Final = 1.0
+_ATTEMPT_PARTS: Final = 4
 # A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
 _CLEANUP_S: Final = 0.1
 
@@ -87,8 +89,16 @@ class Lock:
 
     async def _wait_for(self, claim: Claim) -> None:
         contending = claim.contend(waits=self._timeout > 0)
-        seconds = max(self._timeout, _WAIT_S_MIN) if self._timeout else _ATTEMPT_S
-        await asyncio.wait([contending], timeout=None if seconds == math.inf else seconds)
+        usual_s = min(max(_ATTEMPT_S_MIN, 2 * self._store._router.hedging.delays_s[WRITE]), _ATTEMPT_S_MAX)
+        attempt_s = usual_s if self._timeout else _ATTEMPT_S_MAX
+        seconds, loop = max(self._timeout, attempt_s), asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        # The attempt's time is counted in parts, so that a pause of this process does not use it up.
+        for _ in range(_ATTEMPT_PARTS):
+            if seconds < math.inf and not contending.done():
+                await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
+        if not contending.done():
+            await asyncio.wait([contending], timeout=None if seconds == math.inf else deadline - loop.time())
         is_taken = contending.done() and not contending.cancelled() and contending.result()
         if self._store._background.is_closing:
             raise ClientClosed(CLOSED)
@@ -98,12 +108,14 @@ class Lock:
             raise self._timeout_error(claim, seconds) from claim.error
 
     def _timeout_error(self, claim: Claim, seconds: float) -> LockTimeout:
-        failed = f"{self._shown} was not acquired within {seconds:g} s"
+        failed = f"{self._shown} was not acquired within {round(seconds, 2):g} s"
         if not any([link.connection for link in self._store._router.links]):
             return _TimedOutNotReached(f"{failed}: {self._store._router.unreachable(seconds)}")
-        if claim.error is None and claim.has_met_others:
+        if claim.error is None and claim.has_seen_holder:
             return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s")
-        return _TimedOutUnavailable(f"{failed}: {claim.error or 'no majority of its replicas has answered'}")
+        if claim.error is None and claim.was_behind:
+            return LockTimeout(f"{failed}: other waiters were ahead")
+        return _TimedOutUnavailable(f"{failed}: {claim.error or 'no answer came from a majority of its replicas'}")
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until the lock is lost or released. Return False if it is still held after `timeout` seconds."""

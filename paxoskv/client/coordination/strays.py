@@ -6,7 +6,7 @@ client watches the key for a while, and deletes the value if it appears. Otherwi
 
 import asyncio
 import contextlib
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.store import Store, is_transient
@@ -30,25 +30,31 @@ async def delete_own(store: Store, key: bytes, value: bytes, version: int, timeo
             version = conflict.version
 
 
+class _Stray(NamedTuple):
+    until: float
+    """When the value can no longer matter."""
+    may_arrive: bool
+    """Whether a write may still store it. If not, one look at the key is enough."""
+
+
 class Strays:
     """One client's stray values, with one task for each key."""
 
     def __init__(self, background: Background) -> None:
         self._background = background
-        self._by_key: dict[bytes, tuple[dict[bytes, float], asyncio.Task[None]]] = {}
-        """The values, each with the time at which it can no longer matter, and the task that looks for them."""
+        self._by_key: dict[bytes, tuple[dict[bytes, _Stray], asyncio.Task[None]]] = {}
 
-    def add(self, store: Store, key: bytes, value: bytes, ttl: float) -> None:
-        """Delete the key whenever it has this value, which was written with this TTL."""
+    def add(self, store: Store, key: bytes, value: bytes, ttl: float, may_arrive: bool) -> None:
+        """Delete the key if it has this value, which was written with this TTL."""
         now = current_machine().monotonic()
-        values: dict[bytes, float] = {}
+        strays: dict[bytes, _Stray] = {}
         if key in self._by_key:
             earlier, task = self._by_key[key]
             task.cancel()  # Its watch may have passed the new value already.
-            values = {each: until for each, until in earlier.items() if until > now}
-        values[value] = now + ttl + _LATE_S
-        task = self._background.start(_sweep(store, key, values, max(values.values()) - now))
-        self._by_key[key] = values, task
+            strays = {each: stray for each, stray in earlier.items() if stray.until > now}
+        strays[value] = _Stray(now + ttl + _LATE_S, may_arrive)
+        task = self._background.start(_sweep(store, key, strays, max(strays.values()).until - now))
+        self._by_key[key] = strays, task
         task.add_done_callback(lambda _: self._forget(key, task))
 
     def _forget(self, key: bytes, task: asyncio.Task[None]) -> None:
@@ -56,15 +62,23 @@ class Strays:
             del self._by_key[key]
 
 
-async def _sweep(store: Store, key: bytes, values: dict[bytes, float], seconds: float) -> None:
+async def _sweep(store: Store, key: bytes, strays: dict[bytes, _Stray], seconds: float) -> None:
     with contextlib.suppress(TimeoutError, PaxosKVError):
         async with asyncio.timeout(seconds), contextlib.aclosing(store.watch(key)) as events:
             async for _, value, version in events:
-                while value is not None and value in values:
-                    try:
-                        await delete_own(store, key, value, version, _CALL_S)
-                        break
-                    except PaxosKVError as error:
-                        if not is_transient(error):
-                            raise
-                    await asyncio.sleep(_RETRY_S)
+                if value is not None and value in strays:
+                    await _delete_when_possible(store, key, value, version)
+                if not any([stray.may_arrive for stray in strays.values()]):
+                    return
+
+
+async def _delete_when_possible(store: Store, key: bytes, value: bytes, version: int) -> None:
+    while True:
+        try:
+            await delete_own(store, key, value, version, _CALL_S)
+        except PaxosKVError as error:
+            if not is_transient(error):
+                raise
+            await asyncio.sleep(_RETRY_S)
+        else:
+            return

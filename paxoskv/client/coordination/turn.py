@@ -4,12 +4,11 @@ The queue decides only who tries next. Where there is none, the waiter counts as
 """
 
 import asyncio
-import contextlib
 from typing import Final
 
-from paxoskv.client.coordination.background import CLOSE_S, Background
+from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.store import is_transient
-from paxoskv.client.hedging import READ
+from paxoskv.client.hedging import WRITE
 from paxoskv.client.link import Link
 from paxoskv.client.routing import Router
 from paxoskv.core import features
@@ -17,7 +16,7 @@ from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
-# A node that has been silent for this long after a request gets competition from the next. Both ask the same keeper.
+# The least time for which a node may be silent before a waiter asks the next one. Both ask the same keeper.
 _SILENCE_S: Final = 0.05
 
 
@@ -30,10 +29,10 @@ class Turn:
         self.steps_aside = False
         """While set, a first waiter stops asking, so that the next one gets its turn too."""
         self._router = router
-        self._background = background
         self._name = name
         self._id = current_machine().rng.randbytes(16)
         self._serial = self._ticket = 0
+        self._silence_s = max(_SILENCE_S, router.hedging.delays_s[WRITE])
         self._is_first = asyncio.Event()
         self._link: Link | None = None
         """The node that was asked last."""
@@ -44,18 +43,13 @@ class Turn:
         await self._is_first.wait()
 
     def leave(self) -> None:
-        """Give up the place. This may be repeated."""
+        """Give up the place. This may be repeated. If the message is lost, the waiter is dropped a little later."""
         self._task.cancel()
         link, self._link = self._link, None
-        if link is not None:
-            self._background.finish(self._announce_leaving(link))
-
-    async def _announce_leaving(self, link: Link) -> None:
-        with contextlib.suppress(PaxosKVError, TimeoutError):  # The queue then drops the waiter a little later.
-            async with asyncio.timeout(CLOSE_S):
-                if not link.usable:
-                    link = self._pick([link]) or link
-                await link.call(QUEUE_CALL, self._request(leaves=True), Place, fails_over=True)
+        if link is not None and not link.usable:
+            link = self._pick([link]) or link
+        if link is not None and link.connection is not None and _has_queues(link):
+            link.connection.notify(QUEUE_CALL, self._request(leaves=True))
 
     async def _keep_place(self) -> None:
         while True:
@@ -102,11 +96,11 @@ class Turn:
 
         def check_silence() -> None:
             if connection.heard_at < sent_at and self._pick([link]) is not None and not limit.expired():
+                self._silence_s *= 2  # The network may just be slow.
                 link.suspect(connection)
                 limit.reschedule(0)
 
-        delay_s = max(_SILENCE_S, 2 * self._router.hedging.delays_s[READ])
-        timer = None if request.waits else loop.call_later(delay_s, check_silence)
+        timer = None if request.waits else loop.call_later(self._silence_s, check_silence)
         try:
             async with limit:
                 return await link.call(QUEUE_CALL, request, Place, fails_over=True)

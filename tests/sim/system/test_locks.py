@@ -215,6 +215,7 @@ def test_a_release_during_an_outage_is_completed_afterwards(layout):
             server.start()
         async with (await stage.connect()).lock("l", timeout=10) as successor:
             assert successor.token > lock.token
+        assert not kv._strays._by_key
 
     run(script, layout)
 
@@ -320,6 +321,55 @@ async def stuck_waiter(stage, kv):
     await asyncio.sleep(0.1)
     await kv.lock("l", timeout=2).acquire()
     first.cancel()
+
+
+@pytest.mark.parametrize(("round_trip_s", "timeout"), [(0.06, 0.1), (0.2, 3), (0.5, 10)])
+def test_a_free_lock_is_acquired_over_a_slow_link(round_trip_s, timeout):
+    async def script(stage, kv):
+        for server in stage.cluster.servers:
+            ends = asyncio.get_running_loop().machine.address, server.host.address
+            stage.world.network.slow.update(dict.fromkeys([ends, ends[::-1]], round_trip_s / 2))
+        for _ in range(3):
+            async with kv.lock("l", timeout=timeout) as lock:
+                assert lock.held
+
+    run(script)
+
+
+def test_a_pause_of_the_process_does_not_use_up_a_short_timeout():
+    async def script(stage, kv):
+        acquiring = asyncio.create_task(kv.lock("l", timeout=0.01).acquire())
+        await asyncio.sleep(0.0003)
+        asyncio.get_running_loop().pause(0.5)
+        assert await acquiring
+
+    run(script)
+
+
+def test_a_waiter_whose_write_is_in_doubt_goes_on_when_an_earlier_waiter_returns():
+    async def script(stage, kv):
+        earlier, later = await stage.connect(), await stage.connect()
+        has_landed, put = asyncio.Event(), later.put
+
+        async def refuse(*arguments, **options):
+            if not has_landed.is_set():
+                raise paxoskv.Unavailable("no quorum")
+            return await kv.put(*arguments, **options)
+
+        async def lose_the_reply(*arguments, **options):
+            later.put = put
+            await put(*arguments, **options)
+            has_landed.set()
+            await asyncio.sleep(1)  # Meanwhile the earlier waiter becomes first again.
+            raise paxoskv.OutcomeUnknown("no reply")
+
+        earlier.put, later.put = refuse, lose_the_reply
+        first = asyncio.create_task(use_lock(earlier))
+        await asyncio.sleep(0.1)
+        async with asyncio.timeout(10):
+            await asyncio.gather(first, use_lock(later))
+
+    run(script)
 
 
 def test_a_first_waiter_that_cannot_write_lets_the_next_one_try():
@@ -499,6 +549,9 @@ def test_names_up_to_the_key_limit_work_and_others_are_refused():
         for name in (b"", b"x" * 1025, bytes(20_000_000)):
             with pytest.raises(paxoskv.OutOfLimits):
                 await kv.lock(name).acquire()
+        for _ in range(10):
+            with pytest.raises(paxoskv.OutOfLimits):
+                await kv.semaphore(b"x" * 1022, 11).acquire()
 
     run(script)
 
