@@ -352,10 +352,6 @@ class Connection(ReceivingProtocol):
         except msgspec.DecodeError as error:
             raise ProtocolError(f"{self.address}: malformed reply to {name}: {error}") from None
 
-    def notify(self, name: str, request: object) -> None:
-        """Send a named call and ignore its outcome."""
-        self._write((wire.CALL, self.next_id(), name, framing.encode(request)))
-
     def abandon_calls(self) -> None:
         """Fail the calls that another node can serve."""
         for future in self._movable:

@@ -5,7 +5,7 @@ import os
 import sys
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
 from paxoskv.client import client as asynchronous
@@ -194,15 +194,6 @@ class LoopThread:
             call.refuse()
         for joiner in self._joiners:
             joiner.set()
-
-    def follow(self, stream: AsyncIterator[T]) -> Generator[T, None, None]:
-        """Yield the items of an endless stream. The loop closes it once it is dropped."""
-
-        async def take() -> T:
-            return await anext(stream)
-
-        while True:
-            yield self.run(take())
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and wait for it."""

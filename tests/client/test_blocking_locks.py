@@ -41,6 +41,18 @@ def test_a_holder_is_told_why_it_lost_the_lock(kv):
         hold()
 
 
+def test_another_thread_can_close_an_observer(kv):
+    leaders, seen = kv.election("observed").observe(), []
+    thread = threading.Thread(target=lambda: [seen.append(leader) for leader in leaders], daemon=True)
+    thread.start()
+    wait_until(lambda: seen)
+    kv.election("observed").campaign("me")
+    wait_until(lambda: seen == [None, b"me"])
+    leaders.close()
+    thread.join(30)
+    assert not thread.is_alive()
+
+
 @pytest.mark.parametrize("moment", ["before", "after"])
 @pytest.mark.parametrize("call", ["acquire", "release", "campaign", "resign"])
 def test_an_interrupt_just_before_or_after_a_call_runs_leaves_the_lock_free(kv, monkeypatch, call, moment):

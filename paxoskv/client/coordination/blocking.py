@@ -6,7 +6,8 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from paxoskv.client.arguments import Data
-from paxoskv.client.coordination.election import Election
+from paxoskv.client.coordination.blocking_watch import BlockingWatch
+from paxoskv.client.coordination.election import Election, Terms, published
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.loop_thread import LoopThread
 from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
@@ -116,6 +117,25 @@ class BlockingElection:
         """See `Election.leader`."""
         return self._thread.run(self._election.leader())
 
-    def observe(self) -> Generator[bytes | None, None, None]:
+    def observe(self) -> "BlockingObserver":
         """See `Election.observe`."""
-        return self._thread.follow(self._election.observe())
+        return BlockingObserver(BlockingWatch(self._thread, self._thread.client.watch(self.name)))
+
+
+class BlockingObserver(Generator[bytes | None, None, None]):
+    """From `BlockingElection.observe`. It goes on after an interrupt, and any thread may close it."""
+
+    def __init__(self, events: BlockingWatch) -> None:
+        self._events = events
+        self._terms = Terms()
+
+    def send(self, value: None) -> bytes | None:
+        """Wait for the next change of term."""
+        while not self._terms.is_new(event := next(self._events)):
+            pass
+        return published(event.value)
+
+    def throw(self, kind: Any, error: Any = None, traceback: Any = None) -> bytes | None:
+        """Stop observing and raise the exception, as a generator does."""
+        self._events.close()
+        return super().throw(kind, error, traceback)

@@ -1,12 +1,13 @@
 """Leader election: a lock whose holder publishes a value."""
 
 import asyncio
-import contextlib
 from collections.abc import AsyncGenerator
+from typing import Any
 
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.coordination.claim import LockStore, label_of
 from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.coordination.store import Event
 from paxoskv.core.errors import BadRequest, LockTimeout
 
 
@@ -52,17 +53,43 @@ class Election:
 
     async def leader(self) -> bytes | None:
         """Return the leader's value, or None if there is no leader."""
-        return _published((await self._store.get(self.name)).value)
+        return published((await self._store.get(self.name)).value)
 
-    async def observe(self) -> AsyncGenerator[bytes | None, None]:
+    def observe(self) -> "Observer":
         """Yield the leader's value, or None, now and after each change of term. Short terms may be skipped."""
-        last: bytes | None = b""
-        async with contextlib.aclosing(self._store.watch(self.name)) as events:
-            async for event in events:
-                if event.value != last:  # A renewal changes only the version.
-                    last = event.value
-                    yield _published(last)
+        return Observer(self._store.watch(self.name))
 
 
-def _published(value: bytes | None) -> bytes | None:
+class Terms:
+    """Tells a change of term from a renewal, which changes only the key's version."""
+
+    _last: bytes | None = b""
+
+    def is_new(self, event: Event) -> bool:
+        """Record the next event of the election's key, and return whether it begins or ends a term."""
+        last, self._last = self._last, event.value
+        return event.value != last
+
+
+class Observer(AsyncGenerator[bytes | None, None]):
+    """From `Election.observe`. Unlike a generator, it goes on after a wait has been cancelled."""
+
+    def __init__(self, events: AsyncGenerator[Event, None]) -> None:
+        self._events = events
+        self._terms = Terms()
+
+    async def asend(self, value: None) -> bytes | None:
+        """Wait for the next change of term."""
+        while not self._terms.is_new(event := await anext(self._events)):
+            pass
+        return published(event.value)
+
+    async def athrow(self, kind: Any, error: Any = None, traceback: Any = None) -> bytes | None:
+        """Stop observing and raise the exception, as a generator does."""
+        await self._events.aclose()
+        return await super().athrow(kind, error, traceback)
+
+
+def published(value: bytes | None) -> bytes | None:
+    """Return the leader's value from that of the election's key."""
     return None if value is None else label_of(value)

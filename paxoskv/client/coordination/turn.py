@@ -48,8 +48,8 @@ class Turn:
         link, self._link = self._link, None
         if link is not None and not link.usable:
             link = self._pick([link]) or link
-        if link is not None and link.connection is not None and _has_queues(link):
-            link.connection.notify(QUEUE_CALL, self._request(leaves=True))
+        if link is not None and _has_queues(link):
+            link.notify(QUEUE_CALL, self._request(leaves=True))
 
     async def _keep_place(self) -> None:
         while True:

@@ -167,6 +167,31 @@ def test_a_call_that_is_cancelled_at_any_await_leaves_nothing_behind(layout, use
     run(script, layout)
 
 
+def test_an_observer_goes_on_after_cancelled_waits_and_skips_renewals():
+    async def script(stage, kv):
+        election, seen = kv.election("l", ttl=0.3), []
+        leaders = election.observe()
+
+        async def lead():
+            for name in "ab":
+                await asyncio.sleep(0.1)
+                await election.campaign(name)
+                await asyncio.sleep(0.3)
+                await election.resign()
+
+        leading = asyncio.create_task(lead())
+        for number in range(500):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0.0001 * (number % 50)):
+                    seen.append(await anext(leaders))
+        await leading
+        assert seen == [None, b"a", None, b"b", None]
+        await leaders.aclose()
+        assert [leader async for leader in leaders] == []
+
+    run(script)
+
+
 async def cancel_and_close(stage, kv):
     for number in range(20):
         async with new_client(stage.cluster.first_endpoints) as closing:
