@@ -77,6 +77,7 @@ class Watcher:
         self._think_s = rng.choice((0.0002, 0.0002, 0.05))
         self._open: tuple[WatchHost, Watch] | None = None
         self._scan_began_at = 0.0
+        self._cursor: bytes | None = None
         self._stopped = False
         timeline.after(rng.uniform(0, TICK_S), self._tick)
 
@@ -101,7 +102,7 @@ class Watcher:
         if self._open is not None and self._open[0].is_alive:
             self._open[0].hub.tick()
         elif (host := self._connect(self._rng)) is not None:
-            self._open = host, host.hub.open(self.interest)
+            self._open = host, host.hub.open(self.interest, self._cursor)
             self._poll(*self._open)
 
     def _poll(self, host: WatchHost, watch: Watch) -> None:
@@ -111,6 +112,7 @@ class Watcher:
             if not isinstance(outcome, Batch):
                 self._close()
                 return
+            self._cursor = outcome.cursor or None
             if outcome.begins_scan:
                 self._scan_began_at = polled_at
             for event in self.view.apply(outcome):

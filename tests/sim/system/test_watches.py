@@ -1,0 +1,469 @@
+"""Watches through cancellation, slow consumers and lost quorums, in virtual time. Each rule has a mutant (watch.md)."""
+
+import asyncio
+import contextlib
+import itertools
+from dataclasses import replace
+
+import pytest
+from harness.mutants import Mutant, planted
+
+import paxoskv
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.limits import Capacity
+from paxoskv.core.watch.messages import WATCH_CALL
+from paxoskv.sim.system.disk import CHANNELS
+from paxoskv.sim.system.scenario import draw
+from paxoskv.sim.system.simulation import simulate
+from sim.system import scripted
+from sim.system.scripted import run
+
+NOTICE_S = 5
+"""The time within which a watch notices a failure."""
+KEYS = [b"p/%02d" % number for number in range(40)]
+MUTANTS = []
+READER = "client.coordination.watch_reader:Reader."
+BACKLOG = "client.coordination.watch_backlog:Backlog."
+both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
+key_and_prefix = pytest.mark.parametrize("target", [{"key": "p/k"}, {"prefix": "p/"}], ids=["key", "prefix"])
+
+
+def catches(rule, where, old, new, **arguments):
+    def register(test):
+        mutant = Mutant(where, rule, f"paxoskv.{where}", old, new)
+        MUTANTS.append(pytest.param(test, arguments, mutant, id=f"{rule}-{where.partition(':')[2]}"))
+        return test
+
+    return register
+
+
+@pytest.fixture(autouse=True)
+def short_pages(monkeypatch):
+    monkeypatch.setitem(scripted.ROOMY, "capacity", replace(Capacity(), page_bytes=300))
+
+
+def status(watch):
+    return watch.is_complete, watch.is_connected, watch.is_current
+
+
+def open_watches(stage):
+    return [server.node.watches.count if server.node else 0 for server in stage.cluster.servers]
+
+
+def serving_node(stage):
+    return open_watches(stage).index(1) + 1
+
+
+async def assert_nothing_left(stage, kv):
+    await asyncio.sleep(0.05)
+    assert not kv._background._tasks
+    assert not any(open_watches(stage))
+
+
+async def follow(watch, state, seconds):
+    """Apply the events of this period to `state`. A delete of an unknown key raises KeyError."""
+    loop = asyncio.get_running_loop()
+    end = loop.time() + seconds
+    while event := await watch.next(max(0, end - loop.time())):
+        if event.value is None:
+            del state[event.key]
+        else:
+            state[event.key] = event.value
+    return state
+
+
+async def plain_events(kv, prefix):
+    """Poll one node as a client of release e889a799 does. It starts again after an error."""
+    link, known = kv._router.links[0], {}
+    for number in itertools.count():
+        with contextlib.suppress(paxoskv.Unavailable):
+            while True:
+                reply = tuple[list[tuple[bytes, bytes | None, int, int]], bool, bool]
+                items, begins, ends = await link.call(WATCH_CALL, (b"%16d" % number, prefix, True), reply, True)
+                if begins:
+                    unlisted = set(known)
+                unlisted -= {item[0] for item in items}
+                for key, value, version, _ in items + [(key, None, 0, 0) for key in sorted(unlisted) if ends]:
+                    if known.get(key, 0) != version:
+                        known[key] = version
+                        yield key, value
+
+
+@contextlib.contextmanager
+def isolated(stage, *nodes):
+    """Cut nodes off from all other nodes, but not from the clients."""
+    network, addresses = stage.world.network, [server.host.address for server in stage.cluster.servers]
+    routes = [route for route in itertools.permutations(addresses, 2) if {addresses[n - 1] for n in nodes} & {*route}]
+    network.blocked.update(routes)
+    try:
+        yield
+    finally:
+        network.blocked.subtract(routes)
+        network.retransmit()
+
+
+@contextlib.contextmanager
+def paused(stage, *nodes):
+    loops = [stage.cluster.servers[node - 1].process.loop for node in nodes]
+    for loop in loops:
+        loop.pause(10_000)
+    yield
+    for loop in loops:
+        loop.pause(0)
+
+
+def killed(stage, *nodes):
+    return stage.killed(*nodes)
+
+
+# Cancellation and closing.
+
+
+async def interrupt(wait, iterations, action):
+    """Start a wait, and apply `action` to its task after this many loop iterations. Returns whether it was running."""
+    task = asyncio.ensure_future(wait)
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    was_running = not task.done()
+    action(task)
+    await asyncio.wait([task])
+    return task, was_running
+
+
+@pytest.fixture
+def fast_network(monkeypatch):
+    """A round trip then takes few loop iterations, each of which is a test case."""
+    monkeypatch.setattr(scripted, "ROOMY", scripted.ROOMY | {"latency_s": 2e-5, "disk_s": 2e-5})
+
+
+@pytest.mark.usefixtures("fast_network")
+@key_and_prefix
+@pytest.mark.parametrize("phase", ["first state", "change", "stale event"])
+def test_a_wait_that_is_cancelled_at_any_await_loses_nothing(target, phase):
+    async def script(stage, kv):
+        for iterations in itertools.count():
+            version = await kv.put("p/k", "old")
+            async with kv.watch(**target) as watch:
+                if phase != "first state":
+                    await watch.first_state()
+                    version = await kv.put("p/k", "new")
+                if phase == "stale event":
+                    await asyncio.sleep(0.1)
+                wait = watch.first_state() if phase == "first state" else anext(watch)
+                task, was_running = await interrupt(wait, iterations, asyncio.Task.cancel)
+                if task.cancelled():
+                    assert (await anext(watch)).version == version
+                assert await watch.next(0.02) is None
+                assert status(watch) == (True, True, True)
+            await assert_nothing_left(stage, kv)
+            if not was_running:
+                assert iterations > 3
+                return
+
+    run(script)
+
+
+@pytest.mark.usefixtures("fast_network")
+@pytest.mark.parametrize("ending", ["close", "drop", "cancelled aclose"])
+@catches("closing", "client.coordination.watch_polls:Polls.close", "link is not None", "False", ending="close")
+def test_a_watch_that_ends_at_any_await_leaves_nothing_behind(ending):
+    async def script(stage, kv):
+        for iterations in itertools.count():
+            watches = [kv.watch("k")]
+            action = asyncio.Task.cancel if ending != "close" else lambda task, watches=watches: watches[0].close()
+            task, was_running = await interrupt(anext(watches[0], None), iterations, action)
+            if ending == "close":
+                assert task.result() == (None if was_running else (b"k", None, 0))
+            elif ending == "drop":
+                del task
+                watches.clear()
+            else:
+                await interrupt(watches[0].aclose(), 1, asyncio.Task.cancel)
+            await assert_nothing_left(stage, kv)
+            if not was_running:
+                assert iterations > 3
+                return
+
+    run(script)
+
+
+def test_waits_that_are_shorter_than_a_read_still_get_the_events():
+    async def script(stage, kv):
+        async with kv.watch("k") as watch:
+            await asyncio.sleep(3)
+            assert await watch.next(0) == (b"k", None, 0)
+            await kv.put("k", "v")
+            await asyncio.sleep(3)
+            assert (await interrupt(anext(watch), 1, asyncio.Task.cancel))[0].cancelled()
+            await asyncio.sleep(3)
+            assert (await interrupt(anext(watch), 1, asyncio.Task.cancel))[0].result().value == b"v"
+
+    run(script)
+
+
+# Slow consumers.
+
+
+@both_modes
+@catches("fresh", READER + "_is_ready", "backlog.is_fresh(self._machine.monotonic())", "True", mode="paxos")
+def test_a_slow_watcher_gets_the_latest_state_when_it_asks(mode):
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS[:4], "old"))
+        watch = kv.watch(prefix="p/")
+        assert (await anext(watch)).key == KEYS[0]
+        await asyncio.sleep(0.6)
+        await kv.delete(KEYS[1])
+        await kv.put(KEYS[2], "new")
+        assert await follow(watch, {}, 1) == {KEYS[2]: b"new", KEYS[3]: b"old"}
+        for value in b"1", b"2":
+            await asyncio.sleep(0.1)
+            await kv.put(KEYS[0], value)
+        assert (await anext(watch)).value == b"2"
+
+    run(script, mode)
+
+
+async def consume_slowly(kv, events, after_each):
+    """All keys change after each event, so a watch that starts over never gets past its first page."""
+    keys, seen, deleted = KEYS[:12], set(), set()
+    await kv.put_many(dict.fromkeys(keys, bytes(50)))
+    for _ in range(3 * len(keys)):
+        key, value, *_ = await anext(events)
+        (deleted if value is None else seen).add(key)
+        if seen == set(keys) and deleted == {keys[0]}:
+            return
+        await kv.delete(keys[0])
+        await kv.put_many(dict.fromkeys(keys[1:], bytes(50)))
+        await after_each()
+    raise AssertionError(f"the watcher has seen only {sorted(seen)}, and the deletes of {deleted}")
+
+
+@pytest.mark.extended
+@catches("W5", "client.coordination.watch_polls:Polls.next_batch", "cursor=batch.cursor", "", mode="paxos")
+@both_modes
+def test_a_slow_watcher_reaches_the_last_key_although_its_node_keeps_changing(mode):
+    async def script(stage, kv):
+        async def restart_its_node():
+            if any(open_watches(stage)):
+                with stage.killed(serving_node(stage)):
+                    pass
+                await asyncio.sleep(1)
+
+        watch = kv.watch(prefix="p/")
+        await consume_slowly(kv, watch, restart_its_node)
+        assert watch.is_complete
+
+    run(script, mode)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("client", ["current", "released"])
+@catches("W5", "server.clients.watches:Watches._open", "cursor or bookmark", "cursor", client="released")
+def test_a_watcher_that_its_node_forgets_after_each_page_reaches_the_last_key(client, monkeypatch):
+    monkeypatch.setattr("paxoskv.server.clients.watches._IDLE_S", 0.3)
+
+    async def script(stage, kv):
+        events = kv.watch(prefix="p/") if client == "current" else plain_events(kv, b"p/")
+        await consume_slowly(kv, events, lambda: asyncio.sleep(0.4))
+
+    run(script)
+
+
+# Shards without a quorum.
+
+
+def without_quorum(stage, down):
+    placement = Placement(stage.cluster.map)
+    return [key for key in KEYS if set(down) <= set(placement.replicas(key).nodes)]
+
+
+@contextlib.contextmanager
+def hung(stage, *nodes):
+    drives = [stage.cluster.servers[node - 1].drive for node in nodes]
+    for drive in drives:
+        drive.hung_until = dict.fromkeys(CHANNELS, stage.world.scheduler.now + 20)
+    yield
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("fault", [killed, paused, isolated, hung])
+@catches("W6", "core.watch.view:View.apply", " if not is_in_slots(key, self._unread)", "", fault=killed)
+@catches("W6", "core.watch.view:View.apply", "self._never_read &= self._unread", "self._never_read = 0", fault=killed)
+@catches("W6", "core.watch.hub:Hub._batch", " and not watch.unread\n", "\n", fault=killed)
+@catches("W6", "core.watch.hub:Hub._scan", "skips_unreachable = True", "skips_unreachable = False", fault=killed)
+def test_a_shard_without_a_quorum_silences_only_its_own_keys(fault):
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        early, late = kv.watch(prefix="p/"), kv.watch(prefix="p/")
+        state = await follow(early, {}, 0.5)
+        lost = without_quorum(stage, (1, 2))
+        gone, *reachable = [key for key in KEYS if key not in lost]
+        assert lost
+        with fault(stage, 1, 2):
+            following = asyncio.create_task(follow(early, state, 8))
+            await asyncio.sleep(2)
+            await kv.delete(gone)
+            await kv.put_many(dict.fromkeys(reachable, "new"))
+            expected = dict.fromkeys(reachable, b"new")
+            assert await following == expected | dict.fromkeys(lost, b"old")
+            late_state = await follow(late, {}, 8)
+            assert late_state == expected
+            assert status(late) == (False, True, False)
+            assert isinstance(late.error, paxoskv.Unavailable)
+            if fault is not hung:  # Such a shard accepts no write, so the first watch may remain current.
+                assert status(early) == (True, True, False)
+        await asyncio.sleep(5)
+        assert await kv.delete(lost[0])
+        expected |= dict.fromkeys(lost[1:], b"old")
+        assert await asyncio.gather(follow(early, state, 4), follow(late, late_state, 4)) == [expected] * 2
+        assert status(early) == status(late) == (True, True, True)
+        assert early.error is None
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W6", "server.clients.watches:Watches._poll", " and not outcome.unread", "")
+def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
+    async def script(stage, kv):
+        async def collect():
+            async for key, value in plain_events(kv, b"p/"):
+                state[key] = value
+
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        state, lost = {}, without_quorum(stage, (3, 4))
+        collecting = asyncio.create_task(collect())
+        await asyncio.sleep(0.5)
+        with stage.killed(3, 4):
+            await asyncio.sleep(2)
+            await kv.put_many({key: "new" for key in KEYS if key not in lost})
+            await asyncio.sleep(4)
+            assert state == dict.fromkeys(KEYS, b"new") | dict.fromkeys(lost, b"old") != dict.fromkeys(KEYS, b"new")
+        collecting.cancel()
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W6", "core.watch.hub:Hub._serve", "watch.ends_at <= self._host.now()", "False")
+def test_a_watch_leaves_a_node_that_alone_cannot_reach_a_shard():
+    async def script(stage, kv):
+        addresses = [server.host.address for server in stage.cluster.servers]
+        routes = [(addresses[0], other) for other in addresses[2:4]]
+        watch = kv.watch(prefix="p/")
+        assert await watch.first_state() == []
+        stage.world.network.blocked.update(routes + [route[::-1] for route in routes])
+        await asyncio.sleep(2)
+        await stage.remote(lambda other: other.put_many(dict.fromkeys(KEYS, "v")))
+        assert await follow(watch, {}, 10) == dict.fromkeys(KEYS, b"v")
+        assert watch.is_current
+
+    run(script, nodes=5, replicas=3, prefer=0)
+
+
+# Status.
+
+
+@pytest.mark.extended
+@both_modes
+@key_and_prefix
+@pytest.mark.parametrize("fault", [killed, paused, isolated])
+def test_the_status_follows_the_quorum_while_nothing_changes_and_nobody_waits(mode, target, fault):
+    async def script(stage, kv):
+        await kv.put("p/k", "v")
+        idle, behind = kv.watch(**target), kv.watch(**target)
+        assert status(idle) == (False, False, False)
+        await idle.first_state()
+        node = serving_node(stage)
+        async with behind:
+            await asyncio.sleep(4)
+            assert (status(idle), status(behind)) == ((True, True, True), (False, True, False))
+            with fault(stage, *{1, 2, 3} - {node}):
+                await asyncio.sleep(NOTICE_S)
+                for _ in range(20):
+                    assert (status(idle), status(behind)) == ((True, False, False), (False, False, False))
+                    await asyncio.sleep(0.2)
+                assert idle.error.retryable
+            await asyncio.sleep(NOTICE_S)
+            assert (status(idle), status(behind)) == ((True, True, True), (False, True, False))
+            assert (await anext(behind)).value == b"v"
+            await asyncio.sleep(0.1)
+            assert status(behind) == (True, True, True)
+        assert status(behind) == (True, False, False)
+
+    run(script, mode)
+
+
+@pytest.mark.extended
+@both_modes
+@pytest.mark.parametrize("fault", [isolated, paused])
+def test_a_watch_whose_only_node_is_cut_off_is_not_current(mode, fault):
+    async def script(stage, kv):
+        async with paxoskv.connect(stage.cluster.first_endpoints[0], discover=False, user="", tls=False) as alone:
+            watch = alone.watch("k")
+            await anext(watch)
+            with fault(stage, 1):
+                await asyncio.sleep(NOTICE_S)
+                assert status(watch) == (True, False, False)
+                await kv.put("k", "v")
+                with pytest.raises(paxoskv.Unavailable, match="first state within 4 s"):
+                    await alone.watch("k").first_state(4)
+            assert (await anext(watch)).value == b"v"
+
+    run(script, mode)
+
+
+@catches("W7", READER + "_still_holds", " and link.is_steady", "")
+@catches("W7", READER + "_poll", " and link.is_steady", "")
+def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
+    async def script(stage, kv):
+        async def write(other):
+            for value in "first", "second":
+                await asyncio.sleep(0.5)
+                await other.put("k", value)
+
+        watch = kv.watch("k")
+        await anext(watch)
+        writing, waiting = asyncio.create_task(stage.remote(write)), asyncio.create_task(anext(watch))
+        await asyncio.sleep(0.1)
+        asyncio.get_running_loop().pause(8)
+        stage.world.scheduler.at(stage.world.scheduler.now + 7.9, lambda: claims.append(watch.is_current))
+        claims = []
+        assert (await waiting).value == b"first"
+        assert [*claims, watch.is_current] == [False, False]
+        assert (await anext(watch)).value == b"second"
+        await asyncio.sleep(0.1)
+        assert watch.is_current
+        await writing
+
+    run(script)
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("test", "arguments", "mutant"), MUTANTS)
+def test_the_script_catches_its_mutant(test, arguments, mutant, monkeypatch):
+    if "monkeypatch" in test.__code__.co_varnames:
+        arguments = arguments | {"monkeypatch": monkeypatch}
+    with planted(mutant), pytest.raises(AssertionError, match=r"^at .* here: "):
+        test(**arguments)
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("where", "old", "new"),
+    [
+        (READER + "wait", "self._was_impatient = bool(self.backlog)", "self.backlog._view.versions.clear()"),
+        (BACKLOG + "add", " and self._view.is_complete", ""),
+        (BACKLOG + "add", " or self._is_renewal(item)", ""),
+    ],
+    ids=["a cancelled wait forgets the state", "complete too early", "renewals are reported"],
+)
+def test_the_random_workload_catches_its_mutant(where, old, new):
+    capacity = replace(Capacity(), page_bytes=1)
+    quiet = {"faults": (), "ambush": 0, "redis_clients": 0, "lockers": 0, "expirers": 0, "duration_s": 2}
+    busy = {"watchers": 6, "keys": 8, "cancel": 0.3, "capacity": capacity}
+    with planted(Mutant(where, "", f"paxoskv.{where}", old, new)):
+        failures = (simulate(replace(draw(seed, "paxos", nodes=1), **quiet, **busy)).failure for seed in range(20))
+        assert any(failure is not None and failure.kind in ("watch", "illegal") for failure in failures)
