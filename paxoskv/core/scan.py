@@ -18,6 +18,7 @@ from paxoskv.core.listings import Listings
 from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
+from paxoskv.core.slots import key_slot
 
 PAGE_KEYS_MAX: Final = Capacity().page_keys
 FEW_KEYS: Final = 256
@@ -59,8 +60,8 @@ class ScanOperation(Operation):
     `version_bound` is at least every version returned before the request for a key in the page's range, even a deleted
     one, unless its tombstone has been collected. It covers those that this node has collected, whatever their keys.
 
-    With `skips_unreachable`, the page may leave out slots that have no quorum. `unread` is then their bit set, and
-    `version_bound` does not cover them.
+    With `skips_unreachable`, the page may leave out slots that have no quorum. It adds them to the bit set `unread`,
+    and does not wait for those that are there already. `version_bound` does not cover them.
     """
 
     __slots__ = ("end", "following", "items", "keys_only", "limit", "skips_unreachable", "unread", "version_bound")
@@ -436,9 +437,21 @@ class PageBuilder:
         operation.items, operation.following = items, self._following
         self._answer(operation, Result(operations.OK, None, 0))
 
+    def _skip(self, key: bytes) -> None:
+        """Leave out a key that cannot be read, and end the page, whose time may be up."""
+        self._operation.unread |= 1 << key_slot(key)
+        if self._left:
+            self._following = self._left[0][0]
+            self._left.clear()
+        if not self._waits:
+            self._end()
+
     def _answered(self, operation: Operation, result: Result) -> None:
         self._waits -= 1
         if self._operation.done:
+            return
+        if result.status != operations.OK and self._operation.skips_unreachable:
+            self._skip(operation.key)
             return
         if result.status != operations.OK:
             self._left.clear()

@@ -4,8 +4,6 @@ from binascii import crc_hqx
 from typing import Final
 
 SLOTS: Final = 16384
-ALL_SLOTS: Final = (1 << SLOTS) - 1
-"""A set of slots is an integer with one bit for each."""
 
 
 def hash_tag(key: bytes) -> bytes:
@@ -24,5 +22,5 @@ def key_slot(key: bytes) -> int:
 
 
 def is_in_slots(key: bytes, slots: int) -> bool:
-    """Whether the key's slot is in the bit set."""
+    """Whether the key's slot is in `slots`, which has one bit for each."""
     return slots != 0 and slots >> key_slot(key) & 1 == 1

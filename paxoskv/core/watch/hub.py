@@ -186,6 +186,7 @@ class Hub:
     def _scan(self, watch: Watch, start: bytes, is_first: bool) -> None:
         page = ScanOperation(start, prefix_end(watch.interest[0]), deadline=self._host.now() + _READ_TIMEOUT_S)
         page.skips_unreachable = True
+        page.unread = watch.unread
 
         def on_result(result: Result) -> None:
             if result.status != OK:
@@ -201,8 +202,8 @@ class Hub:
     def _record_page(self, watch: Watch, page: ScanOperation) -> None:
         watch.cursor = page.following
         watch.pages += 1
-        if page.unread:
-            watch.unread |= page.unread
+        if page.unread != watch.unread:
+            watch.unread = page.unread
             watch.dirty = {key: None for key in watch.dirty if not is_in_slots(key, watch.unread)}
         if watch.cursor is not None or watch.reply is None:
             return

@@ -1,7 +1,7 @@
 """A watcher's side of a watch: what it has read, and which changes a batch adds to that."""
 
 from paxoskv.core.scan import Item
-from paxoskv.core.slots import ALL_SLOTS, is_in_slots
+from paxoskv.core.slots import is_in_slots
 from paxoskv.core.watch.messages import Batch
 
 
@@ -16,7 +16,8 @@ class View:
         """The known keys that the current scan has not listed yet."""
         self._unread = 0
         """The slots that any page of the current scan has left out."""
-        self._never_read = ALL_SLOTS
+        self._never_read = ~0
+        """The slots that no finished scan has covered. At first all bits are set."""
 
     @property
     def is_complete(self) -> bool:

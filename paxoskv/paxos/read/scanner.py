@@ -242,7 +242,7 @@ class Scanner(Component):
         pages = [versions for versions, _ in scan.answers.values()]
         keys = sorted(dict.fromkeys(chain.from_iterable(pages)))
         if missing:
-            operation.unread = _slots_of(missing, context.placement.map)
+            operation.unread |= _slots_of(missing, context.placement.map)
             keys = [key for key in keys if context.placement.replicas(key) in groups]
         if following is not None:
             del keys[bisect_left(keys, following) :]
@@ -276,8 +276,9 @@ class Scanner(Component):
         context, operation = self._context, scan.operation
         if not operation.skips_unreachable:
             return False
+        awaited = [group for group in missing if group not in context.unreachable]
         is_late = context.now >= (scan.began + operation.deadline) / 2
-        return is_late or all([group in context.unreachable for group in missing])
+        return is_late or not _slots_of(awaited, context.placement.map) & ~operation.unread
 
     def tick(self) -> None:
         """Retransmit overdue requests and fail scans that are past their deadline."""

@@ -12,7 +12,7 @@ import paxoskv
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.limits import Capacity
 from paxoskv.core.watch.messages import WATCH_CALL
-from paxoskv.sim.system.disk import CHANNELS
+from paxoskv.sim.system.disk import CHANNELS, JOURNAL
 from paxoskv.sim.system.scenario import draw
 from paxoskv.sim.system.simulation import simulate
 from sim.system import scripted
@@ -323,12 +323,38 @@ def test_a_shard_without_a_quorum_silences_only_its_own_keys(fault):
 
 
 @pytest.mark.extended
+@catches("W6", "core.scan:PageBuilder._skip", "1 << key_slot(key)", "0")
+def test_a_key_whose_write_is_stuck_silences_no_other():
+    """Two of its replicas answer scans, but a read cannot complete the write while one's journal hangs."""
+
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        watch = kv.watch(prefix="p/")
+        state = await follow(watch, {}, 0.5)
+        lost = without_quorum(stage, (1, 2))
+        stuck = next(key for key in lost if Placement(stage.cluster.map).home(key) > 2)
+        reachable = [key for key in KEYS if key not in lost]
+        stage.cluster.servers[0].kill()
+        stage.cluster.servers[1].drive.hung_until[JOURNAL] = stage.world.scheduler.now + 20
+        with pytest.raises(paxoskv.OutcomeUnknown):
+            await kv.put(stuck, "new", timeout=0.5)
+        await follow(watch, state, 5)
+        await kv.put_many(dict.fromkeys(reachable, "new"))
+        assert await follow(watch, state, 7) == dict.fromkeys(reachable, b"new") | dict.fromkeys(lost, b"old")
+        assert not watch.is_current
+        assert (await follow(watch, state, 14))[stuck] == (await kv.get(stuck)).value
+        assert watch.is_current
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
 @catches("W6", "server.clients.watches:Watches._poll", " and not outcome.unread", "")
 def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
     async def script(stage, kv):
         async def collect():
             async for key, value in plain_events(kv, b"p/"):
-                state[key] = value
+                state[key] = value  # noqa: PERF403  # The test looks at it meanwhile.
 
         await kv.put_many(dict.fromkeys(KEYS, "old"))
         state, lost = {}, without_quorum(stage, (3, 4))

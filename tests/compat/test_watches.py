@@ -1,0 +1,30 @@
+"""A current watch works on released nodes, and through their upgrade."""
+
+import pytest
+from harness.native import wait_until
+
+import paxoskv.sync
+from compat.release import LATEST
+from compat.test_upgrade import new_cluster
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [LATEST])
+def test_a_watch_outlasts_the_upgrade_of_its_node(release, tmp_path):
+    with (
+        release.running(new_cluster(tmp_path, "paxos", nodes=1)) as cluster,
+        paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv,
+    ):
+        keys = [b"p/%04d" % number for number in range(2500)]
+        kv.put_many(dict.fromkeys(keys, "v"))
+        watch, link = kv.watch(prefix="p/"), kv._client._router.links[0]
+        assert [event.key for event in watch.first_state(30)] == keys
+        for key, is_released in (keys[0], True), (keys[1], False):
+            if not is_released:
+                cluster.stop(1)
+                cluster.start(1)
+                cluster.wait_ready(1)
+            kv.delete(key)
+            assert watch.next(30) == (key, None, 0)
+            wait_until(lambda: watch.is_current)
+            assert link.has_plain_watches == is_released
