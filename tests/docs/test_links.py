@@ -1,5 +1,6 @@
 """Links, source paths and commands in the manual refer to things that exist."""
 
+import itertools
 import re
 import shlex
 from pathlib import Path
@@ -51,4 +52,5 @@ def test_example_commands_use_existing_options() -> None:
             command = command.get_command(context, arguments[0])
         assert command is not None, line
         known = {flag for option in command.params for flag in (*option.opts, *option.secondary_opts)}
-        assert {argument.partition("=")[0] for argument in arguments if argument.startswith("--")} <= known, line
+        own = itertools.takewhile(lambda argument: argument != "--", arguments)
+        assert {argument.partition("=")[0] for argument in own if argument.startswith("--")} <= known, line
