@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 
 import paxoskv
-from paxoskv.cli import Number, is_given
+from paxoskv.cli import Number
 from paxoskv.cli.data import DURATION, connection_options
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.job import CannotRun, Job, exit_code_of, handle_signals
@@ -45,7 +45,7 @@ _CAUSE_S: Final = 0.05
     "--wait",
     type=Number(min=0),
     metavar="SECONDS",
-    help="Give up after this long, including the time to connect. 0 tries once.  [default: no limit]",
+    help="Give up after this long, including the time to connect. 0 connects and tries once.  [default: no limit]",
 )
 @click.option(
     "--limit",
@@ -78,8 +78,7 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
         paxoskv lock locks/report --wait 0 -- ./report.sh
         paxoskv lock locks/builds --limit 4 -- make
     """
-    # One try has no time limit of its own, so an explicit --timeout applies in full.
-    if wait is not None and (wait or not is_given("timeout")):
+    if wait:  # A single try has no time limit of its own, so --timeout applies in full.
         options["timeout"] = min(options["timeout"], max(wait, _CONNECT_S_MIN))
     try:
         code = run_until_sigterm(_lock_and_run(os.fsencode(name), Job(command), ttl, wait, limit, options))

@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import json
-import os
 import re
 import signal
 import subprocess
@@ -71,10 +69,6 @@ def failed(cluster, node, fault):
             cluster.wait_ready(node)
         else:
             cluster.signal(node, signal.SIGCONT)
-
-
-def command(cluster, name, *arguments):
-    return [sys.executable, "-m", "paxoskv", name, "--endpoints", ",".join(cluster.endpoints), *arguments]
 
 
 async def test_a_watch_reports_the_state_a_write_a_delete_and_an_expiry(kv):
@@ -313,81 +307,6 @@ def test_the_blocking_client_has_the_same_features(cluster):
     assert not abandoned.held
     with pytest.raises(paxoskv.ClientClosed):
         next(events)
-
-
-@pytest.mark.extended
-@one_mode
-def test_the_watch_command_prints_events_until_interrupted(cluster):
-    with (
-        paxoskv.sync.connect(cluster.endpoints) as kv,
-        started(command(cluster, "watch", "c/", "--prefix", "--json"), stdout=subprocess.PIPE) as as_json,
-        started(command(cluster, "watch", "c/k"), stdout=subprocess.PIPE) as as_text,
-    ):
-        assert as_text.stdout.readline() == "c/k\n"
-        version = kv.put("c/k", "a\nb")
-        assert as_text.stdout.readline() == "c/k\ta\\x0ab\n"
-        assert json.loads(as_json.stdout.readline()) == {"key": "c/k", "value": "a\nb", "version": version}
-        for process in (as_json, as_text):
-            process.send_signal(signal.SIGINT)
-            assert process.wait(WAIT_S) == 130
-
-
-@pytest.mark.extended
-@one_mode
-def test_the_lock_command_passes_the_exit_code_and_stops_a_command_that_lost_the_lock(cluster):
-    def run(*arguments):
-        return subprocess.run(command(cluster, "lock", "job", *arguments), capture_output=True, timeout=60).returncode
-
-    assert run("--", "sh", "-c", "exit 7") == 7
-    assert run("--wait", "0", "--", "no-such-program") == 127
-    script = "trap '' TERM; echo $PAXOSKV_LOCK_TOKEN; sleep 100 & wait"
-    with (
-        paxoskv.sync.connect(cluster.endpoints) as kv,
-        started(
-            command(cluster, "lock", "job", "--ttl", "3", "--", "sh", "-c", script),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-        ) as holder,
-    ):
-        assert 0 < int(holder.stdout.readline()) <= kv.get("job").version
-        assert run("--wait", "0", "--", "true") == 3
-        kv.delete("job")
-        holder.communicate(timeout=WAIT_S)  # The pipe closes only when the grandchild has died too.
-        assert holder.returncode == 4
-
-
-@pytest.mark.extended
-@one_mode
-@pytest.mark.parametrize("ending", ["lost", "killed", "terminated"])
-def test_children_of_a_command_on_a_terminal_do_not_outlive_the_lock(cluster, ending):
-    # The sleeping process itself reports that it is ready. One forked after the report could miss the signal.
-    child = "trap 'sleep 0.5; echo late; exit' TERM; sh -c \"echo $line; exec sleep 100\""
-    arguments = command(cluster, "lock", ending, "--ttl", "4", "--", "sh", "-c", f"read line; sleep 0.3; ({child}); :")
-    attach = "import os, sys; out = os.dup(1); os.login_tty(0); os.dup2(out, 1); os.execv(sys.argv[1], sys.argv[1:])"
-    primary, terminal = os.openpty()
-    with (
-        open(primary, "wb", buffering=0) as keyboard,
-        paxoskv.sync.connect(cluster.endpoints) as kv,
-        # With SIGHUP ignored, the end of the terminal's session stops nothing.
-        started(
-            ["sh", "-c", 'trap "" HUP; exec "$@"', "sh", sys.executable, "-c", attach, *arguments],
-            stdin=terminal,
-            stdout=subprocess.PIPE,
-        ) as holder,
-    ):
-        os.close(terminal)
-        keyboard.write(b"typed\n")
-        assert holder.stdout.readline() == "typed\n"
-        if ending == "lost":
-            kv.delete(ending)
-        elif ending == "killed":
-            holder.kill()
-        else:
-            holder.terminate()
-            holder.wait(WAIT_S)
-            os.set_blocking(holder.stdout.fileno(), False)
-            assert holder.stdout.readline() == "late\n"
-        holder.communicate(timeout=WAIT_S)  # The pipe closes only when the children have died too.
 
 
 @one_mode

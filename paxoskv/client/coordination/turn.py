@@ -16,7 +16,7 @@ from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
-# The least time for which a node may be silent before a waiter asks the next one. Both ask the same keeper.
+# The least time for which a node may be silent before a waiter asks the next one. Both reach the same queue.
 _SILENCE_S: Final = 0.05
 
 

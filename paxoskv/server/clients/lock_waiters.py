@@ -1,7 +1,7 @@
 """Serves the lock queue call: passes each waiter's requests to the node that keeps its queue (docs/internals/locks.md).
 
-That node, the keeper, is the first responsive replica of the lock's key, in the order in which clients try them. A
-request therefore needs a second hop only if the client cannot reach the keeper itself.
+That *queue node* is the first responsive replica of the lock's key, in the order in which clients try them. A request
+therefore needs a second hop only if the client cannot reach the queue node itself.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from paxoskv.wire import framing
 from paxoskv.wire.lock_queue import POLL_S, QUEUE_CALL, Ask, Place
 
 _TICK_S: Final = 0.1
-# A keeper that takes longer to answer is passed over, until it answers or the failure detector has had time to notice.
+# A queue node that takes longer is passed over, until it answers or the failure detector has had time to notice.
 _ANSWER_S: Final = 0.15
 _PASSED_OVER_S: Final = 3.0
 
@@ -51,10 +51,10 @@ class LockWaiters:
     async def _ask(self, caller: Caller, ask: Ask) -> Place:
         self._check(caller, ask)
         if ask.leaves:
-            self._send(self._keeper_of(ask.name), ask)
+            self._send(self._queue_node_of(ask.name), ask)
             return Place(ask.waiter, ask.serial, ask.ticket, is_first=False)
-        while (place := await self._poll(keeper := self._keeper_of(ask.name), ask)) is None:
-            self._passed_over_until[keeper] = self._context.now() + _PASSED_OVER_S
+        while (place := await self._poll(node := self._queue_node_of(ask.name), ask)) is None:
+            self._passed_over_until[node] = self._context.now() + _PASSED_OVER_S
         return place
 
     def _check(self, caller: Caller, ask: Ask) -> None:
@@ -65,8 +65,8 @@ class LockWaiters:
         if (ask.waiter, ask.serial) in self._listeners:
             raise errors.BadRequest("this request is already in progress")
 
-    async def _poll(self, keeper: int, ask: Ask) -> Place | None:
-        """Return the waiter's place, or None if the keeper does not answer."""
+    async def _poll(self, node: int, ask: Ask) -> Place | None:
+        """Return the waiter's place, or None if the queue node does not answer."""
         latest: Place | None = None
         news: asyncio.Future[None] = self._context.loop.create_future()
 
@@ -78,7 +78,7 @@ class LockWaiters:
 
         self._listeners[ask.waiter, ask.serial] = on_place
         try:
-            self._send(keeper, ask)
+            self._send(node, ask)
             if latest is None:
                 await asyncio.wait([news], timeout=_ANSWER_S)
             if latest is not None and not news.done():
@@ -86,13 +86,13 @@ class LockWaiters:
                     async with asyncio.timeout(POLL_S - _ANSWER_S):
                         await news
         except asyncio.CancelledError:
-            self._send(keeper, replace(ask, leaves=True))  # The client has given up, or its connection has ended.
+            self._send(node, replace(ask, leaves=True))  # The client has given up, or its connection has ended.
             raise
         finally:
             del self._listeners[ask.waiter, ask.serial]
         return latest
 
-    def _keeper_of(self, name: bytes) -> int:
+    def _queue_node_of(self, name: bytes) -> int:
         context = self._context
         if self._placement.map is not context.cluster_map:
             self._placement = Placement(context.cluster_map)

@@ -620,7 +620,7 @@ MUTANTS = {
         changed_key("delete", "was deleted"),
     ),
     "each node has its own queue": (
-        f"{SERVER}.lock_waiters:LockWaiters._keeper_of",
+        f"{SERVER}.lock_waiters:LockWaiters._queue_node_of",
         lambda self, name: self._context.id,
         order_through_any_node,
     ),
