@@ -45,6 +45,8 @@ class _Request:
     error: PaxosKVError | None = None
     """The first unknown outcome, or else the latest failure."""
     is_sending: bool = False
+    needs_new_task: bool = False
+    """Set for a delete that follows the task's cancellation, as when an application cancels all tasks to exit."""
 
     def record_failure(self, error: PaxosKVError) -> None:
         if self.error is None or self.error.definite:
@@ -172,6 +174,8 @@ class LeaseKey:
         self._requests.append(request)
         if self.task is None:
             self._start()
+        elif value is None and self.task.cancelling():
+            request.needs_new_task = True
         self._wake()
         return request
 
@@ -190,9 +194,10 @@ class LeaseKey:
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         self.task = None
         if task.cancelled() or task.exception() is not None:
-            # An application that cancels all tasks to shut down still gets its keys deleted.
-            keeps_deletes = task.cancelled() and not self._store.background.is_closing
-            for request in [each for each in self._requests if each.value is not None or not keeps_deletes]:
+            for request in list(self._requests):
+                if request.needs_new_task and not self._store.background.is_closing:
+                    request.needs_new_task = False
+                    continue
                 if request.is_sending:
                     request.is_sending = False
                     request.record_failure(OutcomeUnknown("the client was closed; the write may still take effect"))
@@ -340,8 +345,9 @@ class LeaseKey:
 
     async def _renew(self, value: bytes) -> None:
         """Extend the key's TTL, or write the key again if it has expired."""
+        timeout = self._store.renewal_s if self._is_valid() else self._store.call_s
         try:
-            await self._write(value, self._version, self._store.call_s, is_renewal=self._version != 0)
+            await self._write(value, self._version, timeout, is_renewal=self._version != 0)
         except ConditionFailed as conflict:
             if conflict.value is not None:
                 self._on_other_version(conflict.value, conflict.version)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 CALLS_PER_SHARD_MAX: Final = 128
 _RESENT_CALL_S_MIN: Final = 30.0
-_SINGLE_CALL_S_MAX: Final = 2.0
+_SINGLE_CALL_S: Final = 5.0
 
 
 class LeaseStore:
@@ -25,8 +25,10 @@ class LeaseStore:
         self.default_timeout = client._timeout
         self._router = client._router
         is_resent = self._router.key_window is not None
-        self.call_s = max(3 * ttl, _RESENT_CALL_S_MIN) if is_resent else min(ttl / 6, _SINGLE_CALL_S_MAX)
-        """The timeout of a write. One that the client resends gets long enough to learn its outcome after an outage."""
+        self.call_s = max(3 * ttl, _RESENT_CALL_S_MIN) if is_resent else _SINGLE_CALL_S
+        """The timeout of a call. A write that the client resends can learn its outcome after an outage."""
+        self.renewal_s = self.call_s if is_resent else min(ttl / 3, self.call_s)
+        """The timeout while a key is held. Without resends, it leaves time to try another node."""
         self._windows: dict[ReplicaSet | None, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(CALLS_PER_SHARD_MAX)
         )

@@ -103,6 +103,22 @@ def test_another_writer_wins_until_the_next_put(act, cause, left):
     run(script)
 
 
+def test_a_writer_that_comes_between_the_expiry_and_the_new_write_wins():
+    async def script(stage, kv):
+        async def put_after_another_writer(*arguments, **options):
+            await stage.remote(lambda other: other.put("k", "theirs"))
+            return await put(*arguments, **options)
+
+        async with kv.lease(TTL) as lease:
+            await lease.put("k", "mine")
+            put, kv.put = kv.put, put_after_another_writer
+            asyncio.get_running_loop().pause(2 * TTL)
+            assert [(await lease.wait_lost()).cause for _ in range(2)] == ["outage", "overwritten"]
+        assert await stage.read("k") == b"theirs"
+
+    run(script)
+
+
 @pytest.mark.parametrize("fault", ["pause", "clock jump"])
 def test_a_key_that_expires_unnoticed_is_not_taken_for_deleted(fault):
     async def script(stage, kv):
