@@ -150,3 +150,17 @@ def test_missing_rights_and_a_changed_password_are_reported(tmp_path):
                 while (loss := lease.wait_lost(WAIT_S)).cause == "outage":
                     pass
                 assert (loss.cause, type(loss.error)) == ("refused", paxoskv.AuthenticationFailed)
+
+
+@pytest.mark.extended
+async def test_renewals_do_not_send_the_value_and_a_watch_can_skip_them(cluster):
+    async with paxoskv.connect(cluster.endpoints, timeout=WAIT_S) as kv, kv.lease(ttl=3) as lease:
+        version = await lease.put("large", bytes(100_000))
+        kv.put = None  # Only a put carries a value.
+        async with kv.watch("large") as every, kv.watch("large", skip_renewals=True) as changes:
+            assert len((await changes.next(timeout=WAIT_S)).value) == 100_000
+            while (await every.next(timeout=WAIT_S)).version == version:
+                pass
+            assert await changes.next(timeout=0.1) is None
+            await lease.close()
+            assert (await changes.next(timeout=WAIT_S)).value is None
