@@ -14,6 +14,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator, abort_move
 from paxoskv.sim.system.expiry import Expirer
+from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.watchers import Watcher
@@ -108,6 +109,11 @@ class Recovery:
         # A client whose endpoints have all left may not have learned of the other members.
         if set(self._cluster.first_endpoints).intersection(self._cluster.endpoints()):
             await self._repeat("freeing an abandoned lock", quitter.check_free)
+
+    async def check_leases(self, leases: Leases) -> None:
+        """Check the keys of leases, before and after the holder's exit. Raises Stalled."""
+        is_reachable = bool(set(self._cluster.first_endpoints).intersection(self._cluster.endpoints()))
+        await leases.check(self._repeat, is_reachable)
 
     def _is_time_known(self) -> bool:
         return all([server.node and server.node.context.clocks.knows_time() for server in self._cluster.surviving()])

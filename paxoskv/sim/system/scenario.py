@@ -85,6 +85,8 @@ class Scenario:
     watchers: int
     lockers: int
     expirers: int
+    leases: int
+    """Whether a lease's holder and its rival run."""
     cancel: float
     """The share of calls that their caller cancels."""
     cache_bytes: int
@@ -122,6 +124,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         watchers=rng.choice((0, 0, 1, 2)),
         lockers=rng.choice((0, 0, 2, 3)),
         expirers=rng.choice((0, 1)),
+        leases=random.Random(f"{seed} leases").choice((0, 0, 1)),
         cancel=rng.choice((0.0, 0.05, 0.3)),
         cache_bytes=rng.choice((_CACHE_BYTES_MIN[mode], 2000, 20_000, 1 << 20)),
         journal_bytes=rng.choice((1, 500, 5000, 1 << 20)),

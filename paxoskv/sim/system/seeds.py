@@ -10,7 +10,7 @@ from paxoskv.sim.engine.run import Report, keep_faults
 from paxoskv.sim.system.scenario import OPERATIONS, Scenario, draw
 from paxoskv.sim.system.simulation import simulate
 
-_WORKLOADS: Final = ("redis_clients", "watchers", "lockers", "expirers", "cold_keys", "cancel", "ambush")
+_WORKLOADS: Final = ("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush")
 """The parameters that 0 switches off. The others must be positive."""
 _NUMBERS: Final = {
     name: kind

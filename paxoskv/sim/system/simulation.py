@@ -17,6 +17,7 @@ from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.faults import Nemesis
+from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
@@ -50,6 +51,7 @@ class _Simulation:
         self._operator = Operator(self._cluster)
         self._lockers = Lockers(world)
         self._quitters: dict[Quitter, ProcessLoop] = {}
+        self._leases = Leases(world, self._cluster.first_endpoints)
         self._expirers: list[Expirer] = []
         self._watchers: dict[Watcher, ProcessLoop] = {}
         self._writers: list[ProcessLoop] = []
@@ -119,6 +121,8 @@ class _Simulation:
             raise Stalled("a client's call has outlasted its timeout")
         await recovery.repair_membership()
         await recovery.check_service()
+        if world.scenario.leases:  # First, since its renewals can saturate a cluster with tiny limits.
+            await recovery.check_leases(self._leases)
         watchers = [watcher for watcher, loop in self._watchers.items() if loop.is_alive]
         if not world.trusts_clocks:
             world.marks["locks and TTLs not checked"] += 1
@@ -146,7 +150,11 @@ class _Simulation:
         for number in range(1, scenario.expirers + 1):
             self._expirers.append(Expirer(world, f"expirer-{number}"))
             self._start_native(f"expirer-{number}", self._expirers[-1].run)
+        if scenario.leases:
+            self._start_native("rival", self._leases.compete)
         self._writers = list(world.client_processes)
+        if scenario.leases:
+            self._start_client("holder", self._leases.hold)
         for number in range(1, scenario.watchers + 1):
             key = rng.choice((DATA_PREFIX, rng.choice(workload.keys)))
             watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == DATA_PREFIX)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 import pytest
-from harness.mutants import MethodMutant, planted
+from harness.mutants import MethodMutant, Mutant, planted
 
 from paxoskv.client.connection import UNSENT
 from paxoskv.client.coordination.claim import Claim
@@ -37,7 +37,8 @@ serials = itertools.count(0, 1 << 40)
 @dataclass(frozen=True)
 class Case:
     name: str
-    replacements: dict[str, Callable]
+    replacements: dict[str, Callable | tuple[str, str]]
+    """By method: a function that replaces it, or a text in it and its replacement."""
     kinds: tuple[str, ...]
     """The failures that count as catching it."""
     needs: Callable[[Scenario], object]
@@ -49,8 +50,9 @@ class Case:
     @contextlib.contextmanager
     def planted(self):
         with contextlib.ExitStack() as stack:
-            for where, function in self.replacements.items():
-                stack.enter_context(planted(MethodMutant(self.name, "", f"paxoskv.{where}", function)))
+            for where, new in self.replacements.items():
+                kind, arguments = (Mutant, new) if isinstance(new, tuple) else (MethodMutant, (new,))
+                stack.enter_context(planted(kind(self.name, "", f"paxoskv.{where}", *arguments)))
             yield
 
 
@@ -107,6 +109,52 @@ LIST_FROM_FILE = Case(
     ("liveness",),
     lambda scenario: has(scenario, "edit-file"),
 )
+LEASE_KEY = "client.coordination.lease_key:LeaseKey."
+LEASE_CASES = [
+    Case(name, {LEASE_KEY + method: new}, ("lease",), lambda scenario, needs=needs: scenario.leases and needs(scenario))
+    for name, method, new, needs in (
+        ("a lease deletes unconditionally (E1)", "_delete", ("if_version=self._version, ", ""), bool),
+        (
+            "a lease renews unconditionally (E1)",
+            "_write",
+            ("key, store.ttl, if_version=condition", "key, store.ttl"),
+            bool,
+        ),
+        (
+            "a lease takes the same bytes for its own (E2)",
+            "_on_other_version",
+            (
+                "for doubt in",
+                "if value == self._value:\n        self._version = version\n        return\n    for doubt in",
+            ),
+            bool,
+        ),
+        (
+            "a lease writes a deleted key again (E3)",
+            "_renew",
+            ("await self._was_deleted()", "False"),
+            lambda scenario: not (scenario.faults or scenario.ambush),
+        ),
+        (
+            "a lease takes an expired key for deleted (E3)",
+            "_renew",
+            ("await self._was_deleted()", "True"),
+            lambda scenario: scenario.ambush,
+        ),
+        (
+            "a lease ignores the time (E4)",
+            "loss",
+            (" or self._is_valid()", " or True"),
+            lambda scenario: scenario.ambush and scenario.duration_s == 10,
+        ),
+        (
+            "a lease keeps the key of a cancelled put",
+            "put",
+            ("if not self._is_wanted and not self._putters:", "if False:"),
+            lambda scenario: scenario.cancel == 0.3,
+        ),
+    )
+]
 CASES = [
     OWN_CLOCK,
     replace(OWN_CLOCK, mode="raft"),
@@ -174,6 +222,13 @@ CASES = [
         {"core.watch.view:View.apply": lambda self, batch: [item for item in apply_batch(self, batch) if item.version]},
         ("watch",),
         lambda scenario: scenario.watchers and scenario.workload == "churn",
+    ),
+    *LEASE_CASES,
+    Case(
+        "deleting a prefix ignores failures",
+        {"client.bulk:PrefixDeletion._fail": lambda self, error: None},
+        ("prefix",),
+        lambda scenario: scenario.leases and scenario.disk_s == 0.005,
     ),
 ]
 

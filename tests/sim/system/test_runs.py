@@ -81,7 +81,7 @@ def test_a_seed_replays_exactly_in_another_process(mode, tmp_path):
 def test_service_returns_after_an_outage_of_an_hour(mode):
     faults = (Fault("kill-all", 1, 4 * 3600, 0),)
     quiet = {"operations": 5, "redis_clients": 0, "watchers": 0, "lockers": 0, "expirers": 0, "clients": 1}
-    report = simulate(replace(draw(0, mode, nodes=1), duration_s=3700, faults=faults, **quiet))
+    report = simulate(replace(draw(0, mode, nodes=1), duration_s=3700, faults=faults, leases=0, **quiet))
     assert report.failure is None
     assert report.seconds > 3700
 
