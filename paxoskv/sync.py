@@ -2,6 +2,15 @@
 
 from paxoskv.client.blocking import BlockingClient, connect
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.coordination.blocking_lease import BlockingLease
 from paxoskv.client.coordination.blocking_watch import BlockingWatch
 
-__all__ = ["BlockingClient", "BlockingElection", "BlockingLock", "BlockingSemaphore", "BlockingWatch", "connect"]
+__all__ = [
+    "BlockingClient",
+    "BlockingElection",
+    "BlockingLease",
+    "BlockingLock",
+    "BlockingSemaphore",
+    "BlockingWatch",
+    "connect",
+]

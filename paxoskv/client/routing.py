@@ -22,6 +22,7 @@ from paxoskv.client.key_window import KeyWindow
 from paxoskv.client.link import Hooks, Link, WaitQueue
 from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
 from paxoskv.core.retry import SEED_BITS, WriteIds
 from paxoskv.wire.net.machine import current_machine
@@ -182,6 +183,10 @@ class Router:
     def is_sharded(self) -> bool:
         """Whether keys are known to have different replicas."""
         return self._topology.is_sharded
+
+    def replicas(self, key: bytes) -> ReplicaSet | None:
+        """See `Topology.replicas`."""
+        return self._topology.replicas(key)
 
     def pick_ready(self, key: bytes, is_read: bool) -> Link | None:
         """Return the best link for a new request if it can take one right now."""

@@ -45,6 +45,10 @@ class Topology:
         """Whether the map has several replica sets."""
         return isinstance(self._orders, tuple)
 
+    def replicas(self, key: bytes) -> ReplicaSet | None:
+        """Return the key's replica set, or None without a map."""
+        return None if self._placement is None else self._placement.replicas(key)
+
     def order(self, key: bytes) -> list[Link]:
         """Return the key's home, then its other replicas, then all other nodes."""
         orders = self._orders

@@ -39,8 +39,7 @@ class LeaseStore:
 
     def window(self, key: bytes) -> asyncio.Semaphore:
         """Return the limit on calls to the key's shard. A shard without a quorum fills only its own."""
-        placement = self._router._topology._placement
-        return self._windows[None if placement is None else placement.replicas(key)]
+        return self._windows[self._router.replicas(key)]
 
     def estimate_time_ms(self) -> float:
         """Return the cluster time according to the latest report from a node, or 0 without a connection."""

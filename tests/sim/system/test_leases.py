@@ -265,7 +265,7 @@ def test_a_shard_without_a_quorum_holds_up_no_other_key():
         keys = [b"%d" % number for number in range(3 * CALLS_PER_SHARD_MAX)]
         async with kv.lease(TTL) as lease:
             await asyncio.gather(*[lease.put(key, "v") for key in keys])
-            replicas = kv._router._topology._placement.replicas
+            replicas = kv._router.replicas
             down = {key for key in keys if replicas(key).new == (2,)}
             assert CALLS_PER_SHARD_MAX < len(down) < len(keys)
             with stage.killed(2):
