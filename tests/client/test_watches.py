@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import threading
 from collections.abc import AsyncGenerator, Generator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from harness.native import wait_until
@@ -59,6 +61,22 @@ async def test_the_first_state_of_a_prefix_may_be_empty(kv, key):
         assert ((await watch.next(WAIT_S)).value, watch.is_complete, watch.is_current) == (b"a", False, False)
         assert [event.version for event in await watch.first_state(WAIT_S)] == versions[1:]
         assert (watch.is_complete, await watch.first_state(0)) == (True, [])
+
+
+async def test_the_guides_example_follows_a_prefix_and_reports_its_health(kv):
+    guide, example = (Path(__file__).parents[2] / "docs/guides/coordinate.md").read_text(), {}
+    exec(re.search(r"async def follow_routes.*?(?=```)", guide, re.DOTALL)[0], example)
+    states, health = asyncio.Queue(), []
+    following = asyncio.create_task(example["follow_routes"](kv, lambda new: states.put_nowait({**new}), health.append))
+    async with asyncio.timeout(WAIT_S):
+        assert await states.get() == {}
+        await kv.put("routes/a", "here")
+        assert await states.get() == {b"routes/a": b"here"}
+        await kv.delete("routes/a")
+        assert await states.get() == {}
+    assert len(health) >= 2
+    following.cancel()
+    await asyncio.wait([following])
 
 
 async def test_skip_renewals_leaves_out_only_changes_of_the_ttl(kv, key):
