@@ -10,8 +10,8 @@ import click
 from paxoskv.cli import INTERRUPTED, exit_code
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.streams import ignore_output_errors, say
-from paxoskv.client.bulk import PrefixDeletion
 from paxoskv.client.client import connect
+from paxoskv.client.prefix_deletion import PrefixDeletion
 from paxoskv.core.errors import PaxosKVError
 
 _PROGRESS_S: Final = 0.25

@@ -21,6 +21,7 @@ from paxoskv.client.coordination.watch import Watch
 from paxoskv.client.credentials import Credentials, Tls
 from paxoskv.client.first_attempt import FirstAttempts, Operands, new_call
 from paxoskv.client.key_operations import KeyOperations
+from paxoskv.client.prefix_deletion import PrefixDeletion
 from paxoskv.client.requests import Request, ScanPage
 from paxoskv.client.results import Entry, Found
 from paxoskv.client.retry import Call
@@ -210,7 +211,7 @@ class Client(KeyOperations):
         `timeout` applies to each request. The first failure ends the call. If keys may have been deleted by then, the
         error is an OutcomeUnknown, whose `deleted` counts those that certainly were.
         """
-        return await bulk.PrefixDeletion(prefix, all_keys, timeout).run(self)
+        return await PrefixDeletion(prefix, all_keys, timeout).run(self)
 
     async def update(
         self,

@@ -41,7 +41,7 @@ def test_both_clients_have_the_same_signatures_apart_from_async(name: str) -> No
     theirs = getattr(paxoskv.sync.BlockingClient, name)
     ours = getattr(paxoskv.Client, name)
     assert inspect.signature(theirs).parameters == inspect.signature(ours).parameters
-    if name in ("scan", "watch", "lock", "election"):
+    if name in ("scan", "watch", "lock", "semaphore", "election", "lease"):
         assert inspect.signature(theirs).return_annotation != inspect.signature(ours).return_annotation
         return
     assert inspect.signature(theirs) == inspect.signature(ours)

@@ -14,6 +14,7 @@ import signal
 import threading
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,7 @@ import paxoskv.sync
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/coordinate.md"
 BLOCKS = re.findall(r"```py(?:thon)?\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-EXERCISED = {"follow_settings", "announce", "track", "migrate", "crawl", "lead"}
+EXERCISED = {"follow_settings", "follow_routes", "announce", "track", "migrate", "crawl", "lead"}
 WAIT_S = 60
 TTL_S = 10
 """The TTL in all examples."""
@@ -123,6 +124,7 @@ class Application:
         self.kind = kind
         self.settings = []
         self.addresses = {}
+        self.routes = self.is_current = None
         self.jobs = []
         self.resources = {name: Resource() for name in LIMITS}
         self.running = {}
@@ -141,6 +143,7 @@ class Application:
         clients = [connect(endpoints), connect(endpoints)]
         self._start("follow_settings", clients[0], self.settings.append)
         self._start("track", clients[0], self.addresses)
+        self._start("follow_routes", clients[1], partial(setattr, self, "routes"), partial(setattr, self, "is_current"))
         self._start("announce", clients[1], self.kind, "here:80")
         for number, kv in enumerate(clients):
             self._start("keep_leading", kv, f"candidate {number}", self.jobs)
@@ -184,6 +187,7 @@ class Application:
         jobs, entries = len(self.jobs), {name: each.entries for name, each in self.resources.items()}
         goals = {
             "follow_settings": lambda: self.settings[-1:] == [{"number": number}],
+            "follow_routes": lambda: self.routes == {b"routes/%d" % number: b"up"} and self.is_current,
             "announce and track": lambda: self.addresses == services,
             "lead": lambda: len(self.jobs) > jobs,
             "migrate": lambda: self.resources["migrate"].entries > entries["migrate"] + 1,
@@ -234,6 +238,7 @@ async def lose_quorum(cluster, applications):
     jobs = [len(app.jobs) for app in applications]
     await asyncio.sleep(OUTAGE_S - TTL_S)
     assert [len(app.jobs) for app in applications] == jobs, "nobody leads once the TTL has passed"
+    assert [app.is_current for app in applications] == [False, False]
     for app, name, resource in resources:
         # An asyncio block is cancelled. A blocking one learns of its loss when it ends.
         assert resource.inside == (LIMITS[name] if app.kind == "blocking" else 0), f"{app.kind} {name}"
@@ -253,11 +258,13 @@ async def test_the_examples_survive_a_kill_a_pause_and_an_outage(settings, tmp_p
     numbers = itertools.count(1)
 
     async def expect_progress():
-        """Change the settings, and replace one service by another."""
+        """Change the settings, and replace one service and one route by others."""
         number = next(numbers)
         await kv.put("config/app", json.dumps({"number": number}))
         await kv.put(f"services/{number}", "there:80")
-        await kv.delete(f"services/{number - 1}")
+        await kv.put(f"routes/{number}", "up")
+        for prefix in ("services", "routes"):
+            await kv.delete(f"{prefix}/{number - 1}")
         for app in applications:
             await app.wait_for_progress(number, announced | {b"services/%d" % number: b"there:80"})
 

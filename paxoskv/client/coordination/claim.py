@@ -13,12 +13,10 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from paxoskv.client.coordination.background import Background
-from paxoskv.client.coordination.store import Store, is_transient
+from paxoskv.client.coordination.store import Owner, is_transient
 from paxoskv.client.coordination.strays import Strays, delete_own
 from paxoskv.client.coordination.turn import Turn
 from paxoskv.client.coordination.vacancy import find_vacancy
-from paxoskv.client.routing import Router
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S
 from paxoskv.wire.net.machine import current_machine
@@ -36,14 +34,10 @@ _SEARCH_S_MAX: Final = 5.0
 _WATCH_AFTER_S: Final = 0.02
 
 
-class LockStore(Store, Protocol):
+class LockStore(Owner, Protocol):
     """Implemented by `paxoskv.Client`."""
 
-    _router: Router
-    _background: Background
     _strays: Strays
-
-    def _start(self) -> asyncio.AbstractEventLoop: ...
 
 
 def label_of(value: bytes) -> bytes:

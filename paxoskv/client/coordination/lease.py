@@ -4,17 +4,15 @@ import asyncio
 import math
 import os
 from types import TracebackType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of, seconds_of
 from paxoskv.client.coordination.lease_key import LeaseKey
 from paxoskv.client.coordination.lease_loss import LeaseLoss
 from paxoskv.client.coordination.lease_store import LeaseStore
+from paxoskv.client.coordination.store import Owner
 from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, OutcomeUnknown, PaxosKVError
-
-if TYPE_CHECKING:
-    from paxoskv.client.client import Client
 
 _TTL_S_MIN: Final = 0.1
 _LEASE_CLOSED: Final = "this lease is closed; call lease() again for another"
@@ -28,7 +26,7 @@ class Lease:
     is given up. Each key is renewed and expires by itself.
     """
 
-    def __init__(self, client: "Client", ttl: float) -> None:
+    def __init__(self, client: Owner, ttl: float) -> None:
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
             raise BadRequest(f"a lease's ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
         self.ttl = ttl

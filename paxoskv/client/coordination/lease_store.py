@@ -2,13 +2,11 @@
 
 import asyncio
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from paxoskv.client.coordination.store import Owner
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.errors import Unavailable
-
-if TYPE_CHECKING:
-    from paxoskv.client.client import Client
 
 CALLS_PER_SHARD_MAX: Final = 128
 _RESENT_CALL_S_MIN: Final = 30.0
@@ -18,7 +16,7 @@ _SINGLE_CALL_S: Final = 5.0
 class LeaseStore:
     """The only part of a lease that looks inside the client."""
 
-    def __init__(self, client: "Client", ttl: float) -> None:
+    def __init__(self, client: Owner, ttl: float) -> None:
         self.client = client
         self.ttl = ttl
         self.background = client._background

@@ -1,9 +1,14 @@
-"""The part of the client that locks, elections and updates use."""
+"""The part of the client that watches, locks, leases and updates use."""
 
+import asyncio
 from collections.abc import AsyncGenerator
 from typing import NamedTuple, Protocol
 
+from paxoskv.client.answers import Answered
+from paxoskv.client.coordination.background import Background
+from paxoskv.client.first_attempt import Operands
 from paxoskv.client.results import Entry
+from paxoskv.client.routing import Router
 from paxoskv.core.errors import PaxosKVError
 
 
@@ -33,7 +38,25 @@ class Store(Protocol):
 
     async def delete(self, key: bytes, *, if_version: int | None = None, timeout: float | None = None) -> bool: ...
 
+    async def expire(
+        self, key: bytes, ttl: float, *, if_version: int | None = None, timeout: float | None = None
+    ) -> int: ...
+
+    async def ttl(self, key: bytes, *, timeout: float | None = None) -> float | None: ...
+
     def watch(self, key: bytes) -> AsyncGenerator[Event, None]: ...
+
+
+class Owner(Store, Protocol):
+    """The client, as seen by an object whose tasks it owns."""
+
+    _router: Router
+    _background: Background
+    _timeout: float
+
+    def _start(self) -> asyncio.AbstractEventLoop: ...
+
+    async def _call(self, operands: Operands, timeout: float | None) -> Answered: ...
 
 
 def is_transient(error: PaxosKVError) -> bool:

@@ -7,8 +7,8 @@ from types import TracebackType
 from typing import Any
 
 from paxoskv.client.arguments import Data, bytes_of
-from paxoskv.client.coordination.store import Event
-from paxoskv.client.coordination.watch_reader import Owner, Reader
+from paxoskv.client.coordination.store import Event, Owner
+from paxoskv.client.coordination.watch_reader import Reader
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.wire.net.machine import current_machine
 

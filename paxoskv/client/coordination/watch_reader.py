@@ -10,16 +10,13 @@ import asyncio
 import contextlib
 import math
 import os
-from typing import Final, Protocol, cast
+from typing import Final, cast
 
 from paxoskv.client import bulk
-from paxoskv.client.answers import Answered
-from paxoskv.client.coordination.background import Background
-from paxoskv.client.coordination.store import Event, is_transient
+from paxoskv.client.coordination.store import Event, Owner, is_transient
 from paxoskv.client.coordination.watch_backlog import Backlog
 from paxoskv.client.coordination.watch_polls import Polls
-from paxoskv.client.first_attempt import Operands
-from paxoskv.client.routing import CLOSED, Router
+from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
 from paxoskv.core.operations import GET
 from paxoskv.core.scan import Item
@@ -36,17 +33,6 @@ _CHECK_S: Final = 1.0
 _RECENT_S: Final = 2.5
 _REREADS_MIN: Final = 4
 _REREADS_MAX: Final = 256
-
-
-class Owner(Protocol):
-    """Implemented by `paxoskv.Client`."""
-
-    _router: Router
-    _background: Background
-
-    def _start(self) -> asyncio.AbstractEventLoop: ...
-
-    async def _call(self, operands: Operands, timeout: float | None) -> Answered: ...
 
 
 class Reader:

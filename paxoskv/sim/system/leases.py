@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final, cast
 
-from paxoskv.client.bulk import PartlyDeleted
 from paxoskv.client.client import Client
 from paxoskv.client.coordination.lease import Lease
+from paxoskv.client.prefix_deletion import PartlyDeleted
 from paxoskv.client.results import Entry
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.sim.system.loop import ProcessLoop

@@ -5,7 +5,6 @@ import contextlib
 import gc
 import itertools
 import weakref
-from dataclasses import replace
 
 import pytest
 from harness.mutants import MethodMutant, planted
@@ -14,16 +13,20 @@ import paxoskv
 from paxoskv.client.coordination.strays import delete_own
 from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
-from paxoskv.core.limits import Capacity
-from paxoskv.sim.system.nodes import Cluster
-from paxoskv.sim.system.scenario import draw
-from paxoskv.sim.system.world import World, new_client
+from paxoskv.sim.system.world import new_client
 from paxoskv.wire import peer
+from sim.system import scripted
 
 pytestmark = pytest.mark.interpreted
 LAYOUTS = {"paxos": ("paxos", 3, 0), "raft": ("raft", 3, 0), "sharded": ("paxos", 5, 3)}
 every_layout = pytest.mark.parametrize("layout", LAYOUTS)
 DAY = 86_400
+
+
+@pytest.fixture(autouse=True)
+def few_iterations(monkeypatch):
+    """Fewer iterations of the event loop fit into a call, so there are fewer steps to cancel at."""
+    monkeypatch.setitem(scripted.ROOMY, "batch_s", 0.0001)
 
 
 class Stage:
@@ -64,31 +67,11 @@ class Stage:
 
 
 def run(script, layout="paxos"):
-    mode, nodes, replicas = LAYOUTS[layout]
-    roomy = dict.fromkeys(("cache_bytes", "journal_bytes", "window_bytes", "operations_max"), 1 << 20)
-    delays = {"latency_s": 0.0005, "disk_s": 0.001, "batch_s": 0.0001}
-    scenario = replace(draw(0, mode, nodes, replicas=replicas), capacity=Capacity(), page_rows=64, **roomy, **delays)
-    world = World(scenario, None)
-    cluster, finished = Cluster(world), []
+    async def with_clients(stage, kv):
+        async with contextlib.AsyncExitStack() as stack:
+            await script(Stage(stage.cluster, stack), kv)
 
-    async def main(loop):
-        for server in cluster.servers:
-            server.start()
-        assert await world.wait_until(cluster.has_formed, 10)
-        await asyncio.sleep(1.5)
-        async with asyncio.timeout(300), contextlib.AsyncExitStack() as stack:
-            stage = Stage(cluster, stack)
-            await script(stage, await stage.connect())
-        finished.append(True)
-        world.scheduler.is_stopped = True
-
-    try:
-        world.start_process(world.add_host("test"), main)
-        world.scheduler.run()
-    finally:
-        world.shut_down()
-    assert world.failure is None, world.failure.message
-    assert finished
+    scripted.run(with_clients, *LAYOUTS[layout])
 
 
 async def queue_up(make_lock, count, served, hold_s=0.0):

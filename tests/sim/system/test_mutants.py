@@ -226,7 +226,7 @@ CASES = [
     *LEASE_CASES,
     Case(
         "deleting a prefix ignores failures",
-        {"client.bulk:PrefixDeletion._fail": lambda self, error: None},
+        {"client.prefix_deletion:PrefixDeletion._fail": lambda self, error: None},
         ("prefix",),
         lambda scenario: scenario.leases and scenario.disk_s == 0.005,
     ),
