@@ -1,5 +1,6 @@
 """The built-in models, and loading a model by name. Operation names follow Jepsen's workloads."""
 
+import bisect
 import importlib
 import math
 import os
@@ -35,12 +36,9 @@ class Mutex(Model[bool]):
         return "locked" if state else "unlocked"
 
 
-_Slots = frozenset[tuple[int, str, float]]
-"""The number, use and last known token of each slot that was ever used."""
-_FREE: Final = "free after"
-_HELD: Final = "held with"
-_TAKEN: Final = "taken by an unanswered call after"
-_UNUSED: Final = (_FREE, -math.inf)
+_Slots = tuple[frozenset[tuple[int, bool, int]], tuple[int, ...]]
+"""For each slot that was used: its number, whether it is held, and its last token. Then the limits of the acquires that
+got no answer. Only a release can show that one of these took effect, so its slot is chosen only then."""
 
 
 class Semaphore(Model[_Slots]):
@@ -53,7 +51,7 @@ class Semaphore(Model[_Slots]):
     anonymous = True
 
     def initial(self) -> _Slots:
-        return frozenset()
+        return frozenset(), ()
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "semaphore", "acquire", "release")
@@ -67,26 +65,22 @@ class Semaphore(Model[_Slots]):
             _require_grant(operation.result, "acquire must return")
 
     def step(self, state: _Slots, operation: ModelOperation) -> Iterator[_Slots]:
-        slots = {slot: (use, token) for slot, use, token in state}
-
-        def with_slot(slot: int, use: str, token: float) -> _Slots:
-            return frozenset((number, *each) for number, each in (slots | {slot: (use, token)}).items())
-
-        if operation.kind == "release":
-            slot, token = operation.argument
-            use, last = slots.get(slot, _UNUSED)
-            if (use == _HELD and token == last) or (use == _TAKEN and token > last):
-                yield with_slot(slot, _FREE, token)
-        elif operation.answered:
-            slot, token = operation.result
-            use, last = slots.get(slot, _UNUSED)
-            if 0 <= slot < operation.argument and use == _FREE and token > last:
-                yield with_slot(slot, _HELD, token)
-        else:
-            for slot in range(operation.argument):
-                use, last = slots.get(slot, _UNUSED)
-                if use == _FREE:
-                    yield with_slot(slot, _TAKEN, last)
+        used, unanswered = state
+        is_acquire = operation.kind == "acquire"
+        if is_acquire and not operation.answered:
+            yield used, tuple(sorted((*unanswered, operation.argument)))
+            return
+        slot, token = operation.result if is_acquire else operation.argument
+        is_held, last = next((each[1:] for each in used if each[0] == slot), (False, -math.inf))
+        after = frozenset([each for each in used if each[0] != slot] + [(slot, is_acquire, token)])
+        may_grant = slot >= 0 and not is_held and token > last
+        if is_acquire:
+            if may_grant and slot < operation.argument:
+                yield after, unanswered
+        elif is_held and token == last:
+            yield after, unanswered
+        elif may_grant and (index := bisect.bisect_right(unanswered, slot)) < len(unanswered):
+            yield after, unanswered[:index] + unanswered[index + 1 :]
 
     def describe_operation(self, operation: ModelOperation) -> str:
         if operation.kind == "release":
@@ -95,7 +89,8 @@ class Semaphore(Model[_Slots]):
         return f"acquire(limit {operation.argument}){grant}"
 
     def describe_state(self, state: _Slots) -> str:
-        return ", ".join(f"slot {slot} {use} token {token}" for slot, use, token in sorted(state)) or "unused"
+        uses, slots = {True: "held with", False: "free after"}, sorted(state[0])
+        return ", ".join(f"slot {slot} {uses[held]} token {token}" for slot, held, token in slots) or "unused"
 
 
 class Set(Model[frozenset[Hashable]]):

@@ -268,7 +268,7 @@ def _show_locks(report: "LockReport") -> None:
     from paxoskv.tools.verify.lock_history import LIMITS, LOCKS_REPORT_NAME
 
     console, counts = make_console(), report.history.counts
-    columns = ("acquired", "lost", "timed_out", "cancelled", "failed")
+    columns = ("acquired", "during_faults", "lost", "timed_out", "cancelled", "failed")
     table = Table(title="locks")
     table.add_column("kind")
     for column in ("limit", *columns):
@@ -277,10 +277,11 @@ def _show_locks(report: "LockReport") -> None:
         table.add_row(kind, str(limit), *[f"{counts[kind][column]:,}" for column in columns])
     console.print(table)
     words = {"ok": "limits kept and tokens rising", "illegal": "NOT safe", "unknown": "undecided"}
-    acquired, late = (sum(each[name] for each in counts.values()) for name in ("acquired", "after_clock_step"))
+    acquired = sum(each["acquired"] for each in counts.values())
     console.print(f"{acquired:,} acquisitions: [bold]{words[report.verdict.value]}[/bold]")
-    if late:
-        click.echo(f"{late:,} of them were checked only for their slots and tokens: clock faults may have ended leases")
+    for kind, limit in LIMITS.items():
+        if counts[kind]["during_faults"] <= limit:
+            click.echo(f"the {kind} was tested only before and after the faults; try a longer --duration")
     for doubt in report.doubts:
         click.echo(doubt)
     for key in report.violations:

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import math
 import os
 import shlex
 import subprocess
@@ -24,9 +23,9 @@ def judged(history, folder):
     return judge_locks(history, folder, [], "a test")
 
 
-def history_of(*holds, clock_step_at=math.inf):
+def history_of(*holds):
     """Three orderly turns on each object, then `holds` of the lock: token, asked at, acquired at and last held at."""
-    history = LockHistory(lambda: clock_step_at)
+    history = LockHistory()
     for kind in LIMITS:
         for turn in (1, 2, 3):
             history.add_hold(kind, kind, (0, turn), turn, turn + 0.1, turn + 0.2, turn + 0.3, False)
@@ -36,20 +35,17 @@ def history_of(*holds, clock_step_at=math.inf):
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "clock_step_at", "verdict"),
+    ("first", "second", "verdict"),
     [
-        pytest.param((7, 10, 11, 13), (8, 10, 14, 15), math.inf, "ok", id="the loss is noticed late"),
-        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), math.inf, "illegal", id="two holders"),
-        pytest.param((7, 10, 11, 13), (7, 10, 14, 15), math.inf, "illegal", id="the same token"),
-        pytest.param((7, 10, 11, 13), (6, 10, 14, 15), math.inf, "illegal", id="a lower token"),
-        pytest.param((7, 10, 13, 10), (8, 10, 12, 15), math.inf, "ok", id="lost before acquire returns"),
-        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), 11.5, "ok", id="two holders after a clock step"),
-        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), 12.5, "illegal", id="two holders before a clock step"),
-        pytest.param((7, 10, 11, 13), (6, 14, 15, 16), 5, "illegal", id="a lower token after a clock step"),
+        pytest.param((7, 10, 11, 13), (8, 10, 14, 15), "ok", id="the loss is noticed late"),
+        pytest.param((7, 10, 11, 13), (8, 10, 12, 15), "illegal", id="two holders"),
+        pytest.param((7, 10, 11, 13), (7, 10, 14, 15), "illegal", id="the same token"),
+        pytest.param((7, 10, 11, 13), (6, 10, 14, 15), "illegal", id="a lower token"),
+        pytest.param((7, 10, 13, 10), (8, 10, 12, 15), "ok", id="lost before acquire returns"),
     ],
 )
-def test_a_hold_lasts_as_long_as_its_holder_believes(first, second, clock_step_at, verdict, tmp_path):
-    assert judged(history_of(first, second, clock_step_at=clock_step_at), tmp_path).verdict.value == verdict
+def test_a_hold_lasts_as_long_as_its_holder_believes(first, second, verdict, tmp_path):
+    assert judged(history_of(first, second), tmp_path).verdict.value == verdict
 
 
 def test_locks_that_were_not_tested_or_stay_taken_do_not_pass(tmp_path):
@@ -59,7 +55,6 @@ def test_locks_that_were_not_tested_or_stay_taken_do_not_pass(tmp_path):
     for history, doubt in (
         (LockHistory(), "too rarely"),
         (never_served, "too rarely"),
-        (history_of(clock_step_at=0), "too rarely"),
         (stuck, "After all faults were healed: still taken"),
     ):
         summary = judged(history, tmp_path).to_json()
@@ -145,6 +140,7 @@ async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
         await clients.begin()
         await clients.run(time.monotonic() + 4, cuts_off_holders=True)
     assert judged(history, tmp_path).verdict.value == verdict
+    assert all(0 < counts["during_faults"] <= counts["acquired"] - 3 for counts in history.counts.values())
     assert overstays or any(counts["lost"] for counts in history.counts.values())
 
 

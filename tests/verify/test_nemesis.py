@@ -1,6 +1,5 @@
 """Fault injection and healing on a fake cluster."""
 
-import math
 import time
 from typing import Any, cast
 
@@ -89,26 +88,3 @@ async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(nemesis, "_PAUSE_S", (0.0, 0.001))
     await adversary.run(time.monotonic() + 0.05)
     assert "the nemesis itself failed: IndexError('of nothing')" in adversary.unmended[0]
-
-
-@pytest.mark.parametrize(
-    ("nodes", "kinds", "is_local", "minority"),
-    [(3, [], True, 1), (5, [], True, 2), (2, [], True, 0), (5, [nemesis.MEMBERSHIP], True, 1), (3, [], False, 0)],
-)
-async def test_a_majority_of_clocks_jump_only_late_in_a_run_if_possible_and_the_time_is_noted(
-    monkeypatch: pytest.MonkeyPatch, nodes: int, kinds: list[str], is_local: bool, minority: int
-) -> None:
-    async def inject(number: int, name: str, argument: float) -> None:
-        jumped.add(number)
-
-    monkeypatch.setattr(nemesis, "MembershipChanges", lambda *_: None)
-    jumped: set[int] = set()
-    endpoints = dict.fromkeys(range(1, nodes + 1), "never dialed")
-    cluster = cast(LocalCluster, Cluster(True)) if is_local else None
-    adversary = Nemesis([nemesis.CLOCK, *kinds], 1, endpoints, cluster, None, lambda text: None)
-    monkeypatch.setattr(adversary, "_inject", inject)
-    for adversary._steady_until, expected in ((math.inf, minority or nodes), (0.0, nodes)):
-        for _ in range(40):
-            await adversary._run_fault(nemesis.CLOCK, 0.0)
-        assert len(jumped) == expected
-        assert (adversary.clock_step_at == math.inf) is (expected == minority)

@@ -1,8 +1,7 @@
 """The history of a run's lock and semaphore, as Jepsen entries in JSON, and its check with the semaphore model."""
 
 import json
-import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -15,21 +14,19 @@ LOCKS_NAME: Final = "locks.jsonl"
 LOCKS_REPORT_NAME: Final = "locks.html"
 LIMITS: Final = {"lock": 1, "semaphore": 2}
 """The objects that the clients compete for, and how many holders each admits."""
-COUNTS: Final = ("acquired", "lost", "timed_out", "cancelled", "failed", "after_clock_step")
-"""`lost` and `after_clock_step` are among the `acquired`."""
+COUNTS: Final = ("acquired", "lost", "timed_out", "cancelled", "failed", "during_faults")
+"""`lost` and `during_faults` are among the `acquired`."""
 
 
 class LockHistory:
     """Collects acquires and releases. Times are those of the run's key-value history."""
 
-    def __init__(self, clock_step_at: Callable[[], float] = lambda: math.inf) -> None:
-        """`clock_step_at` returns the time from which faults may have moved the cluster time."""
+    def __init__(self) -> None:
         self.counts = {kind: dict.fromkeys(COUNTS, 0) for kind in LIMITS}
         self.skipped = ""
         """Why the cluster's locks could not be tested, if so."""
         self.unserved: list[str] = []
         """The errors of acquires that did not succeed after all faults were healed."""
-        self._clock_step_at = clock_step_at
         self._entries: list[dict[str, Any]] = []
 
     def add_failure(self, kind: str, client: str, start: float, finish: float, reason: str) -> None:
@@ -50,13 +47,9 @@ class LockHistory:
         is_lost: bool,
     ) -> None:
         """Record an acquire that returned a slot and a token, and its end. The holder last saw `held` at `held_at`."""
-        counts, step_at = self.counts[kind], self._clock_step_at()
+        counts = self.counts[kind]
         counts["acquired"] += 1
         counts["lost"] += is_lost
-        if step_at < held_at:
-            # A step of the cluster time ends a lease without its holder's knowledge. Tokens must still rise.
-            counts["after_clock_step"] += 1
-            held_at = max(asked_at, step_at)
         self._add(kind, client, "acquire", asked_at, "invoke", LIMITS[kind])
         self._add(kind, client, "acquire", acquired_at, "ok", grant)
         # A Jepsen process has one call at a time, and a lease may end before its acquire returns.
@@ -97,7 +90,7 @@ class LockReport:
         """The reasons why a history without violations is not a pass."""
         doubts = [key.sentence for key in self.keys if key.verdict is check.Verdict.UNKNOWN]
         for kind, counts in self.history.counts.items():
-            if counts["acquired"] - counts["after_clock_step"] <= LIMITS[kind]:
+            if counts["acquired"] <= LIMITS[kind]:
                 doubts.append(f"The {kind} was acquired too rarely to test its limit.")
         doubts += [f"After all faults were healed: {error}" for error in dict.fromkeys(self.history.unserved)]
         return doubts

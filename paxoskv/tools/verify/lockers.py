@@ -110,7 +110,8 @@ class Lockers:
             hold_s = rng.uniform(0, _LONG_HOLD_S if rng.random() < _LONG_HOLD_PROBABILITY else _SHORT_HOLD_S)
             link = self._pinned.get(kv) if rng.random() < _CUT_OFF_PROBABILITY else None
             turn = _Turn(rng.choice(_TIMEOUTS_S), cancel_s, min(_CUT_OFF_S if link else hold_s, left_s), link)
-            await self._take_turn(kv, kind, index, turn)
+            if await self._take_turn(kv, kind, index, turn) is None:
+                self._history.counts[kind]["during_faults"] += 1
             await asyncio.sleep(rng.uniform(0, 2 * _THINK_S))
 
     async def _take_turn(self, kv: paxoskv.Client, kind: str, index: int, turn: _Turn) -> Exception | None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import math
 import random
 import signal
 import time
@@ -35,8 +34,6 @@ _OVERLAP: Final = 0.35
 # Probabilities that a disk stall affects all nodes, and that it ends by killing the node.
 _POWER_FAILS: Final = 0.3
 _DIES_STALLED: Final = 0.4
-_STEADY_SHARE: Final = 2 / 3
-"""The part of a run in which only a minority of the clocks jump, so that leases must last as long as promised."""
 _FAULT_REQUEST_S: Final = 2.0
 _UNDO_ATTEMPTS: Final = 50
 
@@ -71,12 +68,6 @@ class Nemesis:
         self.incidents: list[Incident] = []
         self.unmended: list[str] = []
         """Descriptions of faults that could not be healed, such as a node that did not restart."""
-        self.clock_step_at = math.inf
-        """The monotonic time from which enough clocks have jumped to move the cluster time."""
-        self._jumped: list[int] = []
-        # An external cluster may have clocks that jumped earlier, and a change of members takes one node away.
-        self._jumps_tolerated = max(0, len(endpoints) - (MEMBERSHIP in kinds) - 1) // 2 if cluster else 0
-        self._steady_until = 0.0
         self._kinds = [kind for kind in kinds if kind != MEMBERSHIP]
         self._rng = random.Random(f"{seed} nemesis")
         self._endpoints = endpoints
@@ -112,7 +103,6 @@ class Nemesis:
 
     async def run(self, until: float) -> None:
         """Inject faults until the given monotonic time, then wait for all to heal."""
-        self._steady_until = until - (1 - _STEADY_SHARE) * (until - time.monotonic())
         async with asyncio.TaskGroup() as group:
             if self._changes is not None:
                 group.create_task(self._change_members(self._changes, until))
@@ -311,13 +301,6 @@ class Nemesis:
 
     async def _clock(self, incident: Incident) -> Undo:
         number = self._node()
-        if number not in self._jumped:
-            if len(self._jumped) < self._jumps_tolerated:
-                self._jumped.append(number)
-            elif self._jumped and incident.start < self._steady_until:
-                number = self._jumped[-1]
-            else:
-                self.clock_step_at = min(self.clock_step_at, incident.start)
         seconds = self._rng.choice((0.05, 1.0, 60.0, 3600.0))
         incident.text, incident.nodes = f"clock of node {number} jumps by {seconds:g} s", (number,)
         await self._inject(number, "clock-jump", seconds)

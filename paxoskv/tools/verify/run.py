@@ -171,7 +171,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     if plan.endpoints:
         mode = await clients.record_initial_state()
         await adversary.check_fault_injection()
-    locks = LockHistory(lambda: adversary.clock_step_at - recorder.began)
+    locks = LockHistory()
     locks.skipped = "" if plan.locks else "--no-locks was given"
     lockers = Lockers(list(endpoints.values()), plan.seed, prefix, recorder.now, locks)
     interrupted = False
