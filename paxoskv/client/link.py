@@ -132,6 +132,8 @@ class Link:
         """The link is no longer needed, and does not reconnect."""
         self.node = 0
         """The id of the node last reached here."""
+        self.handshake_s = math.inf
+        """The shortest time that connecting has taken, which is at least two round trips."""
         self.login_error = ""
         self._credentials = credentials
         self.host, self.port = address
@@ -231,6 +233,7 @@ class Link:
             if self.is_retired:
                 await asyncio.sleep(_BACKOFF_S_MAX)
                 continue
+            began = asyncio.get_running_loop().time()
             try:
                 connection = await self._connect()
             except AuthenticationFailed as error:
@@ -247,6 +250,7 @@ class Link:
                 # Only this task reconnects, so it must survive any error, such as a resolver that has shut down.
                 self.reason = f"{self.address}: {type(error).__name__}: {error}"
             else:
+                self.handshake_s = min(self.handshake_s, asyncio.get_running_loop().time() - began)
                 # The connection may have closed before this task resumed.
                 if not connection.closed and self._verify(connection):
                     if self._warned:

@@ -8,6 +8,7 @@ needs one round trip instead of two. Unresponsive and slow nodes come last.
 import asyncio
 import collections
 import contextlib
+import math
 from collections.abc import Callable, Container, Iterable
 from typing import Any, Final
 
@@ -16,7 +17,7 @@ from paxoskv.client.credentials import Credentials
 from paxoskv.client.deadlines import Deadlines
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
-from paxoskv.client.hedging import Hedging
+from paxoskv.client.hedging import WRITE, Hedging
 from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.key_window import KeyWindow
 from paxoskv.client.link import Hooks, Link, WaitQueue
@@ -221,6 +222,11 @@ class Router:
     def pick_replica(self, key: bytes, avoid: Container[Link]) -> Link | None:
         """Return the first usable link outside `avoid`, in the order that all clients have for the key."""
         return next((link for link in self._topology.order(key) if link.usable and link not in avoid), None)
+
+    def slow_write_s(self) -> float:
+        """Return the time after which a write is overdue. Handshakes tell that before any write has been timed."""
+        handshake_s = min([link.handshake_s for link in self.links])
+        return max(self.hedging.delays_s[WRITE], handshake_s if handshake_s < math.inf else 0.0)
 
     def check_reachable(self) -> None:
         """Raise if waiting for a connection is pointless: the cluster was rebuilt, or refuses the login."""

@@ -10,9 +10,11 @@ from paxoskv.wire.handshake import Extensible
 QUEUE_CALL: Final = "lock-queue"
 
 FIRST_ASKS_S: Final = 0.2
-"""How often the first waiter of a queue shows that it is alive."""
-POLL_S: Final = 2.0
-"""How long a node holds the request of any other waiter."""
+"""How often the first waiter of a queue shows that it is alive, while the lock may be free."""
+POLL_S: Final = 4.0
+"""How long a node holds the request of a waiter that has nothing to do."""
+RELAY_S: Final = 0.15
+"""How long a node waits for the queue node before it asks the next replica."""
 
 _Waiter = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
@@ -26,8 +28,10 @@ class Ask(Extensible, frozen=True, tag=20):
     """Counts the waiter's requests, so that a late one changes nothing."""
     ticket: Annotated[int, Meta(ge=0, lt=2**62)]
     """From the waiter's last `Place`, or 0."""
+    is_first: bool = False
+    """From the waiter's last `Place`."""
     waits: bool = False
-    """Hold the reply for up to `POLL_S`, until the waiter is first."""
+    """Hold the reply for up to `POLL_S`, until `is_first` changes or there is a roll call."""
     leaves: bool = False
 
 

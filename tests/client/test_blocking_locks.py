@@ -33,12 +33,18 @@ def test_threads_share_a_semaphore_and_get_different_slots(kv):
 def test_a_holder_is_told_why_it_lost_the_lock(kv):
     def hold():
         with kv.lock("overwritten", DAY) as lock:
+            assert lock.loss is None
             kv.put("overwritten", "other")
             assert lock.wait_lost(30)
-            assert "overwritten" in str(lock.lost_error())
+            assert "overwritten" in str(lock.loss)
 
     with pytest.raises(paxoskv.LockLost, match="its key was overwritten"):
         hold()
+    with pytest.raises(paxoskv.LockTimeout, match="a value that no lock has written"):
+        kv.lock("overwritten", timeout=0).acquire()
+    with kv.lock("released") as lock:
+        pass
+    assert lock.loss is None
 
 
 def test_another_thread_can_close_an_observer(kv):

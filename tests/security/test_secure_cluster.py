@@ -237,5 +237,5 @@ def test_a_lock_needs_rights_and_names_a_changed_password_as_the_cause_of_its_lo
         semaphore.acquire()
         assert run("user passwd locker", "second-secret\n").exit_code == 0
         assert semaphore.wait_lost(30)
-        assert isinstance(semaphore.lost_error().__cause__, paxoskv.AuthenticationFailed)
+        assert isinstance(semaphore.loss.__cause__, paxoskv.AuthenticationFailed)
     assert run("user remove locker").exit_code == 0

@@ -52,6 +52,11 @@ class BlockingLock:
         """See `Lock.held`."""
         return self._lock.held
 
+    @property
+    def loss(self) -> LockLost | None:
+        """See `Lock.loss`."""
+        return self._lock.loss
+
     def acquire(self) -> int:
         """See `Lock.acquire`."""
         self._is_released = False
@@ -67,10 +72,6 @@ class BlockingLock:
         with contextlib.suppress(ClientClosed):
             return _run_or_abandon(self._thread, self._lock.release(), self._lock._abandon)
         return self.held
-
-    def lost_error(self) -> LockLost:
-        """See `Lock.lost_error`."""
-        return self._lock.lost_error()
 
     def __enter__(self) -> Self:
         self.acquire()

@@ -10,26 +10,30 @@ clean-up.
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from paxoskv.client.coordination.store import Owner, is_transient
 from paxoskv.client.coordination.strays import Strays, delete_own
 from paxoskv.client.coordination.turn import Turn
-from paxoskv.client.coordination.vacancy import find_vacancy
+from paxoskv.client.coordination.vacancy import Search
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S
 from paxoskv.wire.net.machine import current_machine
 
 RENEWER_NAME: Final = "paxoskv lock renewal"
 
+_VALUE: Final = re.compile(rb"[0-9a-f]{32} ")
 # Fractions of the TTL. The part that the holder does not use allows for clock differences between nodes.
 _RENEW_AFTER: Final = 1 / 3
 _USABLE: Final = 0.9
 _RETRY_S: Final = 0.05
 _CALL_S_MAX: Final = 2.0
-# A watch waits silently through an outage. A write fails, and so lets the next waiter try from its own node.
-_SEARCH_S_MAX: Final = 5.0
+# A quick hand-over leaves no moment at which the key is free. Occasional gaps keep those who are not in this queue from
+# starving: released clients, and clients of a node that is cut off from the queue.
+_GAP_SHARE: Final = 1 / 64
+_GAP_S: Final = 0.01
 # A shorter hold needs no watch.
 _WATCH_AFTER_S: Final = 0.02
 
@@ -53,11 +57,16 @@ class Claim:
         """The key that was written last."""
         self.token = 0
         self.has_seen_holder = False
+        self.is_foreign = False
+        """Whether the value last seen is not that of a claim."""
         self.error: PaxosKVError | None = None
         """The failure of the latest write, unless that got an answer."""
         self.loss = ""
         """Why the claim was lost, if that is known."""
         self.is_ended = False
+        self.is_left_behind = False
+        """Whether the release has failed, so that the key may still be there."""
+        self._was_held_to_end = False
         self._store = store
         self._background = store._background
         self._keys = keys
@@ -70,11 +79,12 @@ class Claim:
         self._valid_until = 0.0
         self._in_doubt: dict[bytes, bool] = {}
         """The keys that may have this claim's value. True if a write can also put it there at any later time."""
-        self._turn: Turn | None = None
+        self._turn = Turn(store._router, self._background, keys[0])
+        self._search: Search | None = None
         self._taking: asyncio.Task[bool] | None = None
         self._renewer: asyncio.Task[None] | None = None
         self._tasks: list[asyncio.Task[Any] | asyncio.TimerHandle] = []
-        self._removal: asyncio.Task[bool] | None = None
+        self._removal: asyncio.Task[None] | None = None
 
     @property
     def held(self) -> bool:
@@ -83,16 +93,24 @@ class Claim:
         return self._machine.monotonic() < self._valid_until and not has_stopped
 
     @property
+    def is_lost(self) -> bool:
+        """Whether the claim was granted, and has lapsed before its release."""
+        return bool(self.token) and not (self._was_held_to_end if self.is_ended else self.held)
+
+    @property
     def was_behind(self) -> bool:
         """Whether other waiters have been ahead."""
-        return self._turn is not None and self._turn.was_behind
+        return self._turn.was_behind
+
+    @property
+    def obstacle(self) -> BaseException | None:
+        """The failure that the claim is waiting out, if any."""
+        return self.error or (None if self._search is None else self._search.outage)
 
     # Waiting.
 
     def contend(self, waits: bool) -> asyncio.Task[bool]:
-        """Start taking a key. Without `waits`, skip the queue, and end with False if all keys are taken."""
-        if waits:
-            self._turn = Turn(self._store._router, self._background, self._keys[0])
+        """Start taking a key. Without `waits`, end with False if all keys are taken."""
         task = self._background.start(self._contend(waits))
         self._tasks.append(task)
         return task
@@ -103,12 +121,15 @@ class Claim:
         if (link := self._store._router.pick_replica(self.key, ())) is not None:
             link.check(self._keys[-1], None, None)
         try:
+            await (self._turn.wait() if waits else self._turn.give_head_start())
+            if self.was_behind and self._machine.rng.random() < _GAP_SHARE:
+                await asyncio.sleep(_GAP_S)
             while not self.held:
                 # The first waiter would wait for this claim's value, so a claim that may have written it goes on.
-                if self._turn is not None and not (self._in_doubt or self._version):
+                if waits and not (self._in_doubt or self._version):
                     await self._turn.wait()
                 if key is None:
-                    if (key := await self._search(waits)) is None:
+                    if (key := await self._find_key(waits)) is None:
                         return False
                     continue  # An earlier waiter may have returned meanwhile.
                 if await self._take(key):
@@ -123,17 +144,18 @@ class Claim:
             raise
         return True
 
-    async def _search(self, waits: bool) -> bytes | None:
+    async def _find_key(self, waits: bool) -> bytes | None:
         keys = self._machine.rng.sample(self._keys, len(self._keys))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_SEARCH_S_MAX):
-                return await find_vacancy(self._store, keys, self._value, waits, self._record_answer)
-        return keys[0]
+        self._search = Search(self._store, keys, self._value, self._record_holder)
+        try:
+            return await self._search.run(waits)
+        finally:
+            self._search, self._turn.is_blocked = None, False
 
-    def _record_answer(self) -> None:
+    def _record_holder(self, value: bytes | None) -> None:
+        self.is_foreign = value is not None and not _VALUE.match(value)
         self.has_seen_holder, self.error = True, None
-        if self._turn is not None:
-            self._turn.steps_aside = False
+        self._turn.steps_aside, self._turn.is_blocked = False, self._search is not None
 
     async def _take(self, key: bytes) -> bool:
         """Try to write a key. The write outlives this call, so that the clean-up can follow it and not overtake it."""
@@ -149,15 +171,14 @@ class Claim:
     async def _try_write(self) -> bool:
         try:
             await self._write()
-        except ConditionFailed:
+        except ConditionFailed as conflict:
             self._version = 0
-            self._record_answer()
+            self._record_holder(conflict.value)
         except PaxosKVError as error:
             self.error = error
             if not error.definite:
                 self._in_doubt[self.key] = True
-            if self._turn is not None:
-                self._turn.steps_aside = True
+            self._turn.steps_aside = True
         else:
             return True
         return False
@@ -191,9 +212,8 @@ class Claim:
         self._renewer = asyncio.create_task(self._renew(on_lost), name=RENEWER_NAME)
         self._tasks += [self._renewer, loop.call_later(_WATCH_AFTER_S, self._start_watch, on_lost)]
         self._hand_over_strays(except_for=self.key)
-        if self._turn is not None:
-            # If a lock is released soon, leaving the queue then tells the next waiter, which needs no watch.
-            self._tasks.append(loop.call_later(FIRST_ASKS_S if len(self._keys) == 1 else 0, self._turn.leave))
+        # If a lock is released soon, leaving the queue then tells the next waiter, which needs no watch.
+        self._tasks.append(loop.call_later(FIRST_ASKS_S if len(self._keys) == 1 else 0, self._turn.leave))
 
     async def _renew(self, on_lost: Callable[[], None]) -> None:
         loss = "it could not be renewed in time"
@@ -232,8 +252,7 @@ class Claim:
         """End the lease. The key stays until `end`, since the holder may still be at work."""
         self.loss = loss
         self._stop()
-        if self._turn is not None:
-            self._turn.leave()
+        self._turn.leave()
         on_lost()
 
     async def wait_ended(self, timeout: float | None) -> None:
@@ -243,9 +262,10 @@ class Claim:
 
     # Ending.
 
-    def end(self) -> asyncio.Task[bool]:
-        """Stop waiting or holding, and start the clean-up. Its result is False if the key had another value."""
+    def end(self) -> asyncio.Task[None]:
+        """Stop waiting or holding, and start the clean-up."""
         if self._removal is None:
+            self._was_held_to_end = self.held
             self.is_ended = True
             self._removal = self._background.finish(self._remove())
             self._stop()
@@ -257,20 +277,18 @@ class Claim:
             task.cancel()
         self._tasks.clear()
 
-    async def _remove(self) -> bool:
-        if self._turn is not None:
-            # The next waiter's write needs two more hops than the delete, so it queues behind it.
-            self._turn.leave()
+    async def _remove(self) -> None:
+        self._turn.leave()  # The next waiter's write needs two more hops than the delete, so it queues behind it.
         try:
             if self._taking is not None and not self._taking.done():
                 await asyncio.wait([self._taking])
-            if self._version:
-                return await delete_own(self._store, self.key, self._value, self._version, self._call_s)
+            if self._version and not await delete_own(self._store, self.key, self._value, self._version, self._call_s):
+                self._was_held_to_end = False
         except PaxosKVError:
+            self.is_left_behind = True
             self._abandon_key()
         finally:
             self._hand_over_strays()
-        return True
 
     def _abandon_key(self) -> None:
         if self._version:

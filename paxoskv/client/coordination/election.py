@@ -7,8 +7,12 @@ from typing import Any
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.coordination.claim import LockStore, label_of
 from paxoskv.client.coordination.lock import Lock
-from paxoskv.client.coordination.store import Event
+from paxoskv.client.coordination.store import Event, Events
 from paxoskv.core.errors import BadRequest, LockTimeout
+
+
+class _Term(Lock):
+    _noun = "election"
 
 
 class Election:
@@ -32,7 +36,7 @@ class Election:
         """
         if self.is_leader:
             raise BadRequest("this candidate is already the leader; resign first")
-        term = Lock(self._store, self.name, self._ttl, timeout, bytes_of(value, "value"))
+        term = _Term(self._store, self.name, self._ttl, timeout, bytes_of(value, "value"))
         previous, self._term = self._term, term
         if previous is not None:
             await previous.release()
@@ -46,7 +50,7 @@ class Election:
         if (removal := self._abandon()) is not None:
             await asyncio.wait([removal])
 
-    def _abandon(self) -> asyncio.Task[bool] | None:
+    def _abandon(self) -> asyncio.Task[None] | None:
         """Start to resign, without suspending."""
         term, self._term = self._term, None
         return None if term is None else term._abandon()
@@ -74,7 +78,7 @@ class Terms:
 class Observer(AsyncGenerator[bytes | None, None]):
     """From `Election.observe`. Unlike a generator, it goes on after a wait has been cancelled."""
 
-    def __init__(self, events: AsyncGenerator[Event, None]) -> None:
+    def __init__(self, events: Events) -> None:
         self._events = events
         self._terms = Terms()
 

@@ -7,26 +7,26 @@ from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
 from paxoskv.client.coordination.claim import Claim, LockStore
-from paxoskv.client.hedging import WRITE
 from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
 
 LIMIT_MAX: Final = 1024
 
 _TTL_S_MIN: Final = 0.1
-# Taking a free lock takes two round trips, and no timeout cuts that short. A timeout of 0 allows for a failover too.
-_ATTEMPT_S_MIN: Final = 0.1
+# No timeout cuts short the attempt on a free lock. It gets the time for two slow round trips, and for passing over a
+# failed node. A timeout of 0 gets the maximum.
+_FAILOVER_S: Final = 0.25
 _ATTEMPT_S_MAX: Final = 1.0
 _ATTEMPT_PARTS: Final = 4
 # A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
 _CLEANUP_S: Final = 0.1
 
 
-class _TimedOutUnavailable(LockTimeout, Unavailable):
+class LockUnavailable(LockTimeout, Unavailable):
     """The timeout ended while the lock's key could not be written."""
 
 
-class _TimedOutNotReached(LockTimeout, NotReached):
+class LockNotReached(LockTimeout, NotReached):
     """The timeout ended while no node could be reached."""
 
 
@@ -40,9 +40,9 @@ class Lock:
 
     def __init__(self, store: LockStore, name: Data, ttl: float, timeout: float | None, label: bytes = b"") -> None:
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
-            raise BadRequest(f"a {self._noun}'s ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
+            raise BadRequest(f"the {self._noun}'s ttl must be at least {_TTL_S_MIN} seconds, not {ttl!r}")
         if timeout is not None and not (isinstance(timeout, int | float) and timeout >= 0):
-            raise BadRequest(f"a {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
+            raise BadRequest(f"the {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
         self.name = bytes_of(name, "key")
         self.token = 0
         """The fencing token of the latest acquisition. It exceeds those of all earlier holders of the same slot."""
@@ -65,14 +65,18 @@ class Lock:
         return self._claim is not None and bool(self._claim.token) and self._claim.held
 
     @property
+    def loss(self) -> LockLost | None:
+        """If the latest acquisition was lost before its release, an error that gives the reason and has its cause."""
+        return self.lost_error() if self._claim is not None and self._claim.is_lost else None
+
+    @property
     def _is_in_use(self) -> bool:
         return self._claim is not None and not self._claim.is_ended
 
     async def acquire(self) -> int:
         """Wait for the lock and return its fencing token. Raises LockTimeout at the timeout, or on `release`."""
         if self._is_in_use:
-            noun = self._noun
-            raise BadRequest(f"this {noun} object is already in use; release it first, or call {noun}() for another")
+            raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
         self._store._start()
         claim = self._claim = Claim(self._store, self._keys, self._ttl, self._label)
         try:
@@ -89,33 +93,36 @@ class Lock:
 
     async def _wait_for(self, claim: Claim) -> None:
         contending = claim.contend(waits=self._timeout > 0)
-        usual_s = min(max(_ATTEMPT_S_MIN, 2 * self._store._router.hedging.delays_s[WRITE]), _ATTEMPT_S_MAX)
-        attempt_s = usual_s if self._timeout else _ATTEMPT_S_MAX
-        seconds, loop = max(self._timeout, attempt_s), asyncio.get_running_loop()
-        deadline = loop.time() + seconds
+        loop = asyncio.get_running_loop()
+        began, attempt_s = loop.time(), _ATTEMPT_S_MAX
+        if self._timeout:
+            attempt_s = min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), attempt_s)
         # The attempt's time is counted in parts, so that a pause of this process does not use it up.
-        for _ in range(_ATTEMPT_PARTS):
-            if seconds < math.inf and not contending.done():
-                await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
+        for _ in range(_ATTEMPT_PARTS if self._timeout < math.inf else 0):
+            if contending.done() or (self._timeout and (claim.has_seen_holder or claim.was_behind)):
+                break
+            await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
         if not contending.done():
-            await asyncio.wait([contending], timeout=None if seconds == math.inf else deadline - loop.time())
+            left_s = began + self._timeout - loop.time()
+            await asyncio.wait([contending], timeout=None if left_s == math.inf else left_s)
         is_taken = contending.done() and not contending.cancelled() and contending.result()
         if self._store._background.is_closing:
             raise ClientClosed(CLOSED)
         if claim.is_ended:
             raise LockTimeout(f"the wait for {self._shown} was given up")
         if not is_taken:
-            raise self._timeout_error(claim, seconds) from claim.error
+            raise self._timeout_error(claim, max(self._timeout, loop.time() - began)) from claim.obstacle
 
     def _timeout_error(self, claim: Claim, seconds: float) -> LockTimeout:
-        failed = f"{self._shown} was not acquired within {round(seconds, 2):g} s"
+        failed = f"{self._shown} was not acquired within {round(seconds, 1) or self._timeout:g} s"
         if not any([link.connection for link in self._store._router.links]):
-            return _TimedOutNotReached(f"{failed}: {self._store._router.unreachable(seconds)}")
-        if claim.error is None and claim.has_seen_holder:
-            return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s")
-        if claim.error is None and claim.was_behind:
+            return LockNotReached(f"{failed}: {self._store._router.unreachable(round(seconds, 1))}")
+        if claim.obstacle is None and claim.has_seen_holder:
+            hint = "; its key has a value that no lock has written" if claim.is_foreign else ""
+            return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s{hint}")
+        if claim.obstacle is None and claim.was_behind:
             return LockTimeout(f"{failed}: other waiters were ahead")
-        return _TimedOutUnavailable(f"{failed}: {claim.error or 'no answer came from a majority of its replicas'}")
+        return LockUnavailable(f"{failed}: {claim.obstacle or 'no answer came from a majority of its replicas'}")
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until the lock is lost or released. Return False if it is still held after `timeout` seconds."""
@@ -128,18 +135,18 @@ class Lock:
 
         If this is cancelled or no node answers, the client goes on trying until it closes. Then the TTL frees the lock.
         """
-        was_held, removal = self.held, self._abandon()
-        if removal is None:
+        claim = self._claim
+        if claim is None or claim.is_ended:
             return False
-        await asyncio.wait([removal])
-        return was_held and (removal.cancelled() or removal.result())
+        await asyncio.wait([claim.end()])
+        return bool(claim.token) and not claim.is_lost
 
-    def _abandon(self) -> asyncio.Task[bool] | None:
+    def _abandon(self) -> asyncio.Task[None] | None:
         """Start to release, without suspending."""
         return None if self._claim is None or self._claim.is_ended else self._claim.end()
 
     def lost_error(self) -> LockLost:
-        """Return the error that ends a block whose lock was lost. It names the reason, and has it as its cause."""
+        """Return the error that ends a block whose lock was lost."""
         claim = self._claim
         reason = (claim and claim.loss) or "it could not be renewed in time, or its key was changed"
         cause = None if claim is None else claim.error

@@ -1,8 +1,7 @@
 """The part of the client that watches, locks, leases and updates use."""
 
 import asyncio
-from collections.abc import AsyncGenerator
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, Self
 
 from paxoskv.client.answers import Answered
 from paxoskv.client.coordination.background import Background
@@ -18,6 +17,22 @@ class Event(NamedTuple):
     key: bytes
     value: bytes | None
     version: int
+
+
+class Events(Protocol):
+    """Implemented by `paxoskv.Watch`."""
+
+    @property
+    def is_connected(self) -> bool: ...
+
+    @property
+    def error(self) -> BaseException | None: ...
+
+    def __aiter__(self) -> Self: ...
+
+    async def __anext__(self) -> Event: ...
+
+    async def aclose(self) -> None: ...
 
 
 class Store(Protocol):
@@ -44,7 +59,7 @@ class Store(Protocol):
 
     async def ttl(self, key: bytes, *, timeout: float | None = None) -> float | None: ...
 
-    def watch(self, key: bytes) -> AsyncGenerator[Event, None]: ...
+    def watch(self, key: bytes) -> Events: ...
 
 
 class Owner(Store, Protocol):

@@ -4,16 +4,16 @@ The queue decides only who tries next. Where there is none, the waiter counts as
 """
 
 import asyncio
+import contextlib
 from typing import Final
 
 from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.store import is_transient
-from paxoskv.client.hedging import WRITE
 from paxoskv.client.link import Link
 from paxoskv.client.routing import Router
 from paxoskv.core import features
 from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
-from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, Ask, Place
+from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
 # The least time for which a node may be silent before a waiter asks the next one. Both reach the same queue.
@@ -26,13 +26,16 @@ class Turn:
     def __init__(self, router: Router, background: Background, name: bytes) -> None:
         self.was_behind = False
         """Whether other waiters have been ahead."""
+        self.is_blocked = False
+        """Set while the lock is known to be taken. A first waiter then need not show that it is alive."""
         self.steps_aside = False
         """While set, a first waiter stops asking, so that the next one gets its turn too."""
         self._router = router
         self._name = name
         self._id = current_machine().rng.randbytes(16)
         self._serial = self._ticket = 0
-        self._silence_s = max(_SILENCE_S, router.hedging.delays_s[WRITE])
+        self._silence_s = max(_SILENCE_S, router.slow_write_s())
+        self._has_place = asyncio.Event()
         self._is_first = asyncio.Event()
         self._link: Link | None = None
         """The node that was asked last."""
@@ -42,10 +45,20 @@ class Turn:
         """Wait until this waiter is first."""
         await self._is_first.wait()
 
+    async def give_head_start(self) -> None:
+        """Wait until this waiter is first, or until the first has had the time to take a free lock."""
+        await self._has_place.wait()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(2 * self._router.slow_write_s()):
+                await self.wait()
+
     def leave(self) -> None:
-        """Give up the place. This may be repeated. If the message is lost, the waiter is dropped a little later."""
+        """Give up the place. If the message is lost, the waiter is dropped a little later.
+
+        A holder that has left calls this again when it releases, which makes the queue check on its first waiter.
+        """
         self._task.cancel()
-        link, self._link = self._link, None
+        link = self._link
         if link is not None and not link.usable:
             link = self._pick([link]) or link
         if link is not None and _has_queues(link):
@@ -55,6 +68,7 @@ class Turn:
         while True:
             place = await self._ask_any()
             self._ticket = self._ticket if place is None else place.ticket
+            self._has_place.set()
             if place is not None and not place.is_first:
                 self.was_behind = True
                 self._is_first.clear()
@@ -96,7 +110,8 @@ class Turn:
 
         def check_silence() -> None:
             if connection.heard_at < sent_at and self._pick([link]) is not None and not limit.expired():
-                self._silence_s *= 2  # The network may just be slow.
+                # The network may just be slow, and the next node first waits for this one too.
+                self._silence_s = 2 * self._silence_s + RELAY_S
                 link.suspect(connection)
                 limit.reschedule(0)
 
@@ -112,8 +127,9 @@ class Turn:
 
     def _request(self, leaves: bool) -> Ask:
         self._serial += 1
-        waits = self.was_behind and not self._is_first.is_set()
-        return Ask(self._name, self._id, self._serial, self._ticket, waits, leaves)
+        is_first = self._is_first.is_set()
+        waits = self.is_blocked if is_first else self.was_behind
+        return Ask(self._name, self._id, self._serial, self._ticket, is_first, waits, leaves)
 
 
 def _has_queues(link: Link) -> bool:

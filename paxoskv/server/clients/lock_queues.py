@@ -49,13 +49,16 @@ class LockQueues:
         elif ask.leaves:
             if waiter is not None:
                 self._remove(ask.name, [waiter], now)
+            elif queue := self._queues.get(ask.name):
+                # A holder has released the lock, so it now matters whether the first waiter is alive.
+                self._tell(ask.name, queue[0], now, is_roll_call=True)
         elif waiter is None and len(self) >= WAITERS_MAX:
             self._send(via, Place(ask.waiter, ask.serial, ask.ticket, is_first=True))  # It competes without a place.
         else:
             waiter = waiter or self._add(ask, wall_ms)
             waiter.serial, waiter.via = ask.serial, via
             waiter.expires_at = now + POLL_S + GRACE_S
-            self._tell(ask.name, waiter, now)
+            self._tell(ask.name, waiter, now, is_blocked=ask.is_first and ask.waits)
 
     def tick(self, now: float) -> None:
         """Drop the waiters that have stopped asking."""
@@ -65,7 +68,7 @@ class LockQueues:
                 self._remove(name, silent, now)
             if was_first_silent:
                 # The same failure may have silenced many. Finding them together keeps their delays from adding up.
-                for waiter in queue[1:]:
+                for waiter in queue:
                     self._tell(name, waiter, now, is_roll_call=True)
 
     def _add(self, ask: Ask, wall_ms: int) -> _Waiter:
@@ -86,8 +89,11 @@ class LockQueues:
         elif queue[0] is not first:
             self._tell(name, queue[0], now)
 
-    def _tell(self, name: bytes, waiter: _Waiter, now: float, is_roll_call: bool = False) -> None:
+    def _tell(
+        self, name: bytes, waiter: _Waiter, now: float, *, is_roll_call: bool = False, is_blocked: bool = False
+    ) -> None:
+        """Send a waiter its place. Unless it has nothing to do, it must ask again soon."""
         is_first = self._queues[name][0] is waiter
-        if is_first or is_roll_call:
-            waiter.expires_at = min(waiter.expires_at, now + FIRST_ASKS_S * is_first + GRACE_S)
+        if is_roll_call or (is_first and not is_blocked):
+            waiter.expires_at = min(waiter.expires_at, now + GRACE_S + (0 if is_roll_call else FIRST_ASKS_S))
         self._send(waiter.via, Place(waiter.id, waiter.serial, waiter.ticket, is_first, is_roll_call))

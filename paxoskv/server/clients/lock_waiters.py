@@ -6,6 +6,7 @@ therefore needs a second hop only if the client cannot reach the queue node itse
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -19,11 +20,10 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.peers.peers import Peers
 from paxoskv.wire import framing
-from paxoskv.wire.lock_queue import POLL_S, QUEUE_CALL, Ask, Place
+from paxoskv.wire.lock_queue import POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 
 _TICK_S: Final = 0.1
-# A queue node that takes longer is passed over, until it answers or the failure detector has had time to notice.
-_ANSWER_S: Final = 0.15
+# A silent queue node is passed over until it answers, or the failure detector has had time to notice.
 _PASSED_OVER_S: Final = 3.0
 
 
@@ -38,7 +38,8 @@ class LockWaiters:
         self._placement = Placement(context.cluster_map)
         self._listeners: dict[tuple[bytes, int], Callable[[Place], None]] = {}
         """The requests in progress, by waiter and serial."""
-        self._passed_over_until: dict[int, float] = {}
+        self._asked_at: dict[int, float] = {}
+        """When each peer was first asked after its last message."""
         self._is_ticking = False
         peers.queue_listener = self._receive
         calls.register(QUEUE_CALL, Ask, self._ask, Access.USER)
@@ -53,8 +54,8 @@ class LockWaiters:
         if ask.leaves:
             self._send(self._queue_node_of(ask.name), ask)
             return Place(ask.waiter, ask.serial, ask.ticket, is_first=False)
-        while (place := await self._poll(node := self._queue_node_of(ask.name), ask)) is None:
-            self._passed_over_until[node] = self._context.now() + _PASSED_OVER_S
+        while (place := await self._poll(self._queue_node_of(ask.name), ask)) is None:
+            pass
         return place
 
     def _check(self, caller: Caller, ask: Ask) -> None:
@@ -73,17 +74,19 @@ class LockWaiters:
         def on_place(place: Place) -> None:
             nonlocal latest
             latest = place
-            if (place.is_first or place.is_roll_call or not ask.waits) and not news.done():
+            if (place.is_first != ask.is_first or place.is_roll_call or not ask.waits) and not news.done():
                 news.set_result(None)
 
         self._listeners[ask.waiter, ask.serial] = on_place
+        if (now := self._context.now()) > self._asked_at.get(node, -math.inf) + _PASSED_OVER_S:
+            self._asked_at[node] = now
         try:
             self._send(node, ask)
             if latest is None:
-                await asyncio.wait([news], timeout=_ANSWER_S)
+                await asyncio.wait([news], timeout=1.1 * RELAY_S)  # Timers can fire a little early.
             if latest is not None and not news.done():
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S - _ANSWER_S):
+                    async with asyncio.timeout(POLL_S - RELAY_S):
                         await news
         except asyncio.CancelledError:
             self._send(node, replace(ask, leaves=True))  # The client has given up, or its connection has ended.
@@ -105,7 +108,7 @@ class LockWaiters:
 
     def _is_responsive(self, node: int) -> bool:
         link = self._peers.links.get(node)
-        is_passed_over = self._context.now() < self._passed_over_until.get(node, 0.0)
+        is_passed_over = RELAY_S <= self._context.now() - self._asked_at.get(node, -math.inf) <= _PASSED_OVER_S
         return link is not None and link.up and not is_passed_over and features.LOCK_QUEUES in self._cluster.features
 
     def _send(self, node: int, message: Ask | Place) -> None:
@@ -116,7 +119,7 @@ class LockWaiters:
 
     def _receive(self, node: int, message: Ask | Place) -> None:
         context = self._context
-        self._passed_over_until.pop(node, None)
+        self._asked_at.pop(node, None)
         if isinstance(message, Place):
             if (listener := self._listeners.get((message.waiter, message.serial))) is not None:
                 listener(message)

@@ -195,7 +195,8 @@ def test_closing_the_client_undoes_an_acquire_in_progress():
 async def late_write(stage, kv):
     """The only node that the client knows runs the write after the client has given up on it."""
     client, server = await stage.connect(only=0), stage.cluster.servers[0]
-    server.process.loop.pause(5)
+    put = client.put
+    client.put = lambda *arguments, **options: server.process.loop.pause(5) or put(*arguments, **options)
     with pytest.raises(paxoskv.LockTimeout):
         await client.lock("l", DAY, timeout=0).acquire()
     versions = []
@@ -287,12 +288,14 @@ def test_the_order_survives_the_failure_and_return_of_the_queues_node(layout, fa
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_a_failed_node_delays_a_free_lock_by_less_than_half_a_second(fault):
+def test_a_failed_node_delays_a_free_lock_once_and_by_less_than_300_ms(fault):
     async def script(stage, kv):
+        for _ in range(300):
+            await kv.put("warm-up", "")
         home = stage.replicas(b"l")[0]
         home.kill() if fault == "kill" else home.process.loop.pause(5)
-        for timeout in (0.45, 0.1):
-            async with kv.lock("l", timeout=timeout) as lock:
+        for seconds in (0.3, 0.02):
+            async with asyncio.timeout(seconds), kv.lock("l", timeout=0.01) as lock:
                 assert lock.held
 
     run(script)
@@ -303,7 +306,7 @@ def dead_waiters(fault):
         async with kv.lock("l", DAY):
             processes = [stage.process(use_lock) for _ in range(10)]
             await stage.until(lambda: stage.waiters() >= 10)
-            await asyncio.sleep(0.3)
+            await asyncio.sleep(1)
             successor = asyncio.create_task(use_lock(kv))
             await asyncio.sleep(0.1)
             for process in processes:
@@ -319,6 +322,76 @@ def test_any_number_of_dead_waiters_delay_the_queue_by_at_most_a_second_and_a_ha
     run(dead_waiters(fault))
 
 
+@every_layout
+def test_a_loop_of_single_attempts_does_not_overtake_a_waiter(layout):
+    async def script(stage, kv):
+        taken = 0
+
+        async def grab():
+            nonlocal taken
+            while True:
+                with contextlib.suppress(paxoskv.LockTimeout):
+                    async with kv.lock("l", timeout=0):
+                        taken += 1
+                        await asyncio.sleep(0.3)
+
+        grabbing = asyncio.create_task(grab())
+        await asyncio.sleep(0.1)
+        async with (await stage.connect(only=1)).lock("l"):
+            assert taken == 1
+        grabbing.cancel()
+
+    run(script, layout)
+
+
+async def cut_off_from_the_queue(stage, kv):
+    async def work():
+        while True:
+            async with home.lock("l"):
+                await asyncio.sleep(0.01)
+
+    servers = stage.replicas(b"l")[:2]
+    home, other = [await stage.connect(only=stage.cluster.servers.index(server)) for server in servers]
+    stage.world.network.blocked.update(itertools.permutations([server.host.address for server in servers]))
+    await asyncio.sleep(4)
+    workers = [asyncio.create_task(work()) for _ in range(3)]
+    await asyncio.sleep(0.1)
+    await other.lock("l", timeout=10).acquire()
+    assert all([worker.cancel() for worker in workers])
+
+
+@pytest.mark.extended
+def test_a_waiter_whose_node_is_cut_off_from_the_queue_does_not_starve():
+    run(cut_off_from_the_queue)
+
+
+def test_a_long_wait_needs_no_writes_and_few_requests():
+    async def script(stage, kv):
+        await kv.put("l", "taken")
+        lock = kv.lock("l")
+        waiting = asyncio.create_task(lock.acquire())
+        await asyncio.sleep(1)
+        kv.put = None
+        await asyncio.sleep(20)
+        assert lock._claim._turn._serial < 10
+        assert waiting.cancel()
+
+    run(script)
+
+
+def test_a_waiter_that_has_noticed_an_outage_says_so_at_its_timeout():
+    async def script(stage, kv):
+        await kv.put("l", "taken")
+        waiting = asyncio.create_task(kv.lock("l", timeout=4.5).acquire())
+        await asyncio.sleep(0.1)
+        for server in stage.cluster.servers[:2]:
+            server.kill()
+        with pytest.raises(paxoskv.Unavailable, match="was not acquired"):
+            await waiting
+
+    run(script)
+
+
 async def stuck_waiter(stage, kv):
     async def refuse(*arguments, **options):
         raise paxoskv.Unavailable("this client's node has no quorum")
@@ -331,14 +404,14 @@ async def stuck_waiter(stage, kv):
     first.cancel()
 
 
-@pytest.mark.parametrize(("round_trip_s", "timeout"), [(0.06, 0.1), (0.2, 3), (0.5, 10)])
+@pytest.mark.parametrize(("round_trip_s", "timeout"), [(0.06, 0.1), (0.12, 0.2), (0.3, 0.01), (0.2, 3), (0.5, 10)])
 def test_a_free_lock_is_acquired_over_a_slow_link(round_trip_s, timeout):
     async def script(stage, kv):
         for server in stage.cluster.servers:
             ends = asyncio.get_running_loop().machine.address, server.host.address
             stage.world.network.slow.update(dict.fromkeys([ends, ends[::-1]], round_trip_s / 2))
-        for _ in range(3):
-            async with kv.lock("l", timeout=timeout) as lock:
+        for client in [kv] * (timeout > 1) + [await stage.connect()] * 3:
+            async with client.lock("l", timeout=timeout) as lock:
                 assert lock.held
 
     run(script)
@@ -442,7 +515,7 @@ def test_a_timeout_holds_without_a_quorum(layout, fault):
     async def script(stage, kv):
         for server in stage.replicas(b"l")[:2]:
             server.kill() if fault == "kill" else server.process.loop.pause(30)
-        for timeout, seconds in ((0.2, 0.2), (0, 1), (3, 3)):
+        for timeout, seconds in ((0.2, 0.45), (0, 1), (3, 3)):
             began = stage.now
             with pytest.raises(paxoskv.LockTimeout, match="was not acquired") as caught:
                 await kv.lock("l", timeout=timeout).acquire()
@@ -580,7 +653,8 @@ def test_waiters_compete_where_the_nodes_have_no_queues(monkeypatch):
 
 async def remove_at_once(self):
     value, version = await self._store.get(self.key)
-    return value == self._value and await delete_own(self._store, self.key, value, version, self._call_s)
+    if value == self._value:
+        await delete_own(self._store, self.key, value, version, self._call_s)
 
 
 def tell_only_the_first(self, now):
