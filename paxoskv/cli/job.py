@@ -12,11 +12,16 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import IO, Final
 
-from paxoskv.cli import keeper
+from paxoskv.cli import descendants, keeper
 from paxoskv.cli.streams import say, warn
 
-# Without the site packages, and without the script's directory in the module path.
-_KEEPER: Final = (sys.executable, "-S", "-P", keeper.__file__)
+# Empty packages stand in for the real ones, which are slow to import. The path may lead into a zip file.
+_KEEPER_SCRIPT: Final = (
+    "import sys; cli = sys.modules['paxoskv'] = sys.modules['paxoskv.cli'] = type(sys)('cli'); "
+    f"cli.__path__ = [{os.path.dirname(__file__)!a}]; from paxoskv.cli.keeper import main; main()"
+)
+# Without the site packages, and without the current directory in the module path.
+_KEEPER: Final = (sys.executable, "-S", "-P", "-c", _KEEPER_SCRIPT)
 # Exit codes as in a shell.
 _NOT_EXECUTABLE: Final = 126
 _NOT_FOUND: Final = 127
@@ -39,12 +44,14 @@ class CannotRun(Exception):
 class Job:
     """One run of a command. ``async with`` starts the keeper, and at its end kills a command that still runs."""
 
-    def __init__(self, command: Sequence[str], stdin: IO[bytes] | None = None) -> None:
+    def __init__(self, command: Sequence[str], stdin: IO[bytes] | None = None, *, shares_ctrl_c: bool = False) -> None:
+        """With `shares_ctrl_c`, this process gets the terminal's signals even while the command has the terminal."""
         self.has_started = False
         self.has_expired = False
         """Whether the time given to `expire_at` passed before the command ended."""
         self._command = command
         self._stdin = stdin
+        self._shares_ctrl_c = shares_ctrl_c
         self._is_running = False
         self._is_subreaper = False
 
@@ -53,7 +60,7 @@ class Job:
         with theirs:
             self._reader, self._writer = await asyncio.open_unix_connection(sock=self._socket)
             # If the keeper dies, this process inherits its descendants. It could not tell them from other children's.
-            self._is_subreaper = sys.platform == "linux" and not _has_children() and keeper.set_subreaper(True)
+            self._is_subreaper = sys.platform == "linux" and not _has_children() and descendants.set_subreaper(True)
             try:
                 # Not through asyncio, whose thread would compete with `Descendants.reap`.
                 self._keeper = subprocess.Popen(  # noqa: ASYNC220
@@ -62,14 +69,23 @@ class Job:
             except OSError as error:
                 self._disconnect()
                 raise CannotRun(sys.executable, error.errno) from error
+        asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._wake_keeper)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+        self._wake_keeper()
         return self
 
     async def __aexit__(self, *details: object) -> None:
         self._close()
 
+    def _wake_keeper(self) -> None:
+        """Resume the keeper if it is suspended, since it could then neither stop the command nor report its end."""
+        if self._keeper.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._keeper.pid, signal.SIGCONT)
+
     def _disconnect(self) -> None:
         if self._is_subreaper:
-            keeper.set_subreaper(False)
+            descendants.set_subreaper(False)
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)  # The transport closes it only in the loop's next turn.
         self._writer.transport.abort()
@@ -78,7 +94,10 @@ class Job:
         """End the keeper, which first kills a command that still runs. This blocks, so it cannot be cancelled."""
         if self._keeper.returncode is None:
             self._disconnect()
-            self._keeper.wait()
+            with contextlib.suppress(ChildProcessError):
+                while os.WIFSTOPPED(os.waitpid(self._keeper.pid, os.WUNTRACED)[1]):
+                    self._wake_keeper()
+            self._keeper.returncode = 0
 
     def expire_at(self, monotonic_time: float) -> None:
         """Have the command stopped at this time, even if this process is suspended. Replaces the previous time."""
@@ -114,6 +133,11 @@ class Job:
                 match json.loads(line):
                     case ["started"]:
                         self.has_started = True
+                    case ["interrupted", number] if self._shares_ctrl_c:
+                        signal.raise_signal(number)
+                        await asyncio.sleep(0)  # The handler may have cancelled this task.
+                    case ["suspended"]:
+                        warn(f"{self._command[0]!r} needs the terminal, and waits until paxoskv is in the foreground")
                     case ["failed", number]:
                         self.has_started = False
                         raise CannotRun(self._command[0], number)
@@ -123,7 +147,7 @@ class Job:
                         return status
         self._keeper.wait()
         if self._is_subreaper:
-            _warn_of_survivors(keeper.Descendants(is_subreaper=True).kill_and_wait())
+            _warn_of_survivors(descendants.Descendants(is_subreaper=True).kill_and_wait())
         self._disconnect()
         warn(f"the keeper process of {self._command[0]!r} has died")
         if not self.has_started:

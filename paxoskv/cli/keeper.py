@@ -2,12 +2,14 @@
 
     paxoskv -> keeper -> command -> ...
 
-It has its own process group and its own timer, so it still acts when `paxoskv` is killed or suspended. On Linux it is a
-child subreaper. Orphans then become its children, so no descendant can leave its tree, and none is left once it has no
-children. Elsewhere it knows the command's process group, and the processes that `ps` links to the command.
+It has its own process group and its own timer, so it still acts when `paxoskv` is killed or suspended.
 
-It runs as a script and imports only the standard library, since importing the package would take far longer than the
-rest of its start. `job.py` is the other end of its socket, which carries one JSON array per line:
+A signal goes to the command's process group alone, because a member may pass it on to its own children. If the command
+then exits, or must be stopped, a countdown begins. The other descendants get SIGTERM once the group is empty, or at
+half time, and all get SIGKILL at the end.
+
+It imports only the standard library, `descendants.py` and `terminal.py`, since importing the package would take far
+longer than the rest of its start. `job.py` is the other end of its socket, which carries one JSON array per line:
 
     to the keeper    ["start", arguments, environment, grace_s]
                      ["expire", time]     stop the command at this monotonic time, unless a later one arrives
@@ -15,6 +17,8 @@ rest of its start. `job.py` is the other end of its socket, which carries one JS
                      ["stop"]             send SIGTERM, and SIGKILL after grace_s
                      end of file          send SIGKILL
     from the keeper  ["started"]
+                     ["interrupted", number]   the terminal has signalled the command instead of `paxoskv`
+                     ["suspended"]             the command needs the terminal, and `paxoskv` is in the background
                      ["failed", errno] or ["ended", status, has_expired, survivors]
 """
 
@@ -27,180 +31,25 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from paxoskv.cli.descendants import GIVE_UP_S, POLL_S, Descendants, set_subreaper
+from paxoskv.cli.terminal import Terminal, find_terminal
 
 ENDING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 USER_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 EXIT_S: Final = 10.0
 """How long descendants may outlive a command that was signalled."""
 
-_IS_LINUX: Final = sys.platform == "linux"
-_PR_SET_CHILD_SUBREAPER: Final = 36
-# A process survives SIGKILL if it belongs to another user, or is stuck in the kernel.
-_GIVE_UP_S: Final = 5.0
-_POLL_S: Final = 0.01
+# `pkill` and service managers signal both `paxoskv` and the keeper. Two copies within this time count as one.
+_SAME_SIGNAL_S: Final = 0.5
+_FOREGROUND_POLL_S: Final = 0.1
 _SLEEP_S_MAX: Final = 3600.0
-_STDIN: Final = 0
 
 
 def encode(*message: object) -> bytes:
     """Return a message as a line."""
     return json.dumps(message).encode() + b"\n"
-
-
-def set_subreaper(is_on: bool) -> bool:
-    """Start or stop adopting orphaned descendants. Return whether the system supports it."""
-    try:
-        import ctypes
-    except ImportError:  # Python can be built without it.
-        return False
-    arguments = map(ctypes.c_ulong, (is_on, 0, 0, 0))
-    return _IS_LINUX and ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *arguments) == 0
-
-
-class Process(NamedTuple):
-    """A row of the process table. `pid` and `start` together identify a process, since pids are reused."""
-
-    pid: int
-    parent: int
-    group: int
-    start: int
-
-
-def _read_proc(pid: int) -> Process | None:
-    try:
-        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            fields = file.read().rpartition(b")")[2].split()  # The program's name may contain anything.
-        return Process(pid, int(fields[1]), int(fields[2]), int(fields[19]))
-    except (OSError, IndexError):
-        return None
-
-
-def _list_proc() -> list[Process]:
-    if os.readlink("/proc/self") != str(os.getpid()):
-        return []  # This /proc has the pids of another namespace.
-    # Zombies are included, because a process whose first thread has exited looks like one.
-    return [process for name in os.listdir("/proc") if name.isdigit() and (process := _read_proc(int(name)))]
-
-
-def _list_ps() -> list[Process]:
-    command = ["ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "lstart="]
-    environment = {"PATH": os.defpath, "LC_ALL": "C", "TZ": "UTC"}
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as ps:
-        rows = [line.split(None, 4) for line in ps.communicate()[0].decode().splitlines()]
-    return [
-        Process(int(pid), int(parent), int(group), int(time.mktime(time.strptime(start.strip()))))
-        for pid, parent, group, state, start in rows
-        if int(pid) != ps.pid and not state.startswith("Z")
-    ]
-
-
-def _send(process: Process, number: int) -> None:
-    """Signal a process, unless its pid has passed to another one."""
-    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-        handle = None
-        if sys.platform == "linux" and _IS_LINUX:
-            with contextlib.suppress(OSError, AttributeError):  # Old kernels and some sandboxes have no pidfds.
-                handle = os.pidfd_open(process.pid)
-                stack.callback(os.close, handle)
-            if (current := _read_proc(process.pid)) is None or current.start != process.start:
-                return
-            if handle is not None:
-                signal.pidfd_send_signal(handle, number)
-        if handle is None:
-            os.kill(process.pid, number)
-
-
-class Descendants:
-    """The descendants of this process, all of whose children must belong to the command."""
-
-    def __init__(self, is_subreaper: bool, group: int = 0) -> None:
-        self.spared = 0
-        """The pid of a child that is not part of the command."""
-        self._is_subreaper = is_subreaper
-        self._group = group
-        """The command's process group, or 0 once it has been empty, after which its id may be reused."""
-        self._known: set[tuple[int, int]] = set()
-        self._has_children = True
-
-    def find(self) -> list[Process]:
-        """List them, parents first. This misses those that are forked meanwhile."""
-        try:
-            table = _list_proc() if _IS_LINUX else _list_ps()
-        except (OSError, ValueError):
-            return []
-        own_pid = os.getpid()
-        found: list[Process] = []
-        children: dict[int, list[Process]] = {}
-        for each in table:
-            # Without a subreaper, orphans are only recognized by their group or from an earlier listing.
-            is_recognized = 0 < self._group == each.group or (each.pid, each.start) in self._known
-            if each.parent == own_pid or (is_recognized and not self._is_subreaper):
-                found += [] if each.pid == self.spared else [each]
-            else:
-                children.setdefault(each.parent, []).append(each)
-        for parent in found:
-            # A child that is older than its parent had another parent with the same pid.
-            found.extend(child for child in children.pop(parent.pid, ()) if child.start >= parent.start)
-        self._known = {(each.pid, each.start) for each in found}
-        return found
-
-    def reap(self) -> dict[int, int]:
-        """Collect the children that have exited, and return their statuses by pid."""
-        statuses = {}
-        try:
-            while (child := os.waitpid(-1, os.WNOHANG))[0]:
-                statuses[child[0]] = os.waitstatus_to_exitcode(child[1])
-        except ChildProcessError:
-            self._has_children = False
-        self.signal_group(0)
-        return statuses
-
-    def are_gone(self) -> bool:
-        """Whether none was left at the last `reap`."""
-        return not self._has_children and (self._is_subreaper or not (self.find() or self._group))
-
-    def signal_group(self, number: int) -> None:
-        """Signal those in the command's process group."""
-        try:
-            if self._group:
-                os.killpg(self._group, number)
-        except OSError:
-            self._group = 0
-
-    def signal(self, number: int, *, skip_group: bool = False) -> None:
-        """Signal each of them once, and wake those that are suspended so that they can handle it."""
-        found = self.find()  # Before the signal makes orphans of them.
-        for each_number in (number, signal.SIGCONT):
-            if not skip_group:
-                self.signal_group(each_number)
-            for process in found:
-                if process.group != self._group:
-                    _send(process, each_number)
-
-    def kill(self) -> None:
-        """Send SIGKILL to all. Repeat this until they are gone, since they may be forking."""
-        found = self.find()
-        self.signal_group(signal.SIGKILL)
-        for process in found:
-            # A signal to a group also reaches a child that is being forked. A session that a descendant has created
-            # holds only descendants, and an unreaped child keeps its group's id from being reused.
-            with contextlib.suppress(OSError):
-                if process.parent == os.getpid() and os.getsid(process.pid) != os.getsid(0):
-                    os.killpg(os.getpgid(process.pid), signal.SIGKILL)
-            _send(process, signal.SIGKILL)
-
-    def kill_and_wait(self) -> list[int]:
-        """Kill them all, and return the pids of those that survive."""
-        deadline = time.monotonic() + _GIVE_UP_S
-        while not self.are_gone():
-            if time.monotonic() > deadline:
-                return [process.pid for process in self.find()]
-            self.kill()
-            time.sleep(_POLL_S)
-            self.reap()
-        return []
 
 
 class _Channel:
@@ -218,21 +67,23 @@ class _Channel:
         with contextlib.suppress(OSError):
             os.write(self.descriptor, encode(*message))
 
-    def receive(self, timeout: float = math.inf) -> list[list[Any]]:
-        """Wait for input, a signal or the timeout, and return the messages that have arrived."""
+    def receive(self, timeout: float = math.inf, other: int | None = None) -> list[list[Any]]:
+        """Wait for the timeout, a signal, or input here or on `other`. Return messages, and signals as "caught"."""
         poll = select.poll()
-        for descriptor in (self._wakeup, self.descriptor) if self.is_open else (self._wakeup,):
-            poll.register(descriptor, select.POLLIN)
-        for descriptor, _ in poll.poll(1000 * min(max(timeout, 0), _SLEEP_S_MAX)):
+        for descriptor in (self._wakeup, self.descriptor if self.is_open else None, other):
+            if descriptor is not None:
+                poll.register(descriptor, select.POLLIN)
+        ready = dict(poll.poll(1000 * min(max(timeout, 0), _SLEEP_S_MAX)))
+        caught = os.read(self._wakeup, 1 << 16) if self._wakeup in ready else b""
+        if self.descriptor in ready:
             try:
-                data = os.read(descriptor, 1 << 16)
+                data = os.read(self.descriptor, 1 << 16)
             except ConnectionError:
                 data = b""
-            if descriptor == self.descriptor:
-                self.is_open = bool(data)
-                self._partial += data
+            self.is_open = bool(data)
+            self._partial += data
         *lines, self._partial = self._partial.split(b"\n")
-        return [json.loads(line) for line in lines]
+        return [["caught", number] for number in caught if number != signal.SIGCHLD] + list(map(json.loads, lines))
 
 
 class _Keeper:
@@ -247,10 +98,15 @@ class _Keeper:
         self._status: int | None = None
         self._grace_s = 0.0
         self._expires_at = math.inf
+        self._terminal: Terminal | None = None
+        self._terminate_others_at = math.inf
         self._kill_at = math.inf
         self._has_expired = False
-        self._was_signalled = False
-        self._were_all_signalled = False
+        self._is_stopping = False
+        self._signals: set[int] = set()
+        """The ending signals that the command's group has had."""
+        self._copies_due: dict[tuple[str, int], float] = {}
+        """Until when a signal by this route is a copy of one that came by the other route."""
 
     def run(self) -> None:
         """Wait for the command, run it, and report how it ended."""
@@ -263,23 +119,32 @@ class _Keeper:
         survivors = []
         if self._command is not None:
             try:
-                with _foreground(self._command.pid, self._owner_group):
-                    survivors = self._supervise(self._command.pid)
+                survivors = self._supervise(self._command.pid)
             except BaseException:
                 self._descendants.kill_and_wait()
                 raise
+            finally:
+                if self._terminal:
+                    self._terminal.take_back()
         self._channel.send("ended", self._status, self._has_expired, survivors)
 
     def _handle_messages(self, timeout: float) -> None:
-        for message in self._channel.receive(timeout):
+        reports = None
+        if self._terminal and self._terminal.sentinel.is_running:
+            reports = self._terminal.sentinel.reports
+            timeout = min(timeout, _FOREGROUND_POLL_S) if self._terminal.is_awaited else timeout
+        for message in self._channel.receive(timeout, reports):
             match message:
                 case ["start", arguments, environment, grace_s]:
                     self._grace_s = grace_s
                     self._start(arguments, environment)
                 case ["expire", at]:
                     self._expires_at = at
-                case ["signal", number]:
-                    self._forward(number)
+                case ["signal" | "caught" as route, number]:
+                    now = time.monotonic()
+                    if now > self._copies_due.pop((route, number), -math.inf):
+                        self._copies_due["caught" if route == "signal" else "signal", number] = now + _SAME_SIGNAL_S
+                        self._forward(number)
                 case ["stop"]:
                     self._stop(time.monotonic())
 
@@ -296,66 +161,93 @@ class _Keeper:
         self._descendants = Descendants(self._is_subreaper, self._command.pid)
 
     def _forward(self, number: int) -> None:
-        if number in USER_SIGNALS:
-            # These kill a process that does not expect them, so the command's children must not get them.
-            if self._command is not None and self._status is None:
-                with contextlib.suppress(OSError):
-                    os.kill(self._command.pid, number)
+        if self._command is None:
             return
-        self._was_signalled = True
-        if number == signal.SIGHUP:  # It often means "reload", and a process that left the group does not expect it.
-            self._descendants.signal_group(number)
-        else:
-            self._were_all_signalled = True
-            self._descendants.signal(number)
+        if number in ENDING_SIGNALS:
+            self._signals.add(number)
+            self._descendants.interrupt_group(number)
+        elif self._status is None:  # The others kill a process that does not expect them, so children do not get them.
+            with contextlib.suppress(OSError):
+                os.kill(self._command.pid, number)
 
     def _stop(self, since: float) -> None:
-        if self._kill_at > since + self._grace_s:
-            self._kill_at = since + self._grace_s
-            self._were_all_signalled = True
-            self._descendants.signal(signal.SIGTERM)
+        if not self._is_stopping:
+            self._is_stopping = True
+            self._forward(signal.SIGTERM)
+        self._count_down(since, self._grace_s)
+
+    def _count_down(self, since: float, seconds: float) -> None:
+        if self._kill_at == math.inf or self._terminate_others_at < math.inf:  # They get SIGTERM only once.
+            self._terminate_others_at = min(self._terminate_others_at, since + seconds / 2)
+        self._kill_at = min(self._kill_at, since + seconds)
 
     def _supervise(self, pid: int) -> list[int]:
         """Return once the command has ended, with the pids of the descendants that could not be killed."""
+        descendants = self._descendants
+        if (descriptor := find_terminal()) is not None:  # First, or the sentinel would hold the watchdog's pipe open.
+            self._terminal = Terminal(descriptor, pid, self._owner_group)
+            descendants.helpers.add(self._terminal.sentinel.pid)
         watchdog = _start_watchdog(pid, self._channel.descriptor)
-        self._descendants.spared = watchdog.pid
+        descendants.helpers.add(watchdog.pid)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
         give_up_at = math.inf
         while True:
-            statuses = self._descendants.reap()
-            if self._descendants.spared in statuses:
-                self._descendants.spared = 0
+            statuses = descendants.reap()
             if self._status is None and pid in statuses:
-                if self._descendants.spared:  # The group's id may be reused from now on.
-                    watchdog.kill()
-                    watchdog.communicate()
-                    self._descendants.spared = 0
+                if self._terminal and not self._signals and statuses[pid] >= 0:
+                    self._terminal.take_back()  # While the sentinel is there, so that no Ctrl-C is missed.
+                self._end_helpers(watchdog)
                 self._record_exit(statuses[pid])
+                continue
+            self._poll_terminal()
             now = time.monotonic()
             if self._status is not None:
-                if self._kill_at == math.inf or self._descendants.are_gone():
+                if self._kill_at == math.inf or descendants.are_gone():
                     return []
                 if now >= give_up_at:
-                    return [process.pid for process in self._descendants.find()]
+                    return [process.pid for process in descendants.find()]
             if now >= self._expires_at and not self._has_expired:
                 self._has_expired = True
                 self._stop(self._expires_at)
             if now >= self._kill_at:
-                give_up_at = min(give_up_at, now + _GIVE_UP_S)
-                self._descendants.kill()
+                give_up_at = min(give_up_at, now + GIVE_UP_S)
+                descendants.kill()
+            elif self._terminate_others_at < (math.inf if descendants.is_group_gone() else now):
+                self._terminate_others_at = math.inf
+                descendants.terminate_others()
             if self._kill_at == math.inf:
                 self._handle_messages(self._expires_at - time.monotonic())
             else:
-                self._handle_messages(_POLL_S if now < give_up_at else _GIVE_UP_S)
+                self._handle_messages(POLL_S if now < give_up_at else GIVE_UP_S)
             if not self._channel.is_open:
                 self._kill_at = 0.0
 
+    def _poll_terminal(self) -> None:
+        if self._terminal:
+            was_awaited = self._terminal.is_awaited
+            for number in self._terminal.poll():
+                self._signals.add(number)
+                self._channel.send("interrupted", number)
+            if self._terminal.is_awaited and not was_awaited:
+                self._channel.send("suspended")
+
+    def _end_helpers(self, watchdog: "subprocess.Popen[bytes]") -> None:
+        """End the processes that depend on the command's group, whose id may be reused after the command's exit."""
+        helpers = self._descendants.helpers
+        if watchdog.pid in helpers:
+            watchdog.kill()
+            watchdog.communicate()
+        if self._terminal and self._terminal.sentinel.pid in helpers:
+            self._terminal.sentinel.end()
+        helpers.clear()
+        self._poll_terminal()
+
     def _record_exit(self, status: int) -> None:
         self._status = status
-        if self._was_signalled or status < 0:
-            self._kill_at = min(self._kill_at, time.monotonic() + EXIT_S)
-            if not self._were_all_signalled:  # Ctrl-C on a terminal, for example, reaches only the command's group.
-                self._descendants.signal(signal.SIGTERM, skip_group=True)
+        if self._signals or status < 0:
+            # Programs handle SIGHUP or Ctrl-C and go on. If they then succeed, their daemons are meant to stay.
+            self._descendants.spares_daemons = status == 0 and signal.SIGTERM not in self._signals
+            self._count_down(time.monotonic(), EXIT_S)
 
 
 def _start_watchdog(group: int, channel: int) -> "subprocess.Popen[bytes]":
@@ -367,34 +259,8 @@ def _start_watchdog(group: int, channel: int) -> "subprocess.Popen[bytes]":
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=channel, start_new_session=True)
 
 
-@contextlib.contextmanager
-def _foreground(group: int, owner_group: int) -> Iterator[None]:
-    """Let the group read the terminal, if `paxoskv` is in its foreground."""
-    signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-    has_terminal = False
-    with contextlib.suppress(OSError):
-        if os.tcgetpgrp(_STDIN) == owner_group:
-            os.tcsetpgrp(_STDIN, group)
-            has_terminal = True
-            os.killpg(group, signal.SIGCONT)  # It was stopped if it has already tried to read.
-    try:
-        yield
-    finally:
-        with contextlib.suppress(OSError):
-            # If `paxoskv` was killed or suspended, its shell has taken the terminal, and must keep it.
-            if has_terminal and ((current := os.tcgetpgrp(_STDIN)) == group or not _has_members(current)):
-                os.tcsetpgrp(_STDIN, owner_group)
-
-
-def _has_members(group: int) -> bool:
-    try:
-        os.killpg(group, 0)
-    except OSError as error:
-        return not isinstance(error, ProcessLookupError)
-    return True
-
-
-def _main() -> None:
+def main() -> None:
+    """Serve the socket whose descriptor is the first argument."""
     # Unlike an ignored signal, a handled one has its default action again in the command.
     for number in (*ENDING_SIGNALS, *USER_SIGNALS, signal.SIGCHLD):
         if number == signal.SIGCHLD or signal.getsignal(number) is not signal.SIG_IGN:
@@ -406,7 +272,3 @@ def _main() -> None:
     while channel.is_open:  # Until `paxoskv` has stopped adopting orphans.
         channel.receive()
     os._exit(0)
-
-
-if __name__ == "__main__":
-    _main()

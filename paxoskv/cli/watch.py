@@ -23,15 +23,17 @@ from paxoskv.cli.watch_health import reporting_health
 
 
 class _WatchCommand(click.Command):
-    """Takes a command only after --, so that a second key is not run as a program."""
+    """Takes a command only after a -- that follows the key, so that a second key is not run as a program."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         count_after_dashes = len(args) - args.index("--") - 1 if "--" in args else 0
         rest = super().parse_args(ctx, args)
         command: list[str] = list(ctx.params.get("command") or ())
-        if len(command) > count_after_dashes and not ctx.resilient_parsing:
+        if len(command) < count_after_dashes and command[:1] == ["--"]:  # The first -- came before the key.
+            ctx.params["command"] = tuple(command[1:])
+        elif command and len(command) != count_after_dashes and not ctx.resilient_parsing:
             raise click.UsageError(
-                f"Got an extra argument, {command[0]!r}. Give one key, and -- before a command.", ctx
+                f"Got an extra argument, {command[0]!r}. Give one key, and then -- before a command.", ctx
             )
         return rest
 
@@ -110,7 +112,7 @@ async def _run_on_events(command: tuple[str, ...], watched: dict[str, Any], opti
                 is_first = job is None
                 try:
                     with _file_of(event.value or b"") as value:
-                        async with (job := Job(command, value)):
+                        async with (job := Job(command, value, shares_ctrl_c=True)):
                             status = await job.run(_variables_of(event), EXIT_S)
                     failure = _describe(command[0], status) if status else ""
                 except CannotRun as error:

@@ -3,10 +3,11 @@
 import contextlib
 import json
 import os
-import select
 import shlex
 import signal
 import sys
+import zipfile
+from pathlib import Path
 from subprocess import PIPE
 
 import pytest
@@ -23,29 +24,23 @@ from harness.commands import (
     running,
 )
 from harness.processes import started
+from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 
 import paxoskv.sync
-from paxoskv.cli import keeper
+from paxoskv.cli import descendants
 
 pytestmark = [
     pytest.mark.extended,
     pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper, setsid(1) and timeout(1)"),
 ]
 
-# Runs the rest of its arguments with standard input as their controlling terminal.
-ON_TERMINAL = (
-    *(sys.executable, "-S", "-c"),
-    "import os, sys; out = os.dup(1); os.login_tty(0); os.dup2(out, 1); os.execvp(sys.argv[1], sys.argv[1:])",
-)
 # `paxoskv` with a keeper that takes the paths for other systems.
 WITHOUT_LINUX = (
     *(sys.executable, "-c"),
     """
-import sys
-from paxoskv.cli import job, keeper, main
-script = f"import runpy, subprocess, sys; sys.platform = 'other'; runpy.run_path({keeper.__file__!r}, None, '__main__')"
-keeper._IS_LINUX = False
-job._KEEPER = (sys.executable, "-S", "-c", script)
+from paxoskv.cli import descendants, job, main
+descendants._IS_LINUX = False
+job._KEEPER = (*job._KEEPER[:-1], "import subprocess, sys; sys.platform = 'other'; " + job._KEEPER[-1])
 main()
 """,
 )
@@ -70,23 +65,14 @@ def fifo(tmp_path):
 
 @pytest.fixture
 def terminal():
-    """The keyboard and screen of a terminal, and the descriptor for a program."""
-    primary, secondary = os.openpty()
-    with open(primary, "r+b", buffering=0) as user, open(secondary, "rb") as device:
-        yield user, device
+    with opened_terminal() as ends:
+        yield ends
 
 
 def finish(cluster, *arguments, **options):
     with running(cluster, "lock", *arguments, stdout=PIPE, stderr=PIPE, **options) as process:
         output, errors = process.communicate(timeout=WAIT_S)
     return process.returncode, output, errors
-
-
-def read_until(screen, text):
-    shown = b""
-    while text not in shown:
-        assert select.select([screen], [], [], WAIT_S)[0], shown
-        shown += screen.read(1000)
 
 
 @pytest.mark.parametrize(
@@ -211,19 +197,19 @@ def test_other_children_of_paxoskv_and_their_orphans_are_not_signalled(cluster, 
 
 def test_a_pid_that_has_passed_to_another_process_is_not_signalled():
     with started(["sleep", "100"]) as process:
-        listed = keeper._read_proc(process.pid)
-        keeper._send(listed._replace(start=listed.start - 1), signal.SIGKILL)
-        keeper._send(listed, signal.SIGTERM)
+        listed = descendants._read_proc(process.pid)
+        descendants._send(listed._replace(start=listed.start - 1), signal.SIGKILL)
+        descendants._send(listed, signal.SIGTERM)
         assert process.wait(WAIT_S) == -signal.SIGTERM
 
 
 def test_background_processes_keep_running_after_a_normal_exit(cluster, kv, name, fifo):
-    echo = "sh -c 'read line <&4; echo $line >&3' &"
+    echo = "sh -c 'read line <&4 && echo ready >&3' &"
     script = fifo.script("exec 4<&0;", echo, f"setsid {echo}", "exit 1")
     with running(cluster, "lock", name, "--", *script, stdin=PIPE) as holder:
         assert holder.wait(WAIT_S) == 1
         assert kv.get(name).value is None
-        print("ready\nready", file=holder.stdin, flush=True)
+        print(file=holder.stdin, end="\n\n", flush=True)  # One byte each, since they read at the same time.
         fifo.wait_ready(2)
 
 
@@ -299,6 +285,110 @@ def test_descendants_of_a_command_on_a_terminal_do_not_outlive_the_lock(cluster,
         keyboard.write(b"returned\n")
         output = user.communicate(timeout=WAIT_S)[0]
         assert output == "returned\n" or ending == "killed"
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_steps_do_not_outlive_a_command_that_catches_ctrl_c_and_exits(cluster, name, fifo, terminal, code):
+    keyboard, device = terminal
+    script = fifo.script(f"trap 'exit {code}' INT; read line;", IN_OTHER_GROUP, DAEMON if code else "", "wait")
+    with running(cluster, "lock", name, "--", *script, program=[*ON_TERMINAL, *PROGRAM], stdin=device) as holder:
+        keyboard.write(b"\n")
+        fifo.wait_ready(1 + code)
+        keyboard.write(b"\x03")
+        assert holder.wait(WAIT_S) == code
+        assert fifo.has_ended()
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
+def test_a_command_that_handles_a_signal_goes_on_and_keeps_its_daemon_except_after_sigterm(
+    cluster, name, fifo, terminal, tmp_path, number
+):
+    keyboard, device = terminal
+    os.mkfifo(tmp_path / "ask")
+    daemon = "(setsid sh -c 'exec 4<>ask; echo ready >&3; timeout 30 head -n 1 <&4 >&3' &);"
+    loop = "until [ -e go ]; do sleep 0.02; done; exit 0"
+    script = fifo.script("trap 'echo handled >&3' HUP INT TERM; read line;", daemon, loop)
+    program = [*ON_TERMINAL, *PROGRAM]
+    with running(cluster, "lock", name, "--", *script, program=program, stdin=device, cwd=tmp_path) as holder:
+        keyboard.write(b"\n")
+        fifo.wait_ready()
+        if number == signal.SIGINT:
+            keyboard.write(b"\x03")
+        else:
+            holder.send_signal(number)
+        assert fifo.read_line() == "handled"
+        (tmp_path / "go").touch()
+        assert holder.wait(WAIT_S) == 0
+        with open(tmp_path / "ask", "r+b", buffering=0) as ask:
+            ask.write(b"alive\n")
+            assert fifo.read_line() == ("" if number == signal.SIGTERM else "alive")
+
+
+# Prints the signals that arrive until half a second after the first one.
+COUNTER = """
+import os, select, signal, time
+readable, writable = os.pipe()
+os.set_blocking(writable, False)
+signal.set_wakeup_fd(writable)
+for number in (signal.SIGINT, signal.SIGTERM):
+    signal.signal(number, lambda *details: None)
+print(os.getppid(), flush=True)
+select.select([readable], [], [])
+time.sleep(0.5)
+print(*os.read(readable, 100))
+"""
+
+
+@pytest.mark.parametrize(("shell", "number"), [('exec "$@"', signal.SIGINT), ('"$@"; :', signal.SIGTERM)])
+def test_a_signal_reaches_the_command_of_a_nested_lock_once(cluster, name, shell, number):
+    inner = [*PROGRAM, "lock", f"{name}/inner", "--endpoints", ",".join(cluster.endpoints)]
+    command = ["sh", "-c", shell, "sh", *inner, "--", sys.executable, "-S", "-c", COUNTER]
+    with running(cluster, "lock", name, "--", *command, stdout=PIPE) as holder:
+        holder.stdout.readline()
+        holder.send_signal(number)
+        assert holder.stdout.read() == f"{number:d}\n"
+
+
+def test_a_signal_to_both_paxoskv_and_the_keeper_reaches_the_command_once(cluster, name):
+    with running(cluster, "lock", name, "--", sys.executable, "-S", "-c", COUNTER, stdout=PIPE) as holder:
+        os.kill(int(holder.stdout.readline()), signal.SIGTERM)
+        holder.terminate()
+        assert holder.stdout.read() == f"{signal.SIGTERM:d}\n"
+
+
+def test_a_signal_from_the_command_to_its_parent_is_forwarded(cluster, name):
+    assert finish(cluster, name, "--", "sh", "-c", "kill $PPID; exec sleep 10") == (128 + signal.SIGTERM, "", "")
+
+
+def test_a_suspended_keeper_still_stops_the_command(cluster, kv, name, fifo):
+    script = fifo.script("kill -STOP $PPID;", DAEMON, "sleep 100")
+    with running(cluster, "lock", name, "--ttl", "2", "--", *script) as holder:
+        fifo.wait_ready()
+        kv.delete(name)
+        assert holder.wait(WAIT_S) == 4
+        assert fifo.has_ended()
+
+
+def test_the_package_may_be_in_a_zip_file(cluster, name, tmp_path):
+    package = Path(paxoskv.__file__).parent
+    with zipfile.ZipFile(tmp_path / "code.zip", "w") as archive:
+        for path in package.rglob("*.py"):
+            archive.write(path, path.relative_to(package.parent))
+    script = "import sys; sys.path.insert(0, 'code.zip'); from paxoskv import cli; print(cli.__file__); cli.main()"
+    code, output, _ = finish(
+        cluster, name, "--", "sh", "-c", "exit 7", program=[sys.executable, "-c", script], cwd=tmp_path
+    )
+    assert (code, "code.zip" in output) == (7, True)
+
+
+def test_a_command_that_prompts_in_the_background_is_reported_and_goes_on_in_the_foreground(cluster, name, terminal):
+    user, device = terminal
+    program = [*ON_TERMINAL, "sh", "-mc", '"$@" </dev/null & read line; fg >/dev/null', "sh", *PROGRAM]
+    command = ["sh", "-c", "read line </dev/tty; echo $line"]
+    with running(cluster, "lock", name, "--", *command, program=program, stdin=device, stdout=PIPE) as shell:
+        read_until(user, b"'sh' needs the terminal")
+        user.write(b"\nanswer\n")
+        assert (shell.communicate(timeout=WAIT_S)[0], shell.returncode) == ("answer\n", 0)
 
 
 def test_a_taken_lock_gives_code_3_and_an_interrupted_wait_130(cluster, kv, name, terminal):

@@ -4,12 +4,14 @@ import base64
 import contextlib
 import hashlib
 import json
+import select
 import signal
 import sys
 from subprocess import PIPE
 
 import pytest
-from harness.commands import ESCAPING, WAIT_S, Fifo, paused, running
+from harness.commands import ESCAPING, PROGRAM, WAIT_S, Fifo, paused, running
+from harness.terminals import ON_TERMINAL, opened_terminal
 
 from paxoskv import sync
 
@@ -50,10 +52,34 @@ def test_events_are_printed_until_interrupted(cluster, kv):
 
 
 def test_a_second_key_is_refused_and_not_run(paxoskv):
-    for arguments in (["a", "true"], ["a", "true", "--", "x"]):
+    for arguments in (["a", "true"], ["a", "true", "--", "x"], ["--", "a", "true"], ["--", "a", "true", "--", "x"]):
         result = paxoskv("watch", *arguments)
         assert result.exit_code == 2
         assert "-- before a command" in result.stderr
+
+
+def test_a_key_that_begins_with_a_dash_can_have_a_command(cluster):
+    with watching(cluster, "--", "-k", "--", "sh", "-c", SHOW) as watcher:
+        assert watcher.stdout.readline() == "-k 0 0 \n"
+
+
+@pytest.mark.parametrize("rest", ["", "exec sleep 100", "sleep 100"], ids=["between runs", "fatal", "ignored"])
+def test_a_command_can_prompt_and_ctrl_c_still_ends_the_watch(cluster, kv, request, rest):
+    key = request.node.name
+    trap = "trap '' INT;" if rest == "sleep 100" else ""
+    script = f'{trap} stty -echo </dev/tty; read line </dev/tty; echo $line; [ -z "$(cat)" ] || {rest or ":"}'
+    options = {"program": [*ON_TERMINAL, *PROGRAM], "stdout": PIPE}
+    with (
+        opened_terminal() as (keyboard, device),
+        running(cluster, "watch", key, "--", "sh", "-c", script, stdin=device, **options) as watcher,
+    ):
+        keyboard.write(b"first\nsecond\n")
+        assert select.select([watcher.stdout], [], [], WAIT_S)[0]
+        assert watcher.stdout.readline() == "first\n"
+        kv.put(key, "x")
+        assert watcher.stdout.readline() == "second\n"
+        keyboard.write(b"\x03")
+        assert watcher.wait(WAIT_S) == 130
 
 
 def test_a_command_runs_for_the_state_and_each_change_with_its_details(cluster, kv):
