@@ -293,7 +293,7 @@ class BlockingClient:
 
     def lease(self, ttl: float = 10.0) -> BlockingLease:
         """See `Client.lease`."""
-        return BlockingLease(self._thread, self._client.lease(ttl))
+        return BlockingLease(self._thread, self._client.lease(ttl), self)
 
     def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
         """See `Client.status`."""

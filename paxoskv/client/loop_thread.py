@@ -264,7 +264,7 @@ class LoopThread:
     def check_caller(self) -> None:
         """Raise if this thread cannot wait for the loop."""
         if os.getpid() != self.process:
-            raise ClientClosed("this scan, watch, lock or election began before the process was forked")
+            raise ClientClosed("this scan, watch, lease, lock or election began before the process was forked")
         if sys.is_finalizing():
             raise ClientClosed("the interpreter is exiting and the client's thread has stopped")
         if threading.get_native_id() == self._thread_id:

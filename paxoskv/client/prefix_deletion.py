@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.bulk import CALLS_MAX
 from paxoskv.client.results import Found
-from paxoskv.core.errors import BadRequest, ConditionFailed, OutcomeUnknown, PaxosKVError, Unavailable
+from paxoskv.core.errors import BadRequest, ConditionFailed, OutcomeUnknown, PartlyDeleted, PaxosKVError, Unavailable
 from paxoskv.core.operations import CONDITION_MAX
 
 
@@ -18,14 +18,6 @@ class Store(Protocol):
     def scan(self, prefix: bytes, *, keys_only: bool, timeout: float | None) -> AsyncGenerator[Found[Any], None]: ...
 
     async def delete(self, key: bytes, *, if_version: int | None = None, timeout: float | None = None) -> bool: ...
-
-
-class PartlyDeleted(OutcomeUnknown):
-    """A prefix was deleted in part. `deleted` counts the keys that are known to be deleted."""
-
-    def __init__(self, message: str, deleted: int = 0) -> None:
-        super().__init__(message)
-        self.deleted = deleted
 
 
 class PrefixDeletion:

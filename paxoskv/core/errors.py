@@ -133,6 +133,16 @@ class ValueUnavailable(OutcomeUnknown):
     code, status = "value-unavailable", 33
 
 
+class PartlyDeleted(OutcomeUnknown):
+    """`delete_prefix` stopped at a failure. `deleted` counts the keys that are known to be deleted."""
+
+    code, status = "partly-deleted", 0
+
+    def __init__(self, message: str, deleted: int = 0) -> None:
+        super().__init__(message)
+        self.deleted = deleted
+
+
 class LockTimeout(PaxosKVError, TimeoutError):
     """A lock, semaphore or election was still taken, or had no quorum, when the timeout ended."""
 

@@ -1,5 +1,7 @@
 """Leases and `delete_prefix` on real clusters. The faults are in tests/sim/system/test_leases.py, in virtual time."""
 
+import gc
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -63,6 +65,43 @@ def test_closing_a_blocking_client_ends_the_wait_and_leaves_the_keys(cluster, kv
             own.close()
         assert isinstance(waiter.exception(), paxoskv.ClientClosed)
     assert (lease.holds("left"), kv.get("left").value) == (False, b"mine")
+
+
+@one_mode
+def test_a_blocking_lease_keeps_its_client_from_being_collected(cluster, kv):
+    lease = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S).lease(60)
+    gc.collect()
+    lease.put("collected", "mine")
+    assert (lease.holds("collected"), lease.close()) == (True, True)
+    lease._client.close()
+
+
+BLOCKING_SERVICE = """
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+with paxoskv.sync.connect(endpoints) as kv, kv.lease(60) as lease:
+    print(lease.put("terminated", "v"), flush=True)
+    while True:
+        lease.wait_lost(1)
+"""
+ASYNCIO_SERVICE = """
+async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+    async with paxoskv.connect(endpoints) as kv, kv.lease(60) as lease:
+        print(await lease.put("terminated", "v"), flush=True)
+        await lease.wait_lost()
+asyncio.run(main())
+"""
+
+
+@one_mode
+@pytest.mark.extended
+@pytest.mark.parametrize("service", [BLOCKING_SERVICE, ASYNCIO_SERVICE], ids=["blocking", "asyncio"])
+def test_with_a_handler_sigterm_deletes_the_keys(cluster, kv, service):
+    script = f"import asyncio, signal, sys, paxoskv.sync\nendpoints = {cluster.endpoints!r}\n{service}"
+    with subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE) as process:
+        version = process.stdout.readline()
+        process.send_signal(signal.SIGTERM)
+    assert (int(version) > 0, kv.get("terminated").value) == (True, None)
 
 
 @one_mode

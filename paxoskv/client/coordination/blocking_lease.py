@@ -14,10 +14,12 @@ from paxoskv.core.errors import ClientClosed, PaxosKVError
 class BlockingLease:
     """See `paxoskv.Lease`. Threads may share it. A forked child neither renews nor deletes its keys."""
 
-    def __init__(self, thread: LoopThread, lease: Lease) -> None:
+    def __init__(self, thread: LoopThread, lease: Lease, client: object) -> None:
         self.ttl = lease.ttl
         self._thread = thread
         self._lease = lease
+        self._client = client
+        """The blocking client, which would close if it were collected."""
 
     @property
     def lost(self) -> dict[bytes, LeaseLoss]:

@@ -59,13 +59,14 @@ class Lease:
         """Set the key, whatever it holds now, and keep it from then on. Returns its version, which renewals raise.
 
         Calls on one key take effect in order. With `timeout=math.inf`, this waits through an outage. A put that fails
-        or is cancelled does not add the key to the lease. A key that the lease already has stays, with either value.
+        or is cancelled does not add the key to the lease, or take back one that was given up: if its write was already
+        sent, the key is deleted afterwards. A key that the lease still keeps stays, with either value.
         """
         name, data, seconds = bytes_of(key, "key"), bytes_of(value, "value"), self._seconds_of(timeout)
         self._check_open()
         if (each := self._keys.get(name)) is None:
             each = self._keys[name] = LeaseKey(self._store, name, self._on_loss, self._on_idle)
-            self._update_sentinel()
+        self._start_sentinel()
         try:
             return await each.put(data, seconds)
         finally:
@@ -101,21 +102,21 @@ class Lease:
             self._check_open()
         self._waiters += 1
         try:
-            self._update_sentinel()
             async with asyncio.timeout(None if timeout == math.inf else timeout):
                 while self._removals is None and not self._unreported:
                     self._check_open()
+                    self._start_sentinel()
                     self._changed.clear()
                     await self._changed.wait()
         except TimeoutError:
             return None
         finally:
             self._waiters -= 1
-            self._update_sentinel()
+            self._stop_idle_sentinel()
         return self._unreported.pop(next(iter(self._unreported))) if self._unreported else None
 
     async def close(self, *, timeout: float | None = None) -> bool:
-        """Stop renewing, and delete the keys that still hold the lease's values. Returns whether none is left.
+        """Stop renewing, and delete the keys that still hold the lease's values. Returns whether all are known gone.
 
         This waits for `timeout` or the TTL, whichever is shorter, and raises nothing in an outage. After that, or after
         a cancellation, the client goes on deleting the keys until they have expired. In a forked child it does nothing.
@@ -126,6 +127,8 @@ class Lease:
         removals = self._begin_close()
         if pending := [removal for removal in removals if not removal.done()]:
             await asyncio.wait(pending, timeout=seconds)
+        if self._store.may_have_strays:
+            return False
         return all([removal.done() and not isinstance(removal.result(), PaxosKVError) for removal in removals])
 
     def _begin_close(self) -> "list[asyncio.Future[int | PaxosKVError]]":
@@ -172,18 +175,21 @@ class Lease:
     def _on_idle(self, each: LeaseKey) -> None:
         if each.is_unused and self._keys.get(each.key) is each:
             del self._keys[each.key]
-            self._update_sentinel()
+            self._stop_idle_sentinel()
 
-    def _update_sentinel(self) -> None:
-        if self._sentinel is None and (self._keys or self._waiters) and not self._store.background.is_closing:
+    def _start_sentinel(self) -> None:
+        if self._sentinel is None:
             self._sentinel = self._store.background.start(asyncio.Event().wait())
             self._sentinel.add_done_callback(self._on_sentinel_done)
-        elif self._sentinel is not None and not (self._keys or self._waiters):
+
+    def _stop_idle_sentinel(self) -> None:
+        if self._sentinel is not None and not (self._keys or self._waiters):
             self._sentinel.cancel()
             self._sentinel = None
 
     def _on_sentinel_done(self, sentinel: "asyncio.Task[object]") -> None:
         if sentinel is self._sentinel:
+            self._sentinel = None
             self._changed.set()
             for each in self._keys.values():
                 each.on_client_closing()

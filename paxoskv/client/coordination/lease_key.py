@@ -8,21 +8,22 @@ Values are stored as given, and another writer may store the same bytes. So the 
 (E3) A key that is absent before it could have expired was deleted on purpose, and is not written again.
 (E4) A key counts as held for 90% of the TTL from the moment that its last successful write was sent.
 
-A caller only queues a request and waits for it, so cancelling the caller never interrupts a write.
+A caller only queues a request and waits for it, so neither its cancellation nor its timeout interrupts a write. The
+lease would not learn the new version. A put whose caller has left starts no further write.
 """
 
 import asyncio
 import math
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.client.coordination.lease_loss import Cause, LeaseLoss
+from paxoskv.client.coordination.lease_request import Request
 from paxoskv.client.coordination.lease_store import LeaseStore
 from paxoskv.client.coordination.store import is_transient
 from paxoskv.client.routing import CLOSED
-from paxoskv.core.errors import ClientClosed, ConditionFailed, OutcomeUnknown, PaxosKVError, Unavailable
+from paxoskv.core.errors import ClientClosed, ConditionFailed, OutcomeUnknown, PaxosKVError
 from paxoskv.wire.net.machine import current_machine
 
 # Fractions of the TTL. The part that the lease does not use allows for clock differences between nodes.
@@ -30,27 +31,6 @@ _RENEW_AFTER: Final = 1 / 3
 _USABLE: Final = 0.9
 _RETRY_S: Final = 0.05
 _DOUBTS_MAX: Final = 8
-
-
-@dataclass(slots=True, eq=False)
-class _Request:
-    """A put, or with the value None a delete."""
-
-    value: bytes | None
-    deadline: float
-    outcome: "asyncio.Future[int | PaxosKVError]"
-    """A put's version, 1 or 0 for whether a delete found the lease's value, or the error."""
-    version: int | None = None
-    """The version that a put is to replace, once a conflict has shown it."""
-    error: PaxosKVError | None = None
-    """The first unknown outcome, or else the latest failure."""
-    is_sending: bool = False
-    needs_new_task: bool = False
-    """Set for a delete that follows the task's cancellation, as when an application cancels all tasks to exit."""
-
-    def record_failure(self, error: PaxosKVError) -> None:
-        if self.error is None or self.error.definite:
-            self.error = error
 
 
 class LeaseKey:
@@ -65,7 +45,7 @@ class LeaseKey:
         self._on_loss = on_loss
         self._on_idle = on_idle
         self._machine = current_machine()
-        self._requests: deque[_Request] = deque()
+        self._requests: deque[Request] = deque()
         self._wakeup: asyncio.Future[None] | None = None
         self._putters = 0
         """The callers that are inside `put`."""
@@ -87,6 +67,9 @@ class LeaseKey:
         self._error: PaxosKVError | None = None
         """The latest failure since the last successful write."""
         self._loss: LeaseLoss | None = None
+        """A loss that the next successful write ends."""
+        self._final_loss: LeaseLoss | None = None
+        """A loss that lasts until a `put` has returned."""
 
     # State. Any thread may read it.
 
@@ -103,10 +86,11 @@ class LeaseKey:
     @property
     def loss(self) -> LeaseLoss | None:
         """Why the key is not held. This reads the clock, so it is right at once after a long pause (E4)."""
-        if (loss := self._loss) is not None and loss.is_final:
+        if (loss := self._final_loss) is not None:
             return loss
         if self._store.background.is_closing:
             return LeaseLoss(self.key, "refused", ClientClosed(CLOSED))
+        loss = self._loss
         return loss if loss is not None or self._is_valid() else self._explain_lapse()
 
     def _is_valid(self) -> bool:
@@ -121,57 +105,59 @@ class LeaseKey:
     async def put(self, value: bytes, timeout: float) -> int:
         """See `Lease.put`."""
         request = self._enqueue(value, timeout)
+        timer = None if timeout == math.inf else asyncio.get_running_loop().call_later(timeout, request.time_out)
         self._putters += 1
         try:
-            await asyncio.wait([request.outcome], timeout=None if timeout == math.inf else timeout)
-            if request.is_sending:  # Its call ends at the same deadline, and knows more.
-                request.deadline = 0.0
-                await asyncio.wait([request.outcome])
-            if not request.outcome.done():
-                raise request.error or Unavailable(
-                    f"not sent within {timeout:g} s: the lease's earlier calls are stuck"
-                )
-            if isinstance(outcome := request.outcome.result(), PaxosKVError):
+            # Cancelling the caller cancels this future at once, so the task cannot send a write in between.
+            if isinstance(outcome := await request.outcome, PaxosKVError):
                 raise outcome
             if self._value is not None and not self._is_removing():
-                self._is_wanted = True
+                self._is_wanted, self._final_loss = True, None
             return outcome
         finally:
             self._putters -= 1
-            if request in self._requests:
-                self._requests.remove(request)
-            if not self._is_wanted and not self._putters:
-                self.remove()  # The write may have succeeded, but no caller knows of the key.
+            if timer is not None:
+                timer.cancel()
+            if not self._putters and not self._is_kept():
+                self._enqueue_delete()  # The write may succeed, but no caller knows of it.
 
     def remove(self) -> "asyncio.Future[int | PaxosKVError]":
         """Stop renewing the key and delete it, after the puts that are already queued."""
         self._is_wanted = False
-        if self._requests and self._requests[-1].value is None:
-            return self._requests[-1].outcome
-        return self._enqueue(None, self._store.ttl).outcome  # After that long, the key has expired.
+        return self._enqueue_delete()
 
     def refuse_puts(self, error: PaxosKVError) -> None:
         """Fail the puts that are not in flight, and allow the one in flight no further attempt."""
-        for request in [each for each in self._requests if each.value is not None]:
-            request.deadline = 0.0
-            if not request.is_sending:
+        for request in self._requests:
+            if request.value is not None:
+                request.deadline = 0.0
                 request.record_failure(error)
-                self._finish(request, request.error or error)
+                if not request.is_sending:
+                    request.fail()
 
     def on_client_closing(self) -> None:
         """Stop at once, unless the key is to be deleted."""
         if self.task is not None and not self._is_removing():
             self.task.cancel()
 
-    def _is_removing(self) -> bool:
-        return any([request.value is None for request in self._requests])
+    def _is_kept(self) -> bool:
+        return self._is_wanted and self._final_loss is None
 
-    def _enqueue(self, value: bytes | None, timeout: float) -> _Request:
-        request = _Request(value, self._machine.monotonic() + timeout, asyncio.get_running_loop().create_future())
+    def _is_removing(self) -> bool:
+        return any([request.value is None and not request.outcome.done() for request in self._requests])
+
+    def _enqueue_delete(self) -> "asyncio.Future[int | PaxosKVError]":
+        if self._requests and (last := self._requests[-1]).value is None and not last.outcome.done():
+            return last.outcome
+        return self._enqueue(None, self._store.ttl).outcome  # After that long, the key has expired.
+
+    def _enqueue(self, value: bytes | None, timeout: float) -> Request:
+        request = Request(value, self._machine.monotonic() + timeout, asyncio.get_running_loop().create_future())
         if self.task is None and self._store.background.is_closing:
-            request.outcome.set_result(ClientClosed(CLOSED))
+            request.finish(ClientClosed(CLOSED))
             return request
         self._requests.append(request)
+        request.outcome.add_done_callback(lambda _: self._requests.remove(request))
         if self.task is None:
             self._start()
         elif value is None and self.task.cancelling():
@@ -179,11 +165,8 @@ class LeaseKey:
         self._wake()
         return request
 
-    def _finish(self, request: _Request, outcome: int | PaxosKVError) -> None:
-        if request in self._requests:
-            self._requests.remove(request)
-        if not request.outcome.done():
-            request.outcome.set_result(outcome)
+    def _next_request(self) -> Request | None:
+        return next((request for request in self._requests if not request.outcome.done()), None)
 
     # The task.
 
@@ -194,16 +177,16 @@ class LeaseKey:
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         self.task = None
         if task.cancelled() or task.exception() is not None:
-            for request in list(self._requests):
-                if request.needs_new_task and not self._store.background.is_closing:
+            is_closing = self._store.background.is_closing
+            for request in self._requests:
+                if request.needs_new_task and not is_closing:
                     request.needs_new_task = False
-                    continue
-                if request.is_sending:
-                    request.is_sending = False
-                    request.record_failure(OutcomeUnknown("the client was closed; the write may still take effect"))
-                is_in_doubt = request.error is not None and not request.error.definite
-                self._finish(request, request.error if request.error and is_in_doubt else ClientClosed(CLOSED))
-        if self._requests:  # Deletes, or requests that came after the task's last step.
+                else:
+                    request.record_failure(ClientClosed(CLOSED if is_closing else "the lease's task was cancelled"))
+                    self._fail(request)
+            if self._value is not None and not is_closing:
+                self._stop_renewing("stopped")
+        if self._next_request():  # Deletes, or requests that came after the task's last step.
             self._start()
         else:
             self._cancel_lapse()
@@ -213,15 +196,15 @@ class LeaseKey:
 
     async def _run(self) -> None:
         backoff_s = _RETRY_S
-        while self._requests or (self._value is not None and not self._store.background.is_closing):
-            if not self._requests and (delay_s := self._due_at - self._machine.monotonic()) > 0:
+        while self._next_request() or (self._value is not None and not self._store.background.is_closing):
+            if not self._next_request() and (delay_s := self._due_at - self._machine.monotonic()) > 0:
                 await self._sleep(delay_s)
                 continue
             try:
                 await self._step()
             except PaxosKVError as error:
                 self._error = error.with_traceback(None)
-                if self._loss is not None and not self._loss.is_final:
+                if self._loss is not None:
                     self._report(self._explain_lapse())
                 await self._sleep(backoff_s * self._machine.rng.uniform(0.5, 1.0))
                 backoff_s = min(2 * backoff_s, _RENEW_AFTER * self._store.ttl, 1.0 if is_transient(error) else 5.0)
@@ -230,8 +213,8 @@ class LeaseKey:
 
     async def _step(self) -> None:
         async with self._store.window(self.key):
-            if self._requests:
-                await self._serve(self._requests[0])
+            if request := self._next_request():
+                await self._serve(request)
             elif self._value is None:
                 return
             elif self._unclaimed:
@@ -255,59 +238,63 @@ class LeaseKey:
 
     # Serving the application.
 
-    async def _serve(self, request: _Request) -> None:
+    async def _serve(self, request: Request) -> None:
         """Make one attempt. Raises PaxosKVError if there is to be another after a pause."""
         timeout = min(request.deadline - self._machine.monotonic(), self._store.call_s)
-        if request.value is None and not self._version:
-            self._forget(None)
-            self._finish(request, self._explain_leftover())
-            return
         try:
-            if timeout <= 0:
-                raise request.error or Unavailable("not sent in time: the lease's earlier calls are stuck")
-            request.is_sending = True
             if request.value is None:
-                outcome = await self._delete(request, timeout)
+                await self._delete(request, timeout)
+            elif timeout <= 0:
+                request.fail()
             else:
-                condition = self._version if request.version is None else request.version
-                outcome = await self._write(request.value, condition, timeout, is_renewal=False)
+                await self._put(request, request.value, timeout)
+        except PaxosKVError as error:
+            request.is_sending = request.is_reading = False
+            request.record_failure(error)
+            if is_transient(error) and self._machine.monotonic() < request.deadline and not request.outcome.done():
+                raise
+            self._fail(request)
+
+    def _fail(self, request: Request) -> None:
+        if request.value is None and not request.outcome.done():
+            self._store.may_have_strays = True
+            self._forget(None)
+        request.fail()
+
+    async def _put(self, request: Request, value: bytes, timeout: float) -> None:
+        if request.version is None and not self._version:
+            # Unlike a write, a read can end with the caller's timeout. So in an outage, the put fails definitely.
+            request.is_reading = True
+            _, request.version = await self._store.client.get(self.key, timeout=timeout)
+            request.is_reading = False
+            if request.outcome.done() or self._machine.monotonic() >= request.deadline:
+                return
+        condition = self._version if request.version is None else request.version
+        request.is_sending = True
+        try:
+            request.finish(await self._write(value, condition, self._store.call_s, is_renewal=False))
         except ConditionFailed as conflict:
             request.is_sending, request.version = False, conflict.version
-            if self._value is not None:
-                self._due_at = 0.0  # If the put is withdrawn, a renewal has to find out what happened.
-            if self._machine.monotonic() >= request.deadline:
-                self._finish(request, conflict if request.error is None or request.error.definite else request.error)
-        except PaxosKVError as error:
-            request.is_sending = False
-            request.record_failure(error)
-            if is_transient(error) and self._machine.monotonic() < request.deadline:
-                raise
-            if request.value is None:
-                self._forget(None)
-            self._finish(request, request.error or error)
-        else:
-            request.is_sending = False
-            self._finish(request, outcome)
+            self._due_at = 0.0  # If the put is withdrawn, a renewal has to find out what happened.
 
-    async def _delete(self, request: _Request, timeout: float) -> int | PaxosKVError:
-        self._value = None
-        try:
-            await self._store.client.delete(self.key, if_version=self._version, timeout=timeout)
-        except ConditionFailed as conflict:
-            self._forget(None)
-            if conflict.value is None:
-                return int(request.error is not None and not request.error.definite)
-            if not any([value == conflict.value for value, _ in self._doubts]):
-                return 0
-            return self._explain_leftover()
+    async def _delete(self, request: Request, timeout: float) -> None:
+        self._value, is_deleted, is_in_doubt = None, False, bool(self._doubts or self._unclaimed)
+        if self._version:
+            if timeout <= 0:
+                raise request.explain_failure()
+            request.is_sending = True
+            try:
+                await self._store.client.delete(self.key, if_version=self._version, timeout=timeout)
+                is_deleted, is_in_doubt = True, False
+            except ConditionFailed as conflict:
+                is_deleted = conflict.value is None and request.error is not None and not request.error.definite
+                is_in_doubt = any([value == conflict.value for value, _ in self._doubts])
         self._forget(None)
-        return 1
-
-    def _explain_leftover(self) -> int | PaxosKVError:
-        """Return the outcome of a delete that has no version to name."""
-        if self._doubts or self._unclaimed:
-            return OutcomeUnknown("an earlier write has an unknown outcome; if it took effect, the key will expire")
-        return 0
+        if is_in_doubt:
+            self._store.may_have_strays = True
+            request.finish(OutcomeUnknown("an earlier write has an unknown outcome; if it took effect, it will expire"))
+        else:
+            request.finish(int(is_deleted))
 
     # Keeping the key.
 
@@ -319,10 +306,9 @@ class LeaseKey:
                 version = await store.client.expire(self.key, store.ttl, if_version=condition, timeout=timeout)
             else:
                 version = await store.client.put(self.key, value, ttl=store.ttl, if_version=condition, timeout=timeout)
-        except PaxosKVError as error:
-            # Of the writes that name one version, at most one takes effect. A key can be absent many times.
-            if not error.definite and not (condition and (value, condition) in self._doubts):
-                self._doubts.append((value, condition))
+        except (PaxosKVError, asyncio.CancelledError) as error:
+            if not (isinstance(error, PaxosKVError) and error.definite):
+                self._record_doubt(value, condition)
             raise
         if self._lapse is not None and not self._is_valid():
             self._on_lapse()  # After a pause, a reply can overtake the timer.
@@ -337,11 +323,18 @@ class LeaseKey:
         sent_at_ms = sent_at_ms or store.estimate_time_ms() - 1000 * (self._machine.monotonic() - sent_at)
         self._valid_until_ms = sent_at_ms + 1000 * _USABLE * store.ttl
         self._cancel_lapse()
-        if self._is_valid() or self._loss is None or self._loss.is_final:
+        if self._is_valid() or self._loss is None:
             self._loss = self._error = None
             left_s = self._valid_until - self._machine.monotonic()
             self._lapse = asyncio.get_running_loop().call_later(max(left_s, 0.0), self._on_lapse)
         return version
+
+    def _record_doubt(self, value: bytes, condition: int) -> None:
+        # Of the writes that name one version, at most one takes effect. A key can be absent many times.
+        if not (condition and (value, condition) in self._doubts):
+            self._doubts.append((value, condition))
+        if not condition or condition != self._version:
+            self._store.may_have_strays = True  # Deleting the lease's own version does not rule this write out.
 
     async def _renew(self, value: bytes) -> None:
         """Extend the key's TTL, or write the key again if it has expired."""
@@ -391,14 +384,18 @@ class LeaseKey:
 
     def _forget(self, cause: Cause | None) -> None:
         """Stop keeping the key, because of another writer or a delete."""
-        self._value, self._version, self._valid_until = None, 0, 0.0
-        self._cancel_lapse()
-        if cause is None:
-            self._loss = None
-        else:
+        self._version = 0
+        if cause is not None:
             self._doubts.clear()
             self._unclaimed = 0
-            self._report(LeaseLoss(self.key, cause))
+        self._stop_renewing(cause)
+
+    def _stop_renewing(self, cause: Cause | None) -> None:
+        self._value, self._valid_until, self._loss = None, 0.0, None
+        self._cancel_lapse()
+        if cause is not None and self._is_kept():
+            self._final_loss = LeaseLoss(self.key, cause)
+            self._on_loss(self._final_loss)
 
     def _on_lapse(self) -> None:
         self._valid_until = 0.0
@@ -412,5 +409,5 @@ class LeaseKey:
 
     def _report(self, loss: LeaseLoss) -> None:
         earlier, self._loss = self._loss, loss
-        if self._is_wanted and (earlier is None or earlier.cause != loss.cause):
+        if self._is_kept() and (earlier is None or earlier.cause != loss.cause):
             self._on_loss(loss)

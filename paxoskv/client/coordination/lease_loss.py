@@ -4,10 +4,11 @@ from typing import Final, Literal, NamedTuple
 
 from paxoskv.core.errors import PaxosKVError
 
-Cause = Literal["overwritten", "deleted", "outage", "refused"]
+Cause = Literal["overwritten", "deleted", "stopped", "outage", "refused"]
 _EXPLANATIONS: Final = {
     "overwritten": "another writer has changed it",
     "deleted": "another writer has deleted it",
+    "stopped": "the task that renews it was cancelled",
     "outage": "it could not be renewed in time",
     "refused": "its renewal was refused",
 }
@@ -22,8 +23,8 @@ class LeaseLoss(NamedTuple):
 
     @property
     def is_final(self) -> bool:
-        """Whether the lease has given the key up to another writer. Otherwise it keeps trying to write it again."""
-        return self.cause in ("overwritten", "deleted")
+        """Whether the lease has given the key up until the next `put`. Otherwise it keeps trying to write it again."""
+        return self.cause in ("overwritten", "deleted", "stopped")
 
     def __str__(self) -> str:
         detail = "" if self.error is None else f": {self.error}"

@@ -4,6 +4,7 @@ import asyncio
 from collections import defaultdict
 from typing import Final
 
+from paxoskv.client.connection import Connection
 from paxoskv.client.coordination.store import Owner
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.errors import Unavailable
@@ -22,14 +23,31 @@ class LeaseStore:
         self.background = client._background
         self.default_timeout = client._timeout
         self._router = client._router
-        is_resent = self._router.key_window is not None
-        self.call_s = max(3 * ttl, _RESENT_CALL_S_MIN) if is_resent else _SINGLE_CALL_S
-        """The timeout of a call. A write that the client resends can learn its outcome after an outage."""
-        self.renewal_s = self.call_s if is_resent else min(ttl / 3, self.call_s)
-        """The timeout while a key is held. Without resends, it leaves time to try another node."""
+        self.may_have_strays = False
+        """Whether a write or a failed delete may have left a key that the lease can no longer delete."""
+        self._were_ids_taken = True
         self._windows: dict[ReplicaSet | None, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(CALLS_PER_SHARD_MAX)
         )
+
+    @property
+    def call_s(self) -> float:
+        """The timeout of a call. A write that the client resends can learn its outcome after an outage."""
+        return max(3 * self.ttl, _RESENT_CALL_S_MIN) if self._is_resent() else _SINGLE_CALL_S
+
+    @property
+    def renewal_s(self) -> float:
+        """The timeout while a key is held. Without resends, it leaves time to try another node."""
+        return self.call_s if self._is_resent() else min(self.ttl / 3, _SINGLE_CALL_S)
+
+    def _is_resent(self) -> bool:
+        """Whether a write would have an operation id. Without a connection, the nodes are taken to be as last seen."""
+        if connections := self._connections():
+            self._were_ids_taken = all([connection.takes_ids for connection in connections])
+        return self._router.key_window is not None and self._were_ids_taken
+
+    def _connections(self) -> list[Connection]:
+        return [link.connection for link in self._router.links if link.connection is not None]
 
     def check_loop(self) -> None:
         """Raise if the client belongs to another process or event loop."""
@@ -41,8 +59,7 @@ class LeaseStore:
 
     def estimate_time_ms(self) -> float:
         """Return the cluster time according to the latest report from a node, or 0 without a connection."""
-        connections = [link.connection for link in self._router.links if link.connection is not None]
-        if not connections:
+        if not (connections := self._connections()):
             return 0.0
         latest = max(connections, key=lambda connection: connection.clock_read_at)
         return latest.clock_offset_ms + 1000 * asyncio.get_running_loop().time()

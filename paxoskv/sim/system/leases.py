@@ -13,9 +13,8 @@ from typing import Final, cast
 
 from paxoskv.client.client import Client
 from paxoskv.client.coordination.lease import Lease
-from paxoskv.client.prefix_deletion import PartlyDeleted
 from paxoskv.client.results import Entry
-from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.errors import PartlyDeleted, PaxosKVError
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.world import World, new_client
 
@@ -52,6 +51,7 @@ class Leases:
         self._endpoints = endpoints
         self._stories: dict[bytes, _Story] = {}
         self._holder: ProcessLoop | None = None
+        self._lease: Lease | None = None
         self._may_exit = False
         self._is_clean: bool | None = None
         """What closing the last lease has returned."""
@@ -65,7 +65,7 @@ class Leases:
         # Without resends, unknown outcomes are common.
         kv = new_client(self._endpoints, retry_writes=rng.random() < 0.5)
         while self._is_clean is None:
-            lease = kv.lease(rng.choice(_TTLS_S))
+            lease = self._lease = kv.lease(rng.choice(_TTLS_S))
             listener = asyncio.create_task(self._listen(lease))
             while not world.is_calm and rng.random() < 0.95:
                 await self._cancel_some(rng, self._act(lease, rng))
@@ -189,11 +189,12 @@ class Leases:
         is_running = is_reachable and self._holder is not None and self._holder.is_alive
         if is_running and world.trusts_clocks:
             await self._settle(repeat, _SETTLE_S, "with the lease open")
-        kept, self._may_exit = [story for story in self._kept() if not story.attack], True
+        self._may_exit = True
         if is_running and not await world.wait_until(lambda: self._is_clean is not None, _SETTLE_S):
             world.fail("lease", "closing the lease does not return")
         if self._is_clean:
-            await self._settle(repeat, 1, "after a clean exit", kept)
+            own = [story for story in self._stories.values() if story.lease is self._lease and not story.attack]
+            await self._settle(repeat, 1, "after a clean exit", own)
         for story in self._kept():
             story.is_kept = False
         taken = [story for story in self._stories.values() if story.rival_entry]

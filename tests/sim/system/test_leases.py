@@ -1,12 +1,17 @@
 """Leases and `delete_prefix` through outages, competing writers and cancellation, in virtual time."""
 
 import asyncio
+import contextlib
 import itertools
 import math
+import re
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import paxoskv
+from paxoskv.client.connection import features
 from paxoskv.client.coordination.lease_store import CALLS_PER_SHARD_MAX
 from sim.system.scripted import run
 
@@ -212,6 +217,104 @@ def test_a_failed_put_adds_no_key_and_an_unlimited_one_outlasts_an_outage():
     run(script)
 
 
+@both_modes
+@pytest.mark.parametrize("updates", [1, 12])
+def test_updates_that_time_out_do_not_lose_the_key(mode, updates):
+    async def script(stage, kv):
+        lease = kv.lease(60)
+        await lease.put("k", "old")
+        with stage.cut_off(requests=False):
+            for number in range(updates):
+                with pytest.raises(paxoskv.Unavailable if number else paxoskv.OutcomeUnknown):
+                    await lease.put("k", str(number), timeout=0.5)
+        assert await lease.wait_lost(25) is None
+        assert (lease.holds("k"), await stage.read("k")) == (True, b"0")
+        assert (await lease.close(), await stage.read("k")) == (True, None)
+
+    run(script, mode)
+
+
+@contextlib.contextmanager
+def replies_cut_at_the_next_put(stage, kv):
+    with contextlib.ExitStack() as faults:
+
+        def cut_and_put(*arguments, **options):
+            del kv.put
+            faults.enter_context(stage.cut_off(requests=False))
+            return kv.put(*arguments, **options)
+
+        kv.put = cut_and_put
+        yield
+
+
+@with_and_without_resends
+@pytest.mark.parametrize("failure", ["first put", "takeover", "update and delete"])
+def test_close_says_whether_a_failed_call_has_left_a_key(retry_writes, failure):
+    async def script(stage, kv):
+        lease = kv.lease(60)
+        if failure != "first put":
+            await (kv if failure == "takeover" else lease).put("k", "old")
+        with replies_cut_at_the_next_put(stage, kv):
+            with pytest.raises(paxoskv.OutcomeUnknown):
+                await lease.put("k", "new")
+            await asyncio.sleep(1)
+        with contextlib.suppress(paxoskv.OutcomeUnknown):
+            await lease.delete("k")
+        await asyncio.sleep(1)
+        assert (await lease.close(), await stage.read("k")) == ((True, None) if retry_writes else (False, b"new"))
+
+    run(script, retry_writes=retry_writes)
+
+
+def test_close_does_not_rule_out_a_write_that_a_paused_node_still_holds():
+    async def script(stage, kv):
+        def pause_and_put(*arguments, **options):
+            del kv.put
+            stage.cluster.servers[0].process.loop.pause(8)
+            return kv.put(*arguments, **options)
+
+        lease, kv.put = kv.lease(30), pause_and_put
+        await lease.put("k", "v", timeout=7)
+        assert (await lease.close(), await kv.get("k")) == (False, (None, 0))
+
+    run(script, retry_writes=False, prefer=0)
+
+
+def test_a_renewal_leaves_a_paused_node_that_takes_no_operation_ids():
+    async def script(stage, kv):
+        async with kv.lease(TTL) as lease:
+            await lease.put("k", "mine")
+            await asyncio.sleep(TTL / 3 - 0.01)
+            stage.cluster.servers[0].process.loop.pause(3 * TTL)
+            assert await lease.wait_lost(2 * TTL) is None
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            "paxoskv.client.connection.features", SimpleNamespace(**vars(features) | {"RETRYABLE_WRITES": ""})
+        )
+        run(script, prefer=0)
+
+
+def test_the_announce_example_yields_to_a_newer_instance_and_returns_after_it():
+    guide, example = (Path(__file__).parents[3] / "docs/guides/coordinate.md").read_text(), {}
+    exec(next(each for each in re.findall(r"```python\n(.*?)```", guide, re.DOTALL) if "def announce" in each), example)
+
+    async def script(stage, kv):
+        old = asyncio.create_task(example["announce"](kv, "web", "old", TTL))
+        for _ in range(2):
+            await asyncio.sleep(TTL)
+            assert await stage.read("services/web") == b"old"
+            new = asyncio.create_task(example["announce"](kv, "web", "new", TTL))
+            for _ in range(3 * TTL):
+                await asyncio.sleep(1)
+                assert await stage.read("services/web") == b"new"
+            new.cancel()
+        old.cancel()
+        await asyncio.wait([old, new])
+
+    run(script)
+
+
 def test_an_exit_during_an_outage_is_bounded_and_the_client_finishes_it():
     async def script(stage, kv):
         lease = kv.lease(60)
@@ -301,6 +404,16 @@ async def take_over(kv, lease, steps):
     return was_cancelled, [None, b"theirs"] if was_cancelled else [b"new"]
 
 
+async def take_back(kv, lease, steps):
+    await lease.put("k", "old")
+    await kv.delete("k")
+    await lease.wait_lost()
+    was_cancelled, allowed = await put_new(kv, lease, steps)
+    await asyncio.sleep(0.05)
+    assert [loss.cause for loss in lease.lost.values()] == ["deleted"] * was_cancelled
+    return was_cancelled, allowed
+
+
 async def replace_value(kv, lease, steps):
     await lease.put("k", "old")
     return await cancel_after(steps, lease.put("k", "new")), [b"old", b"new"]
@@ -329,7 +442,7 @@ async def whole_block(kv, lease, steps):
     return await cancel_after(steps, block()), [None]
 
 
-@pytest.mark.parametrize("case", [put_new, take_over, replace_value, delete, close, wait_lost, whole_block])
+@pytest.mark.parametrize("case", [put_new, take_over, take_back, replace_value, delete, close, wait_lost, whole_block])
 def test_a_call_may_be_cancelled_at_every_await(case):
     async def script(stage, kv):
         asyncio.get_running_loop()._batch_s = 0.0004  # A round trip then takes a few iterations, not hundreds.
@@ -348,6 +461,48 @@ def test_a_call_may_be_cancelled_at_every_await(case):
         assert steps > 2
 
     run(script, nodes=1)
+
+
+def test_a_put_sends_no_write_once_it_is_cancelled():
+    async def script(stage, kv):
+        def cancel_on_reply(call):
+            async def wrapper(*arguments, **options):
+                try:
+                    return await call(*arguments, **options)
+                finally:
+                    putting.cancel()
+
+            return wrapper
+
+        async with kv.lease(TTL) as lease:
+            await lease.put("kept", "mine")
+            await kv.put_many({"kept": "theirs", "new": "theirs"})
+            kv.get, kv.put = cancel_on_reply(kv.get), cancel_on_reply(kv.put)
+            for key in ("kept", "new"):
+                await asyncio.wait([putting := asyncio.create_task(lease.put(key, "mine"))])
+                await asyncio.sleep(0.1)
+                assert (putting.cancelled(), await stage.read(key)) == (True, b"theirs")
+
+    run(script)
+
+
+def test_cancelling_the_tasks_of_a_lease_is_reported_and_a_put_starts_them_again():
+    async def script(stage, kv):
+        lease = kv.lease(TTL)
+        await lease.put("k", "mine")
+        for task in [*kv._background._tasks, *lease._tasks()]:
+            task.cancel()
+        loss = await lease.wait_lost(TTL)
+        assert (loss, lease.lost) == (paxoskv.LeaseLoss(b"k", "stopped"), {b"k": loss})
+        await lease.put("k", "again")
+        assert (await lease.wait_lost(2 * TTL), await stage.read("k")) == (None, b"again")
+        waiter = asyncio.create_task(lease.wait_lost(TTL))
+        await asyncio.sleep(0.1)
+        await kv.close()
+        with pytest.raises(paxoskv.ClientClosed):
+            await waiter
+
+    run(script)
 
 
 def test_a_cancelled_exit_deletes_the_keys_although_the_client_closes_at_once():
@@ -379,7 +534,7 @@ def test_delete_prefix_reports_its_count_when_a_shard_fails():
         while (await kv.get("p/0100")).value:
             pass
         with stage.killed(2):
-            with pytest.raises(paxoskv.OutcomeUnknown, match="stopped after deleting") as caught:
+            with pytest.raises(paxoskv.PartlyDeleted, match="stopped after deleting") as caught:
                 await deleting
             with pytest.raises(paxoskv.Unavailable):
                 await kv.delete_prefix("p/", timeout=1)

@@ -150,7 +150,7 @@ LEASE_CASES = [
         (
             "a lease keeps the key of a cancelled put",
             "put",
-            ("if not self._is_wanted and not self._putters:", "if False:"),
+            ("if not self._putters and not self._is_kept():", "if False:"),
             lambda scenario: scenario.cancel == 0.3,
         ),
     )
