@@ -131,6 +131,8 @@ class _Group(click.Group):
             if as_json:
                 _print_error("bad-usage", error.format_message())
             raise
+        except Interrupted as interrupt:
+            _fail(INTERRUPTED, "interrupted", str(interrupt), as_json, definite=True)
         except KeyboardInterrupt:
             if ctx.invoked_subcommand in _OFFLINE:
                 _fail(INTERRUPTED, "interrupted", "the command did not finish", as_json, definite=True)
@@ -200,6 +202,10 @@ def make_console(*, stderr: bool = False) -> "Console":
             raise
 
     return PipeAwareConsole(stderr=stderr)
+
+
+class Interrupted(KeyboardInterrupt):
+    """An interrupt whose outcome the command knows. The message states it."""
 
 
 class Number(click.FloatRange):

@@ -12,12 +12,12 @@ from typing import Any, Final
 import click
 
 import paxoskv
-from paxoskv.cli import Number
+from paxoskv.cli import Interrupted, Number
 from paxoskv.cli.data import DURATION, connection_options
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.job import CannotRun, Job, exit_code_of, handle_signals
 from paxoskv.cli.keeper import ENDING_SIGNALS, USER_SIGNALS
-from paxoskv.cli.streams import say
+from paxoskv.cli.streams import say, warn
 from paxoskv.client.coordination.lock import LIMIT_MAX
 from paxoskv.core.errors import BadRequest, LockLost, PaxosKVError, Unavailable
 
@@ -28,6 +28,14 @@ _CONNECT_S_MIN: Final = 1.0
 _NOTICE_AFTER_S: Final = 1.0
 _EXTEND_S_MIN: Final = 0.005
 _CAUSE_S: Final = 0.05
+
+
+class _Wait(Number):
+    """A number of seconds from 0 up, or a duration with a unit."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        has_unit = isinstance(value, str) and value.rstrip().endswith(("s", "m", "h", "d"))
+        return DURATION.convert(value, param, ctx) if has_unit else super().convert(value, param, ctx)
 
 
 @click.command(short_help="Run a command while holding a lock.")
@@ -43,8 +51,8 @@ _CAUSE_S: Final = 0.05
 )
 @click.option(
     "--wait",
-    type=Number(min=0),
-    metavar="SECONDS",
+    type=_Wait(min=0),
+    metavar="TIME",
     help="Give up after this long, including the time to connect. 0 connects and tries once.  [default: no limit]",
 )
 @click.option(
@@ -53,11 +61,13 @@ _CAUSE_S: Final = 0.05
     default=1,
     show_default=True,
     metavar="N",
-    help="Let up to N commands hold the lock at once. All must give the same N.",
+    help="Let up to N commands hold the lock at once. The highest N in use counts.",
 )
 @connection_options
 def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, limit: int, **options: Any) -> None:
     """Wait for the lock NAME, run COMMAND, release the lock, and exit with the command's code.
+
+    Put -- before COMMAND, so that its options are not taken for those of paxoskv.
 
     The command finds its fencing token in PAXOSKV_LOCK_TOKEN, and its slot, from 0 to N-1, in PAXOSKV_LOCK_SLOT.
 
@@ -80,8 +90,13 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
     """
     if wait:  # A single try has no time limit of its own, so --timeout applies in full.
         options["timeout"] = min(options["timeout"], max(wait, _CONNECT_S_MIN))
+    job = Job(command)
     try:
-        code = run_until_sigterm(_lock_and_run(os.fsencode(name), Job(command), ttl, wait, limit, options))
+        code = run_until_sigterm(_lock_and_run(os.fsencode(name), job, ttl, wait, limit, options))
+    except KeyboardInterrupt:
+        if job.has_started:
+            raise
+        raise Interrupted("the command was not run") from None
     except CannotRun as error:
         code = error.report()
     raise SystemExit(code)
@@ -110,6 +125,9 @@ async def _lock_and_run(
             if not job.has_started and (not error.definite or type(error) is BadRequest):
                 raise Unavailable(f"the command was not run: {error}") from error
             raise
+        finally:
+            if held._claim is not None and held._claim.is_left_behind and held.loss is None:
+                warn(f"{held._shown} could not be released, and may stay taken for up to {ttl:g} s")
 
 
 async def _run(job: Job, held: paxoskv.Lock, ttl: float) -> int:

@@ -397,9 +397,10 @@ def test_a_taken_lock_gives_code_3_and_an_interrupted_wait_130(cluster, kv, name
         code, output, errors = finish(cluster, name, "--wait", "0", "--json", "--", "echo", "ran")
         assert (code, json.loads(output)["error"]) == (3, "lock-timeout")
         assert errors.startswith("lock-timeout: ")
-        with running(cluster, "lock", name, "--", "echo", "ran", stdout=PIPE, stderr=device) as waiter:
+        with running(cluster, "lock", name, "--wait", "1h", "--", "echo", "ran", stdout=PIPE, stderr=device) as waiter:
             read_until(screen, b"waiting for lock")
             waiter.terminate()
+            read_until(screen, b"the command was not run")
             assert (waiter.communicate(timeout=WAIT_S)[0], waiter.returncode) == ("", 130)
 
 
@@ -419,6 +420,16 @@ def test_the_command_is_stopped_during_an_outage(cluster, name, fifo):
             assert holder.wait(WAIT_S) == 4
         assert fifo.has_ended()
         assert "was lost: it could not be renewed in time" in holder.stderr.read()
+
+
+def test_a_release_that_fails_gives_a_warning(cluster, name):
+    arguments = [name, "--ttl", "1h", "--", "sh", "-c", "echo ready; cat"]
+    with running(cluster, "lock", *arguments, stdin=PIPE, stdout=PIPE, stderr=PIPE) as holder:
+        holder.stdout.readline()
+        with paused(cluster, 2, 3):
+            errors = holder.communicate(timeout=WAIT_S)[1]
+    assert holder.returncode == 0
+    assert "could not be released, and may stay taken for up to 3600 s" in errors
 
 
 def test_a_lock_that_is_lost_before_the_command_starts_gives_code_3(cluster, name):
