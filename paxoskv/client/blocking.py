@@ -279,17 +279,17 @@ class BlockingClient:
 
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> BlockingLock:
         """See `Client.lock`."""
-        return BlockingLock(self._thread, self._client.lock(name, ttl, timeout=timeout))
+        return BlockingLock(self._thread, self._client.lock(name, ttl, timeout=timeout), self)
 
     def semaphore(
         self, name: Data, limit: int, ttl: float = 10.0, *, timeout: float | None = None
     ) -> BlockingSemaphore:
         """See `Client.semaphore`."""
-        return BlockingSemaphore(self._thread, self._client.semaphore(name, limit, ttl, timeout=timeout))
+        return BlockingSemaphore(self._thread, self._client.semaphore(name, limit, ttl, timeout=timeout), self)
 
     def election(self, name: Data, ttl: float = 10.0) -> BlockingElection:
         """See `Client.election`."""
-        return BlockingElection(self._thread, self._client.election(name, ttl))
+        return BlockingElection(self._thread, self._client.election(name, ttl), self)
 
     def lease(self, ttl: float = 10.0) -> BlockingLease:
         """See `Client.lease`."""

@@ -1,5 +1,6 @@
 """Locks, semaphores and elections of the blocking client, and their interruption by Ctrl-C."""
 
+import gc
 import threading
 
 import pytest
@@ -45,6 +46,14 @@ def test_a_holder_is_told_why_it_lost_the_lock(kv):
     with kv.lock("released") as lock:
         pass
     assert lock.loss is None
+
+
+def test_a_term_keeps_its_client_from_being_collected(kv):
+    term = paxoskv.sync.connect([link.address for link in kv._client._router.links]).election("kept").campaign()
+    gc.collect()
+    with term._client:
+        assert term.release()
+        assert kv.get("kept").value is None
 
 
 def test_another_thread_can_close_an_observer(kv):

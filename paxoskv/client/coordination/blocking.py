@@ -31,8 +31,10 @@ def _run_or_abandon(thread: LoopThread, call: Coroutine[Any, Any, T], abandon: C
 class BlockingLock:
     """See `paxoskv.Lock`. A ``with`` block cannot be interrupted, so check `held`. LockLost comes at its end."""
 
-    def __init__(self, thread: LoopThread, lock: Lock) -> None:
+    def __init__(self, thread: LoopThread, lock: Lock, client: object) -> None:
         self.name = lock.name
+        self._client = client
+        """The blocking client, which would close if it were collected."""
         self._thread = thread
         self._lock = lock
         self._is_released = False
@@ -87,16 +89,17 @@ class BlockingLock:
 class BlockingSemaphore(BlockingLock):
     """See `paxoskv.Semaphore`."""
 
-    def __init__(self, thread: LoopThread, semaphore: Semaphore) -> None:
-        super().__init__(thread, semaphore)
+    def __init__(self, thread: LoopThread, semaphore: Semaphore, client: object) -> None:
+        super().__init__(thread, semaphore, client)
         self.limit = semaphore.limit
 
 
 class BlockingElection:
     """See `paxoskv.Election`."""
 
-    def __init__(self, thread: LoopThread, election: Election) -> None:
+    def __init__(self, thread: LoopThread, election: Election, client: object) -> None:
         self.name = election.name
+        self._client = client
         self._thread = thread
         self._election = election
 
@@ -108,7 +111,9 @@ class BlockingElection:
     def campaign(self, value: Data = b"", *, timeout: float | None = None) -> BlockingLock:
         """See `Election.campaign`."""
         campaign = self._election.campaign(value, timeout=timeout)
-        return BlockingLock(self._thread, _run_or_abandon(self._thread, campaign, self._election._abandon))
+        return BlockingLock(
+            self._thread, _run_or_abandon(self._thread, campaign, self._election._abandon), self._client
+        )
 
     def resign(self) -> None:
         """See `Election.resign`."""

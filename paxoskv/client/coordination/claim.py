@@ -57,6 +57,7 @@ class Claim:
         """The key that was written last."""
         self.token = 0
         self.has_seen_holder = False
+        """Whether all keys were seen taken."""
         self.is_foreign = False
         """Whether the value last seen is not that of a claim."""
         self.error: PaxosKVError | None = None
@@ -173,7 +174,9 @@ class Claim:
             await self._write()
         except ConditionFailed as conflict:
             self._version = 0
-            self._record_holder(conflict.value)
+            self.error, self._turn.steps_aside = None, False
+            if len(self._keys) == 1:
+                self._record_holder(conflict.value)
         except PaxosKVError as error:
             self.error = error
             if not error.definite:

@@ -14,9 +14,10 @@ LIMIT_MAX: Final = 1024
 
 _TTL_S_MIN: Final = 0.1
 # No timeout cuts short the attempt on a free lock. It gets the time for two slow round trips, and for passing over a
-# failed node. A timeout of 0 gets the maximum.
+# failed node. A timeout of 0 also allows for the election of a Raft leader.
 _FAILOVER_S: Final = 0.25
-_ATTEMPT_S_MAX: Final = 1.0
+_ATTEMPT_S_MAX: Final = 4.0
+_SINGLE_ATTEMPT_S_MIN: Final = 1.0
 _ATTEMPT_PARTS: Final = 4
 # A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
 _CLEANUP_S: Final = 0.1
@@ -94,9 +95,9 @@ class Lock:
     async def _wait_for(self, claim: Claim) -> None:
         contending = claim.contend(waits=self._timeout > 0)
         loop = asyncio.get_running_loop()
-        began, attempt_s = loop.time(), _ATTEMPT_S_MAX
-        if self._timeout:
-            attempt_s = min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), attempt_s)
+        began, attempt_s = loop.time(), min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), _ATTEMPT_S_MAX)
+        if not self._timeout:
+            attempt_s = max(attempt_s, _SINGLE_ATTEMPT_S_MIN)
         # The attempt's time is counted in parts, so that a pause of this process does not use it up.
         for _ in range(_ATTEMPT_PARTS if self._timeout < math.inf else 0):
             if contending.done() or (self._timeout and (claim.has_seen_holder or claim.was_behind)):

@@ -10,11 +10,11 @@ from paxoskv.client.coordination.store import Events, Store
 # Most searches end at one of the first keys, so the others are watched in batches that grow fourfold.
 _BATCH_MIN: Final = 4
 _BATCH_S: Final = 0.02
-_CHECK_S: Final = 5.0
+_CHECK_S: Final = 1.0
 
 
 class Search:
-    """Looks for a key that is absent or has the value `own`. Calls `on_taken` with any other value.
+    """Looks for a key that is absent or has the value `own`. Calls `on_taken` with a value when all are taken.
 
     Each search has new watches. An open one could skip a whole acquisition, and so never report the key as free again.
     """
@@ -70,9 +70,10 @@ class Search:
                         outcome.set_result(key)
                         return
                     self._taken.add(key)
-                    self._on_taken(event.value)
-                    if not waits and len(self._taken) == len(self._keys):
-                        outcome.set_result(None)
+                    if len(self._taken) == len(self._keys):
+                        self._on_taken(event.value)
+                        if not waits:
+                            outcome.set_result(None)
         except Exception as error:
             if not outcome.done():
                 outcome.set_exception(error)

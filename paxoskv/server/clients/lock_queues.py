@@ -15,6 +15,8 @@ from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, Ask, Place
 WAITERS_MAX: Final = 100_000
 GRACE_S: Final = 0.5
 """A waiter is dropped when its next request is this late. It regains its place by asking again."""
+_CHECK_S: Final = 1.0
+"""How often a first waiter with a held request must show that it is alive, if others wait behind it."""
 
 _ORDER: Final = attrgetter("ticket", "id")
 
@@ -26,6 +28,7 @@ class _Waiter:
     serial: int = 0
     via: int = 0
     """The node to which the waiter's client is connected."""
+    asked_at: float = 0.0
     expires_at: float = 0.0
 
 
@@ -56,7 +59,7 @@ class LockQueues:
             self._send(via, Place(ask.waiter, ask.serial, ask.ticket, is_first=True))  # It competes without a place.
         else:
             waiter = waiter or self._add(ask, wall_ms)
-            waiter.serial, waiter.via = ask.serial, via
+            waiter.serial, waiter.via, waiter.asked_at = ask.serial, via, now
             waiter.expires_at = now + POLL_S + GRACE_S
             self._tell(ask.name, waiter, now, is_blocked=ask.is_first and ask.waits)
 
@@ -70,6 +73,8 @@ class LockQueues:
                 # The same failure may have silenced many. Finding them together keeps their delays from adding up.
                 for waiter in queue:
                     self._tell(name, waiter, now, is_roll_call=True)
+            elif len(queue) > 1 and queue[0].asked_at + _CHECK_S <= now:
+                self._tell(name, queue[0], now, is_roll_call=True)
 
     def _add(self, ask: Ask, wall_ms: int) -> _Waiter:
         queue = self._queues.setdefault(ask.name, [])

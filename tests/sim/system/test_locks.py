@@ -5,6 +5,7 @@ import contextlib
 import gc
 import itertools
 import weakref
+from functools import partial
 
 import pytest
 from harness.mutants import MethodMutant, planted
@@ -392,27 +393,49 @@ def test_a_waiter_that_has_noticed_an_outage_says_so_at_its_timeout():
     run(script)
 
 
-async def stuck_waiter(stage, kv):
+def test_paused_waiters_delay_the_queue_briefly_if_the_lock_becomes_free_without_a_release():
+    async def script(stage, kv):
+        await kv.put("l", "taken")
+        processes = [stage.process(use_lock) for _ in range(3)]
+        await asyncio.sleep(0.5)
+        successor = asyncio.create_task(use_lock(kv))
+        await asyncio.sleep(0.1)
+        for process in processes:
+            process.pause(60)
+        await kv.delete("l")
+        async with asyncio.timeout(2.5):
+            await successor
+
+    run(script)
+
+
+async def stuck_waiter(limit, stage, kv):
     async def refuse(*arguments, **options):
+        await asyncio.sleep(2)
         raise paxoskv.Unavailable("this client's node has no quorum")
 
     stuck = await stage.connect()
     stuck.put = refuse
-    first = asyncio.create_task(use_lock(stuck))
+    for _ in range(limit - 1):
+        await kv.semaphore("l", limit).acquire()
+    first = asyncio.create_task(stuck.semaphore("l", limit).acquire())
     await asyncio.sleep(0.1)
-    await kv.lock("l", timeout=2).acquire()
+    await kv.semaphore("l", limit, timeout=3).acquire()
     first.cancel()
 
 
-@pytest.mark.parametrize(("round_trip_s", "timeout"), [(0.06, 0.1), (0.12, 0.2), (0.3, 0.01), (0.2, 3), (0.5, 10)])
+@pytest.mark.parametrize(
+    ("round_trip_s", "timeout"), [(0.06, 0.1), (0.12, 0.2), (0.3, 0.01), (0.55, 0), (0.2, 3), (0.5, 10)]
+)
 def test_a_free_lock_is_acquired_over_a_slow_link(round_trip_s, timeout):
     async def script(stage, kv):
+        await kv.put("s", "taken")
         for server in stage.cluster.servers:
             ends = asyncio.get_running_loop().machine.address, server.host.address
             stage.world.network.slow.update(dict.fromkeys([ends, ends[::-1]], round_trip_s / 2))
         for client in [kv] * (timeout > 1) + [await stage.connect()] * 3:
-            async with client.lock("l", timeout=timeout) as lock:
-                assert lock.held
+            async with client.lock("l", timeout=timeout), client.semaphore("s", 2, timeout=timeout) as second:
+                assert second.slot == 1
 
     run(script)
 
@@ -453,8 +476,9 @@ def test_a_waiter_whose_write_is_in_doubt_goes_on_when_an_earlier_waiter_returns
     run(script)
 
 
-def test_a_first_waiter_that_cannot_write_lets_the_next_one_try():
-    run(stuck_waiter)
+@pytest.mark.parametrize("limit", [1, 16])
+def test_a_first_waiter_that_cannot_write_lets_the_next_one_try(limit):
+    run(partial(stuck_waiter, limit))
 
 
 @pytest.mark.extended
