@@ -125,7 +125,7 @@ class _Keeper:
                 raise
             finally:
                 if self._terminal:
-                    self._terminal.take_back()
+                    self._terminal.take_back(was_signalled=self._status is None or self._status < 0)
         self._channel.send("ended", self._status, self._has_expired, survivors)
 
     def _handle_messages(self, timeout: float) -> None:
@@ -164,8 +164,10 @@ class _Keeper:
         if self._command is None:
             return
         if number in ENDING_SIGNALS:
-            self._signals.add(number)
             self._descendants.interrupt_group(number)
+            if number == signal.SIGTERM and number in self._signals:  # A shell may be waiting for one of them.
+                self._descendants.terminate_others()
+            self._signals.add(number)
         elif self._status is None:  # The others kill a process that does not expect them, so children do not get them.
             with contextlib.suppress(OSError):
                 os.kill(self._command.pid, number)
@@ -195,7 +197,8 @@ class _Keeper:
             statuses = descendants.reap()
             if self._status is None and pid in statuses:
                 if self._terminal and not self._signals and statuses[pid] >= 0:
-                    self._terminal.take_back()  # While the sentinel is there, so that no Ctrl-C is missed.
+                    # While the sentinel is there, so that no Ctrl-C is missed.
+                    self._terminal.take_back(was_signalled=False)
                 self._end_helpers(watchdog)
                 self._record_exit(statuses[pid])
                 continue

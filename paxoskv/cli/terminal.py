@@ -7,7 +7,8 @@ keeper is outside the command's group, so it puts a sentinel there, a process th
 import contextlib
 import os
 import signal
-from typing import Final
+import termios
+from typing import Any, Final
 
 _STDIN: Final = 0
 _REQUESTS: Final = (signal.SIGTTIN, signal.SIGTTOU)
@@ -37,6 +38,7 @@ class Terminal:
         self._group = group
         self._owner_group = owner_group
         self._was_lent = False
+        self._settings: list[Any] = []
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         self.sentinel = _Sentinel(group)
         if descriptor == _STDIN:
@@ -52,17 +54,20 @@ class Terminal:
                 self._resume()
         return [number for number in numbers if number in _INTERRUPTS and self._was_lent]
 
-    def take_back(self) -> None:
-        """Return the terminal to `paxoskv`."""
-        with contextlib.suppress(OSError):
+    def take_back(self, was_signalled: bool) -> None:
+        """Return the terminal to `paxoskv`. As a shell does, undo the settings of a command that a signal has ended."""
+        with contextlib.suppress(OSError, termios.error):
             # If `paxoskv` was killed or suspended, its shell has taken the terminal, and must keep it.
             current = os.tcgetpgrp(self._descriptor)
             if self._was_lent and (current == self._group or not _has_members(current)):
                 os.tcsetpgrp(self._descriptor, self._owner_group)
+                if was_signalled and self._settings:
+                    termios.tcsetattr(self._descriptor, termios.TCSANOW, self._settings)
 
     def _lend(self) -> bool:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError, termios.error):
             if os.tcgetpgrp(self._descriptor) in (self._owner_group, self._group):
+                self._settings = self._settings or termios.tcgetattr(self._descriptor)
                 os.tcsetpgrp(self._descriptor, self._group)
                 self._was_lent = True
                 return True

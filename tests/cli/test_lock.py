@@ -6,6 +6,7 @@ import os
 import shlex
 import signal
 import sys
+import termios
 import zipfile
 from pathlib import Path
 from subprocess import PIPE
@@ -107,6 +108,29 @@ def test_a_signal_ends_all_descendants_before_the_lock_is_released(cluster, kv, 
             assert fifo.read_line(timeout=0) == "cleaned"
             assert fifo.has_ended()
         assert holder.wait(WAIT_S) == 128 + signal.SIGTERM
+
+
+def test_a_second_sigterm_stops_the_step_that_a_shell_waits_for(cluster, name, fifo):
+    listener = "sh -c 'trap \"echo signalled >&3; exit\" TERM; echo ready >&3; while sleep 0.05; do :; done' &"
+    script = fifo.script("trap 'exit 1' TERM;", listener, IN_OTHER_GROUP.rstrip("&"))
+    with running(cluster, "lock", name, "--", *script) as holder:
+        fifo.wait_ready(2)
+        holder.terminate()
+        assert fifo.read_line() == "signalled"
+        holder.terminate()
+        assert holder.wait(WAIT_S) == 1
+        assert fifo.has_ended()
+
+
+def test_ctrl_c_at_a_password_prompt_turns_the_echo_back_on(cluster, name, fifo, terminal):
+    keyboard, device = terminal
+    script = fifo.script("stty -echo; echo ready >&3; read password")
+    with running(cluster, "lock", name, "--", *script, program=[*ON_TERMINAL, *PROGRAM], stdin=device) as holder:
+        fifo.wait_ready()
+        assert not termios.tcgetattr(keyboard)[3] & termios.ECHO
+        keyboard.write(b"\x03")
+        assert holder.wait(WAIT_S) == 130
+        assert termios.tcgetattr(keyboard)[3] & termios.ECHO
 
 
 def test_a_lost_lock_kills_descendants_that_ignore_sigterm(cluster, kv, name, fifo):

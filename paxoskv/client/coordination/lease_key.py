@@ -272,7 +272,7 @@ class LeaseKey:
         condition = self._version if request.version is None else request.version
         request.is_sending = True
         try:
-            request.finish(await self._write(value, condition, self._store.call_s, is_renewal=False))
+            request.finish(await self._write(value, condition, is_renewal=False))
         except ConditionFailed as conflict:
             request.is_sending, request.version = False, conflict.version
             self._due_at = 0.0  # If the put is withdrawn, a renewal has to find out what happened.
@@ -298,9 +298,10 @@ class LeaseKey:
 
     # Keeping the key.
 
-    async def _write(self, value: bytes, condition: int, timeout: float, is_renewal: bool) -> int:
+    async def _write(self, value: bytes, condition: int, is_renewal: bool) -> int:
         """Write the key if it has the version `condition` (E1). A renewal does not send the value."""
         store, sent_at, sent_at_ms = self._store, self._machine.monotonic(), self._store.estimate_time_ms()
+        timeout = store.renewal_s if self._is_valid() else store.call_s
         try:
             if is_renewal:
                 version = await store.client.expire(self.key, store.ttl, if_version=condition, timeout=timeout)
@@ -338,9 +339,8 @@ class LeaseKey:
 
     async def _renew(self, value: bytes) -> None:
         """Extend the key's TTL, or write the key again if it has expired."""
-        timeout = self._store.renewal_s if self._is_valid() else self._store.call_s
         try:
-            await self._write(value, self._version, timeout, is_renewal=self._version != 0)
+            await self._write(value, self._version, is_renewal=self._version != 0)
         except ConditionFailed as conflict:
             if conflict.value is not None:
                 self._on_other_version(conflict.value, conflict.version)

@@ -315,6 +315,19 @@ def test_the_announce_example_yields_to_a_newer_instance_and_returns_after_it():
     run(script)
 
 
+@pytest.mark.parametrize("node", [0, 1, 2])
+def test_a_put_that_is_stuck_at_a_paused_node_does_not_hold_up_the_renewals(node):
+    async def script(stage, kv):
+        async with kv.lease(TTL) as lease:
+            await lease.put("k", "old")
+            await asyncio.sleep(0.9)
+            stage.cluster.servers[node].process.loop.pause(20)
+            await asyncio.gather(lease.put("k", "new", timeout=0.5), return_exceptions=True)
+            assert await lease.wait_lost(10) is None
+
+    run(script, retry_writes=False)
+
+
 def test_an_exit_during_an_outage_is_bounded_and_the_client_finishes_it():
     async def script(stage, kv):
         lease = kv.lease(60)
