@@ -18,12 +18,13 @@ from paxoskv.core.listings import Listings
 from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
-from paxoskv.core.slots import key_slot
+from paxoskv.core.slots import SLOTS, is_in_slots
 
 PAGE_KEYS_MAX: Final = Capacity().page_keys
 FEW_KEYS: Final = 256
 """Largest limit for which storage is asked for record headers only. More headers could run far past the page's end."""
 LIMIT_MAX: Final = 2**63 - 1
+ALL_SLOTS: Final = (1 << SLOTS) - 1
 UNBOUNDED: Final = 2**63 - 1
 """The version bound of a page during which a tombstone was evicted. Another attempt will find the tombstone on disk."""
 # Concurrent reads per page. Values may be large, so the window starts small and grows fourfold.
@@ -60,11 +61,22 @@ class ScanOperation(Operation):
     `version_bound` is at least every version returned before the request for a key in the page's range, even a deleted
     one, unless its tombstone has been collected. It covers those that this node has collected, whatever their keys.
 
-    With `skips_unreachable`, the page may leave out slots that have no quorum. It adds them to the bit set `unread`,
-    and does not wait for those that are there already. `version_bound` does not cover them.
+    With `skips_unreachable`, the page may leave out replica sets that have no quorum. It adds their slots to the bit
+    set `unread`, and does not wait for those that are there already. `version_bound` does not cover them. If a set
+    lists its keys but fails a read, that key is added to `stuck`.
     """
 
-    __slots__ = ("end", "following", "items", "keys_only", "limit", "skips_unreachable", "unread", "version_bound")
+    __slots__ = (
+        "end",
+        "following",
+        "items",
+        "keys_only",
+        "limit",
+        "skips_unreachable",
+        "stuck",
+        "unread",
+        "version_bound",
+    )
 
     def __init__(
         self,
@@ -84,6 +96,7 @@ class ScanOperation(Operation):
         self.version_bound = 0
         self.skips_unreachable = False
         self.unread = 0
+        self.stuck: list[bytes] = []
 
     def __repr__(self) -> str:
         return f"<scan {self.key!r} to {self.end!r}>"
@@ -367,11 +380,12 @@ class PageBuilder:
         get: Callable[[Operation], None],
         answer: Callable[[Operation, Result], None],
         unbounded: Container[bytes] = (),
+        shard_of: Callable[[bytes], int] | None = None,
     ) -> None:
         """`keys` is sorted and gives value, version and expiry where known. The page ends after `page_bytes`.
 
         `get` submits an internal read. `answer` is called once with the result. The operation's `version_bound`
-        does not cover the `unbounded` keys yet.
+        does not cover the `unbounded` keys yet. `shard_of` returns the slots of a key's replica set, by default all.
         """
         self._operation = operation
         self._left = deque(keys)
@@ -380,6 +394,7 @@ class PageBuilder:
         self._get = get
         self._answer = answer
         self._unbounded = unbounded
+        self._shard_of = shard_of
         self._waits = 0
         self._gets_max = _GETS_FIRST
         self._items: list[Item] = []
@@ -395,10 +410,10 @@ class PageBuilder:
             window: list[bytes] = []
             while self._left and len(window) < self._gets_max and self._size <= self._page_bytes:
                 key, known = self._left.popleft()
-                if known is None:
-                    window.append(key)
-                else:
+                if known is not None:
                     self._take(key, *known)
+                elif not is_in_slots(key, operation.unread):
+                    window.append(key)
             self._waits = len(window)
             self._gets_max = min(4 * self._gets_max, _GETS_MAX)
             for key in window:
@@ -438,8 +453,11 @@ class PageBuilder:
         self._answer(operation, Result(operations.OK, None, 0))
 
     def _skip(self, key: bytes) -> None:
-        """Leave out a key that cannot be read, and end the page, whose time may be up."""
-        self._operation.unread |= 1 << key_slot(key)
+        """Leave out the replica set of a key that cannot be read, and end the page, whose time may be up."""
+        operation = self._operation
+        if not is_in_slots(key, operation.unread):
+            operation.unread |= ALL_SLOTS if self._shard_of is None else self._shard_of(key)
+            operation.stuck.append(key)
         if self._left:
             self._following = self._left[0][0]
             self._left.clear()

@@ -9,6 +9,7 @@ import threading
 from collections.abc import AsyncGenerator, Generator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from harness.native import wait_until
@@ -63,11 +64,15 @@ async def test_the_first_state_of_a_prefix_may_be_empty(kv, key):
         assert (watch.is_complete, await watch.first_state(0)) == (True, [])
 
 
-async def test_the_guides_example_follows_a_prefix_and_reports_its_health(kv):
+def follow_routes(*arguments):
     guide, example = (Path(__file__).parents[2] / "docs/guides/coordinate.md").read_text(), {}
     exec(re.search(r"async def follow_routes.*?(?=```)", guide, re.DOTALL)[0], example)
+    return example["follow_routes"](*arguments)
+
+
+async def test_the_guides_example_follows_a_prefix_and_reports_its_health(kv):
     states, health = asyncio.Queue(), []
-    following = asyncio.create_task(example["follow_routes"](kv, lambda new: states.put_nowait({**new}), health.append))
+    following = asyncio.create_task(follow_routes(kv, lambda new: states.put_nowait({**new}), health.append))
     async with asyncio.timeout(WAIT_S):
         assert await states.get() == {}
         await kv.put("routes/a", "here")
@@ -77,6 +82,14 @@ async def test_the_guides_example_follows_a_prefix_and_reports_its_health(kv):
     assert len(health) >= 2
     following.cancel()
     await asyncio.wait([following])
+
+
+@one_mode
+async def test_the_guides_example_applies_nothing_if_its_watch_is_closed_at_the_start(kv):
+    watch, states = kv.watch(prefix="routes/"), []
+    asyncio.get_running_loop().call_soon(watch.close)
+    await follow_routes(SimpleNamespace(watch=lambda **_: watch), states.append, states.append)
+    assert states == []
 
 
 async def test_skip_renewals_leaves_out_only_changes_of_the_ttl(kv, key):
@@ -179,6 +192,7 @@ def test_the_blocking_watch_has_the_same_features(blocking, key):
         wait_until(lambda: watch.is_current)
         blocking.put(key + b"2", "w")
         assert watch.send(None).value == b"w"
+    assert watch.first_state() is None
     assert (watch.is_closed, watch.is_connected, list(watch), watch.next()) == (True, False, [], None)
     with pytest.raises(paxoskv.BadRequest, match="closed"):
         watch.next()

@@ -1,7 +1,7 @@
 """The blocking client's watch."""
 
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any
 
@@ -60,9 +60,10 @@ class BlockingWatch(Generator[Event, None, None]):
         self._has_reported_close = event is None and self.is_closed
         return event
 
-    def first_state(self, timeout: float | None = None) -> list[Event]:
+    def first_state(self, timeout: float | None = None) -> list[Event] | None:
         """See `Watch.first_state`."""
-        self._thread.run(self._hand_first_state(timeout))
+        if not self._run(self._hand_first_state, timeout):
+            return None
         if self._was_complete:
             return []
         events, self._handed = list(self._handed), deque()
@@ -98,14 +99,17 @@ class BlockingWatch(Generator[Event, None, None]):
         self.close()
         return super().throw(kind, error, traceback)
 
+    def _run(self, hand: Callable[[float | None], Coroutine[Any, Any, bool]], timeout: float | None) -> bool:
+        """Return whether events were handed over. A closed watch stays quiet even if its client is closed too."""
+        try:
+            return not self.is_closed and self._thread.run(hand(timeout))
+        except ClientClosed:
+            if not self.is_closed:
+                raise
+            return False
+
     def _next(self, timeout: float | None) -> Event | None:
-        while not self.is_closed:
-            try:
-                if not self._thread.run(self._hand_next(timeout)):
-                    break
-            except ClientClosed:
-                if not self.is_closed:
-                    raise
+        while self._run(self._hand_next, timeout):
             try:
                 return self._handed.popleft()
             except IndexError:
@@ -122,9 +126,11 @@ class BlockingWatch(Generator[Event, None, None]):
         self._hand(lambda: [self._watch._take()])
         return True
 
-    async def _hand_first_state(self, timeout: float | None) -> None:
-        await self._watch._wait_for_first_state(timeout)
+    async def _hand_first_state(self, timeout: float | None) -> bool:
+        if not await self._watch._wait_for_first_state(timeout):
+            return False
         self._hand(self._watch._take_first_state)
+        return True
 
     def _hand(self, take: Callable[[], list[Event]]) -> None:
         self._was_complete = self.is_complete

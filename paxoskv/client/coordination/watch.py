@@ -71,13 +71,12 @@ class Watch(AsyncGenerator[Event, None]):
         self._has_reported_close = self._is_closed
         return None
 
-    async def first_state(self, timeout: float | None = None) -> list[Event]:
-        """Wait for the rest of the first state and return its events, which are none for an empty prefix.
+    async def first_state(self, timeout: float | None = None) -> list[Event] | None:
+        """Wait for the rest of the first state and return its events, which are an empty list for an empty prefix.
 
-        Raises Unavailable after `timeout` seconds, and BadRequest if the watch is closed. No event is lost then.
+        Returns None if the watch is closed. Raises Unavailable after `timeout` seconds, and no event is lost then.
         """
-        await self._wait_for_first_state(timeout)
-        return self._take_first_state()
+        return self._take_first_state() if await self._wait_for_first_state(timeout) else None
 
     def close(self) -> None:
         """End the watch, and any iteration over it. Any thread may call this, and it does not block."""
@@ -146,6 +145,9 @@ class Watch(AsyncGenerator[Event, None]):
 
     async def _wait_for_event(self, seconds: float) -> bool:
         """Return whether an event can be taken. If not, the time is up or the watch is closed."""
+        reader = self._reader
+        if reader is not None and reader.is_running and reader.is_in_own_loop() and reader.is_ready(False):
+            return bool(reader.backlog) and not self._is_closed
         machine = current_machine()
         deadline = machine.monotonic() + seconds
         while (reader := self._start()) is not None:
@@ -156,25 +158,25 @@ class Watch(AsyncGenerator[Event, None]):
                 break
         return False
 
-    async def _wait_for_first_state(self, timeout: float | None) -> None:
+    async def _wait_for_first_state(self, timeout: float | None) -> bool:
+        """Return whether the first state can be taken. If not, the watch is closed."""
         seconds = seconds_of_wait(timeout)
         if (reader := self._start()) is not None and not self.is_complete:
             await reader.wait(seconds, True)
         if (reader := self._start()) is None:
-            raise BadRequest("this watch is closed")
+            return False
         if not reader.backlog.has_first_state:
             reason = "" if reader.error is None else f": {reader.error}"
             raise Unavailable(f"the watch did not get its first state within {seconds:g} s{reason}") from reader.error
+        return True
 
     def _take(self) -> Event:
         assert self._reader is not None
         return self._reader.take()
 
     def _take_first_state(self) -> list[Event]:
-        events = []
-        while not self.is_complete:
-            events.append(self._take())
-        return events
+        assert self._reader is not None
+        return self._reader.take_first_state()
 
 
 def seconds_of_wait(timeout: float | None) -> float:

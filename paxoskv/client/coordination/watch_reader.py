@@ -10,16 +10,16 @@ import asyncio
 import contextlib
 import math
 import os
-from typing import Final, cast
+from itertools import islice
+from typing import Final
 
-from paxoskv.client import bulk
 from paxoskv.client.coordination.store import Event, Owner, is_transient
 from paxoskv.client.coordination.watch_backlog import Backlog
 from paxoskv.client.coordination.watch_polls import Polls
+from paxoskv.client.coordination.watch_rereads import Rereads
 from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
-from paxoskv.core.operations import GET
-from paxoskv.core.scan import Item
+from paxoskv.core.scan import ALL_SLOTS
 from paxoskv.core.watch.messages import Batch
 from paxoskv.wire.net.machine import current_machine
 
@@ -27,12 +27,15 @@ from paxoskv.wire.net.machine import current_machine
 _FRESH_S: Final = 0.5
 # A busy application will soon ask again, and a read that it has not asked for would have to be repeated then.
 _LINGER_S: Final = 0.05
-# While events wait, a read at this interval shows whether the cluster still answers. It is also that read's timeout.
+# While events wait, a read at this interval shows whether the cluster still answers.
 _CHECK_S: Final = 1.0
 # How long an answer counts, unless a poll on a steady link extends it.
 _RECENT_S: Final = 2.5
 _REREADS_MIN: Final = 4
 _REREADS_MAX: Final = 256
+_REREAD_BYTES: Final = 256 * 1024
+# A scan goes at the application's pace for this long. Then it runs ahead, since keys may be added faster than that.
+_PACED_S: Final = 3.0
 
 
 class Reader:
@@ -42,12 +45,15 @@ class Reader:
         self.backlog = Backlog(key, is_prefix, skips_renewals)
         self.error: BaseException | None = None
         """What has ended the watch, or else what keeps it from reading all its keys."""
-        self._owner = owner
         self._is_prefix = is_prefix
         self._polls = Polls(owner._router, key, is_prefix)
+        self._rereads = Rereads(owner)
         self._loop, self._process, self._machine = owner._start(), os.getpid(), current_machine()
         self._is_stopped = False
         self._is_polling = False
+        self._is_ahead = False
+        """Whether the latest poll ran ahead of the application."""
+        self._scan_began_at = self._reread_at = -math.inf
         self._is_served = False
         """Whether the latest request succeeded."""
         self._served_at = -math.inf
@@ -81,7 +87,11 @@ class Reader:
     @property
     def is_current(self) -> bool:
         """See `Watch.is_current`."""
-        return self.is_connected and self._is_caught_up and self._still_holds(self._batch_at) and not self.backlog
+        return self.is_connected and self._is_caught_up and self._still_holds(self._batch_at) and self._is_drained
+
+    @property
+    def _is_drained(self) -> bool:
+        return not self.backlog and not self.backlog.has_postponed
 
     def _still_holds(self, answered_at: float) -> bool:
         """Whether an answer is recent, or its node would have reported a change since (W7)."""
@@ -108,7 +118,7 @@ class Reader:
 
     async def wait(self, seconds: float, for_first_state: bool) -> None:
         """Wait until an event or the whole first state can be taken, the task has ended, or `seconds` have passed."""
-        if self._is_ready(for_first_state):
+        if self.is_ready(for_first_state):
             return
         waiter: asyncio.Future[None] = self._loop.create_future()
         self._waiters[waiter] = for_first_state
@@ -134,7 +144,15 @@ class Reader:
             _resolve(self._alarm)
         return event
 
-    def _is_ready(self, for_first_state: bool) -> bool:
+    def take_first_state(self) -> list[Event]:
+        """Remove and return the remaining events of the first state."""
+        events = self.backlog.take_first_state()
+        if events and not self.backlog:
+            _resolve(self._alarm)
+        return events
+
+    def is_ready(self, for_first_state: bool) -> bool:
+        """Whether `wait` would return at once."""
         backlog = self.backlog
         if self._is_stopped:
             return True
@@ -142,11 +160,12 @@ class Reader:
             return backlog.has_first_state
         if not backlog:
             return False
-        return backlog.is_fresh(self._machine.monotonic()) or self._is_polling or self._was_impatient
+        may_take_long = self._is_polling and not self._is_ahead
+        return backlog.is_fresh(self._machine.monotonic()) or may_take_long or self._was_impatient
 
     def _wake_waiters(self) -> None:
         for waiter, for_first_state in self._waiters.items():
-            if self._is_ready(for_first_state):
+            if self.is_ready(for_first_state):
                 _resolve(waiter)
 
     # The task.
@@ -156,6 +175,7 @@ class Reader:
         self.error = None if self._is_stopped else error
         self._is_stopped = True
         self._polls.close()
+        self._rereads.close()
         self._wake_waiters()
 
     @property
@@ -163,18 +183,36 @@ class Reader:
         return any(not waiter.done() for waiter in self._waiters)
 
     @property
-    def _needs_batch(self) -> bool:
-        return not self.backlog or (not self.backlog.has_first_state and any(self._waiters.values()))
+    def _wants_first_state(self) -> bool:
+        return not self.backlog.has_first_state and any(self._waiters.values())
+
+    @property
+    def _is_scan_overdue(self) -> bool:
+        return self._polls.is_scanning and self._machine.monotonic() > self._scan_began_at + _PACED_S
 
     async def _run(self) -> None:
         while True:
-            await (self._poll() if self._needs_batch else self._reread())
+            may_rest = await self._step()
             self._wake_waiters()
-            if self.backlog and not self._is_asked:
+            if may_rest and self.backlog and not self._is_asked and not self._is_scan_overdue:
                 await self._sleep(_CHECK_S)
-            if self._taken and not self.backlog and not self._is_asked:
+            if self._taken and self._is_drained and not self._is_asked:
                 await self._sleep(_LINGER_S)
                 self._taken = 0
+
+    async def _step(self) -> bool:
+        """Make the most urgent request. Returns False if it has left open whether the cluster answers."""
+        backlog, wants_all = self.backlog, self._wants_first_state
+        is_applications_turn = self._is_asked and self._machine.monotonic() > self._reread_at + _FRESH_S
+        if self._is_scan_overdue and not (wants_all or self._is_drained or is_applications_turn):
+            await self._poll(is_ahead=True)
+        elif backlog and not wants_all:
+            return await self._reread()
+        elif backlog.has_postponed:
+            await self._read_postponed()
+        else:
+            await self._poll(is_ahead=False)
+        return True
 
     async def _sleep(self, seconds: float) -> None:
         """Sleep until the application asks for an event or takes the last one."""
@@ -185,57 +223,73 @@ class Reader:
         finally:
             timer.cancel()
 
-    async def _poll(self) -> None:
+    async def _poll(self, is_ahead: bool) -> None:
         sent_at = self._machine.monotonic()
         waits = sent_at < self._batch_at + _RECENT_S or not self._polls.can_confirm
         self._is_caught_up &= waits
-        self._taken, self._is_polling = 0, True
+        self._taken, self._is_polling, self._is_ahead = self._taken if is_ahead else 0, True, is_ahead
         try:
             batch = await self._polls.next_batch(waits)
         except PaxosKVError as error:
-            # A node that cannot read all shards soon sends the watch on to the next, which is no loss of service.
+            if not is_transient(error):
+                raise
+            # A watch that lacks a shard tries other nodes. If one of them fails, the last one still serves.
             self._is_served, self._is_partial, self._is_caught_up = self._is_partial, False, False
-            self._record_failure(error)
+            self.error = error
             return
         finally:
             self._is_polling = False
         link, now = self._polls.link, self._machine.monotonic()
-        self.backlog.add(batch, now + _FRESH_S if self._is_asked else -math.inf)
+        if batch.begins_scan:
+            self._scan_began_at = now
+        if is_ahead and not batch.begins_scan:
+            self.backlog.add_names(batch)
+        else:
+            self.backlog.add(batch, now + _FRESH_S if self._is_asked else -math.inf)
         # The reply may have waited in a socket while this process was paused or the network was down.
         self._served_at = self._batch_at = now if link is not None and link.is_steady else sent_at
-        self._is_served, self._is_partial, self._is_caught_up = True, bool(batch.unread), batch.is_current
+        self._is_served = int.from_bytes(batch.unread, "little") != ALL_SLOTS
+        self._is_partial, self._is_caught_up = self._is_served and bool(batch.unread), batch.is_current
         self.error = Unavailable("a shard has no quorum, so its keys are not watched") if batch.unread else None
 
-    async def _reread(self) -> None:
+    async def _reread(self) -> bool:
         """Read the keys of the next events again. If that fails, the events are delivered as they are."""
         sent_at, is_asked, count = self._machine.monotonic(), self._is_asked, 1
         if is_asked:
             count, self._taken = min(max(_REREADS_MIN, 2 * self._taken), _REREADS_MAX), 0
         keys = self.backlog.oldest_keys(count)
-        results = await bulk.run_each(iter(keys), self._get)
-        items = [result for result in results if isinstance(result, Item)]
-        for result in results:
-            if isinstance(result, PaxosKVError):
-                self._record_failure(result)
+        items = await self._rereads.read(list(self._rereads.readable(keys)) or self._key_to_check())
         self.backlog.add(Batch(items), -math.inf)
         if is_asked:
             self.backlog.keep_fresh(keys, self._machine.monotonic() + _FRESH_S)
-        if len(items) < len(keys):
-            self._is_caught_up, self._batch_at = False, -math.inf
-        elif not self._is_partial:
-            self.error = None
-        self._is_served, self._served_at = bool(items), sent_at
         if items and not self._is_prefix:
             self._is_caught_up, self._batch_at = True, sent_at
+        return self._record_reads(bool(items), sent_at)
 
-    async def _get(self, key: bytes) -> Item:
-        answer = await self._owner._call((GET, key, None, None, None, None), _CHECK_S)
-        return Item(key, cast(bytes | None, answer[1]), answer[2], answer[3] if len(answer) == 5 else 0)
+    async def _read_postponed(self) -> None:
+        sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, _REREAD_BYTES)
+        items = await self._rereads.read(keys)
+        self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
+        if len(items) < len(keys):
+            self._polls.close()  # The next node scans again, and so finds the keys that were not read.
+            self._is_caught_up = False
+        self._record_reads(bool(items), sent_at)
 
-    def _record_failure(self, error: PaxosKVError) -> None:
-        if not is_transient(error):
-            raise error
-        self.error = error
+    def _key_to_check(self) -> list[bytes]:
+        """Return a watched key whose shard may answer, if there is one."""
+        return list(islice(self._rereads.readable(islice(self.backlog.known_keys(), _REREADS_MAX)), 1))
+
+    def _record_reads(self, has_answer: bool, sent_at: float) -> bool:
+        """Update the status. Returns False if none of the reads has succeeded, but another shard may answer."""
+        self._reread_at = self._machine.monotonic()
+        if (error := self._rereads.error) is not None:
+            self.error, self._is_caught_up, self._batch_at = error, False, -math.inf
+        elif not self._is_partial:
+            self.error = None
+        if not has_answer and self._key_to_check():
+            return False
+        self._is_served, self._served_at = has_answer, sent_at
+        return True
 
 
 def _resolve(future: asyncio.Future[None] | None) -> None:

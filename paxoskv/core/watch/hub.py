@@ -2,18 +2,20 @@
 
 A hint only marks a key as dirty. Dirty keys are read when the watcher polls, and it polls once it has consumed the last
 batch. Its reads therefore follow each other, which keeps events in order, and a slow watcher costs only its dirty set.
+
+These reads do not wait for a shard that has failed one. Probes beside them, which produce no events, find out when it
+answers again.
 """
 
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final, Protocol
 
-from paxoskv.core import errors
 from paxoskv.core.interests import Interest, Interests
 from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Item, ScanOperation, prefix_end
+from paxoskv.core.scan import Item, ScanOperation, after, prefix_end
 from paxoskv.core.slots import SLOTS, is_in_slots
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
 from paxoskv.core.watch.messages import Batch
@@ -22,6 +24,8 @@ TICK_S: Final = 0.05
 DIRTY_KEYS_MAX: Final = 1024
 """With more dirty keys than this, a watch forgets them and scans its prefix again."""
 _READ_TIMEOUT_S: Final = 2.0
+# The timeout of a shard's probe, and the most to which a slow shard raises that of a watch's reads.
+_READ_TIMEOUT_S_MAX: Final = 8.0
 _PROBE_S: Final = 1.0
 _BATCH_BYTES: Final = 256 * 1024
 # Concurrent reads of one watch. Values may be large, so the number starts low and grows fourfold.
@@ -30,12 +34,7 @@ _READS_MAX: Final = 256
 _EXPIRIES_BYTES: Final = 16 * 1024 * 1024
 # A batch is current if it completes a round of reads that began this recently, even if more hints have come since.
 _ROUND_S_MAX: Final = 1.0
-# How long a node keeps a watch of which it cannot read all shards. The watcher's next node scans again, so the time
-# grows with the prefix.
-_PARTIAL_S: Final = 3.0
-_PARTIAL_PAGE_S: Final = 0.1
 _NEVER: Final = float("inf")
-_PARTIAL: Final = Result(errors.Unavailable.status, b"this node reaches no quorum for some of the watched keys", 0)
 
 Reply = Callable[[Batch | Result], None]
 """Receives a batch, or the error of a read. After an error the watch must be closed."""
@@ -63,13 +62,16 @@ class Watch:
     __slots__ = (
         "cursor",
         "dirty",
-        "ends_at",
         "interest",
         "is_reading",
         "needs_scan",
-        "pages",
+        "partial_since",
+        "recovered",
         "reply",
         "scan_began_at",
+        "slowest_page_s",
+        "stuck",
+        "timeout_s",
         "unread",
         "window",
     )
@@ -81,11 +83,16 @@ class Watch:
         self.cursor = cursor
         """Where the scan in progress continues."""
         self.unread = unread
-        """The slots that the latest scan has left out."""
-        self.pages = 0
+        """The slots that reads leave out. It only grows during a scan."""
+        self.stuck: list[bytes] = []
+        """The keys whose failed reads have added to `unread`."""
+        self.recovered = 0
+        """The unread slots that have answered a probe. The next scan includes them."""
+        self.partial_since = _NEVER
+        """When a scan first ended with unread slots, if it still has some."""
+        self.timeout_s = _READ_TIMEOUT_S
+        self.slowest_page_s = 0.0
         self.scan_began_at = -_NEVER
-        self.ends_at = _NEVER
-        """When to send the watcher to another node, because some slots are unread."""
         self.reply: Reply | None = None
         self.is_reading = False
         self.window = _READS_MIN
@@ -102,8 +109,8 @@ class Hub:
         self._expiries = TimerWheel(TICK_S, _EXPIRIES_BYTES)
         """Reading a key when it expires deletes it, even if the node that should do so has failed."""
         self._probe_at = 0.0 if probes else _NEVER
-        self._partial: dict[Watch, None] = {}
-        """The watches that have an `ends_at`."""
+        self._partial: dict[Watch, float] = {}
+        """The watches with unread slots, and when to probe those. That is never while a probe runs."""
 
     def open(self, interest: Interest, cursor: bytes | None = None, unread: int = 0) -> Watch:
         """Start a watch. Its first batches are the current state.
@@ -158,8 +165,8 @@ class Hub:
         """Handle expiries and probe the cluster. Call this every `TICK_S` while there are watches."""
         now = self._host.now()
         self.on_hints([(key, False) for key in self._expiries.take(now, DIRTY_KEYS_MAX)])
-        for watch in list(self._partial):
-            self._serve(watch)
+        for watch in [watch for watch, probe_at in self._partial.items() if probe_at <= now]:
+            self._probe_unread(watch)
         if self._probe_at <= now and self._watches:
             self._probe_at = now + _PROBE_S
             self._host.read(Operation(GET, MAP_KEY, deadline=now + _PROBE_S), self._on_probe)
@@ -168,23 +175,56 @@ class Hub:
         if result.status != OK:
             self.on_hints(self._interests.all())  # These reads fail too, and their watchers move to another node.
 
+    def _probe_unread(self, watch: Watch) -> None:
+        """Scan one key at a time, with the longest timeout. Even an empty page needs a quorum of every shard."""
+        deadline = self._host.now() + _READ_TIMEOUT_S_MAX
+        probes = [ScanOperation(key, after(key), deadline=deadline) for key in watch.stuck or [watch.interest[0]]]
+        results: list[Result] = []
+        probed = watch.unread
+
+        def on_result(result: Result) -> None:
+            results.append(result)
+            if len(results) < len(probes) or watch not in self._partial:
+                return
+            self._partial[watch] = self._host.now() + _PROBE_S
+            watch.recovered = probed if all(each.status == OK for each in results) else 0
+            for probe in probes:
+                watch.recovered &= ~probe.unread
+            if watch.recovered:
+                watch.needs_scan = True
+                self._serve(watch)
+
+        self._partial[watch] = _NEVER
+        for each in probes:
+            each.skips_unreachable = True
+            self._host.read(each, on_result)
+
     def _serve(self, watch: Watch) -> None:
         if watch.reply is None or watch.is_reading:
             return
         # A scan always runs to its end. Restarting it under steady overflow would starve the last keys.
         if watch.cursor is not None:
             self._scan(watch, watch.cursor, False)
-        elif watch.ends_at <= self._host.now():
-            self._answer(watch, _PARTIAL)
         elif watch.needs_scan:
-            watch.needs_scan, watch.dirty, watch.unread = False, {}, 0
-            watch.pages, watch.scan_began_at = 0, self._host.now()
-            self._scan(watch, watch.interest[0], True)
+            self._begin_scan(watch)
         elif watch.dirty:
             self._read_dirty(watch)
 
+    def _begin_scan(self, watch: Watch) -> None:
+        if watch.recovered:
+            # The shard may only have been too slow.
+            watch.timeout_s = min(2 * watch.timeout_s, _READ_TIMEOUT_S_MAX)
+            watch.unread, watch.recovered = watch.unread & ~watch.recovered, 0
+            watch.stuck = [key for key in watch.stuck if is_in_slots(key, watch.unread)]
+            if not watch.unread:
+                self._partial.pop(watch, None)
+        watch.needs_scan, watch.dirty = False, {}
+        watch.slowest_page_s, watch.scan_began_at = 0.0, self._host.now()
+        self._scan(watch, watch.interest[0], True)
+
     def _scan(self, watch: Watch, start: bytes, is_first: bool) -> None:
-        page = ScanOperation(start, prefix_end(watch.interest[0]), deadline=self._host.now() + _READ_TIMEOUT_S)
+        began_at = self._host.now()
+        page = ScanOperation(start, prefix_end(watch.interest[0]), deadline=began_at + watch.timeout_s)
         page.skips_unreachable = True
         page.unread = watch.unread
 
@@ -192,27 +232,29 @@ class Hub:
             if result.status != OK:
                 self._answer(watch, result)
                 return
-            self._record_page(watch, page)
+            if watch.reply is not None:
+                self._record_page(watch, page, began_at)
             items = [item for item in page.items if not is_system_key(item.key)]
             self._answer(watch, self._batch(watch, items, watch.scan_began_at, is_first, page.following is None))
 
         watch.is_reading = True
         self._host.read(page, on_result)
 
-    def _record_page(self, watch: Watch, page: ScanOperation) -> None:
+    def _record_page(self, watch: Watch, page: ScanOperation, began_at: float) -> None:
+        now = self._host.now()
         watch.cursor = page.following
-        watch.pages += 1
+        watch.slowest_page_s = max(watch.slowest_page_s, now - began_at)
         if page.unread != watch.unread:
             watch.unread = page.unread
-            watch.dirty = {key: None for key in watch.dirty if not is_in_slots(key, watch.unread)}
-        if watch.cursor is not None or watch.reply is None:
-            return
-        if not watch.unread:
-            watch.ends_at = _NEVER
+            watch.stuck += page.stuck
             self._partial.pop(watch, None)
-        elif watch not in self._partial:
-            watch.ends_at = self._host.now() + _PARTIAL_S + _PARTIAL_PAGE_S * watch.pages
-            self._partial[watch] = None
+            watch.dirty = {key: None for key in watch.dirty if not is_in_slots(key, watch.unread)}
+        if watch.unread:
+            # The square keeps a shard that answers probes but not scans from taking up most of the watch's time.
+            self._partial.setdefault(watch, now + _PROBE_S * (watch.timeout_s / _READ_TIMEOUT_S) ** 2)
+        if watch.cursor is None:
+            watch.partial_since = min(watch.partial_since, now) if watch.unread else _NEVER
+            watch.timeout_s = max(_READ_TIMEOUT_S, min(watch.timeout_s, 4 * watch.slowest_page_s))
 
     def _read_dirty(self, watch: Watch) -> None:
         keys = list(islice(watch.dirty, watch.window))
@@ -227,7 +269,7 @@ class Hub:
 
             # Cleared before the read, so that a hint that arrives during it causes another.
             del watch.dirty[key]
-            self._host.read(Operation(GET, key, deadline=self._host.now() + _READ_TIMEOUT_S), on_result)
+            self._host.read(Operation(GET, key, deadline=self._host.now() + watch.timeout_s), on_result)
 
         watch.is_reading = True
         for key in keys:

@@ -1,7 +1,7 @@
 """A watcher's side of a watch: what it has read, and which changes a batch adds to that."""
 
 from paxoskv.core.scan import Item
-from paxoskv.core.slots import is_in_slots
+from paxoskv.core.slots import is_in_slots, key_slot
 from paxoskv.core.watch.messages import Batch
 
 
@@ -23,6 +23,15 @@ class View:
     def is_complete(self) -> bool:
         """Whether every watched key has been read at least once."""
         return not self._never_read
+
+    def postpone(self, key: bytes) -> None:
+        """Record that the current scan has listed a key whose state will be applied later."""
+        self._unlisted.discard(key)
+
+    def give_up(self, key: bytes) -> None:
+        """Record that a postponed key could not be read, so that it takes another scan."""
+        self._unread |= 1 << key_slot(key)
+        self._never_read |= 1 << key_slot(key)
 
     def apply(self, batch: Batch) -> list[Item]:
         """Return the changes in a batch."""

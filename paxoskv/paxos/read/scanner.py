@@ -269,7 +269,13 @@ class Scanner(Component):
         highest = [max(versions.values(), default=0) for versions in pages]
         operation.version_bound = max(self._acceptor.floor, *highest)
         page_bytes = context.capacity.page_bytes
-        PageBuilder(operation, found, following, page_bytes, self._get, context.answer, _unversioned(pages)).advance()
+        PageBuilder(
+            operation, found, following, page_bytes, self._get, context.answer, _unversioned(pages), self._shard_of
+        ).advance()
+
+    def _shard_of(self, key: bytes) -> int:
+        placement = self._context.placement
+        return _slots_of([placement.replicas(key)], placement.map)
 
     def _may_skip(self, scan: _Scan, missing: list[ReplicaSet]) -> bool:
         """Whether to stop waiting for these replica sets. Half of the time is left for reading the others' values."""

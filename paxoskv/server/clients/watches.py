@@ -20,6 +20,8 @@ WATCHES_MAX: Final = 100_000
 # A watch is forgotten this long after its last batch. A slower watcher then finishes its scan, and scans again.
 _IDLE_S: Final = 30.0
 _BOOKMARKS_MAX: Final = 4096
+# A plain poll's client changes nodes only after an error. It gets one once some slots have been unread for this long.
+_PARTIAL_S: Final = 5.0
 
 _Name = tuple[bytes, bytes, bool]
 """A watch's id and interest."""
@@ -61,7 +63,7 @@ class Watches:
             self._hub.poll(
                 watch, lambda outcome: None if future.done() else future.set_result(outcome), poll.action != CONFIRM
             )
-            outcome = await future
+            outcome = await (self._wait_while_partial(watch, future) if poll.action == PLAIN else future)
             if not isinstance(outcome, Batch):
                 reason = outcome.value.decode(errors="replace") if isinstance(outcome.value, bytes) else ""
                 raise errors.Unavailable(reason)
@@ -78,6 +80,14 @@ class Watches:
             # Such a client would take the keys of the unread slots to be deleted (W6).
             return outcome.items, outcome.begins_scan, outcome.ends_scan and not outcome.unread
         return outcome
+
+    async def _wait_while_partial(self, watch: Watch, future: asyncio.Future[Batch | Result]) -> Batch | Result:
+        if not watch.unread or watch.cursor is not None:
+            return await future
+        try:
+            return await asyncio.wait_for(future, min(watch.partial_since - self.now(), 0) + _PARTIAL_S)
+        except TimeoutError:
+            raise errors.Unavailable("this node reaches no quorum for some of the watched keys") from None
 
     def _check(self, caller: Caller, poll: Poll) -> None:
         limit = self._context.config.limits.key_bytes_max

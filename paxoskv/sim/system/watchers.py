@@ -9,7 +9,7 @@ from typing import Final
 from paxoskv.client.client import Client
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.coordination.watch import Watch
-from paxoskv.core.errors import BadRequest, PaxosKVError, Unavailable
+from paxoskv.core.errors import PaxosKVError, Unavailable
 from paxoskv.sim.system.world import World
 
 # How far a watch that claims to be current may lag: the time to notice a failure, plus the delay of a slow link.
@@ -79,8 +79,8 @@ class Watcher:
         timeout, share = 1e-4 * 30_000 ** rng.random(), rng.random()
         events: list[Event] = []
         if share < 0.3 and not watch.is_complete:
-            with contextlib.suppress(Unavailable, BadRequest):  # It has timed out, or the watch was closed.
-                events = await watch.first_state(timeout)
+            with contextlib.suppress(Unavailable):  # It has timed out.
+                events = await watch.first_state(timeout) or []
         elif event := await (watch.next(timeout) if share < 0.6 else anext(watch, None)):
             events = [event]
         for event in events:

@@ -24,6 +24,9 @@ KEYS = [b"p/%02d" % number for number in range(40)]
 MUTANTS = []
 READER = "client.coordination.watch_reader:Reader."
 BACKLOG = "client.coordination.watch_backlog:Backlog."
+POLLS = "client.coordination.watch_polls:Polls."
+REREADS = "client.coordination.watch_rereads:Rereads."
+HUB = "core.watch.hub:Hub."
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 key_and_prefix = pytest.mark.parametrize("target", [{"key": "p/k"}, {"prefix": "p/"}], ids=["key", "prefix"])
 
@@ -187,6 +190,16 @@ def test_a_watch_that_ends_at_any_await_leaves_nothing_behind(ending):
     run(script)
 
 
+def test_closing_ends_the_wait_for_the_first_state_with_none():
+    async def script(stage, kv):
+        watch = kv.watch(prefix="p/")
+        task, was_running = await interrupt(watch.first_state(30), 2, lambda task: watch.close())
+        assert (was_running, task.result(), watch.is_complete) == (True, None, False)
+        assert (await watch.first_state(), await watch.next()) == (None, None)
+
+    run(script)
+
+
 def test_waits_that_are_shorter_than_a_read_still_get_the_events():
     async def script(stage, kv):
         async with kv.watch("k") as watch:
@@ -205,7 +218,7 @@ def test_waits_that_are_shorter_than_a_read_still_get_the_events():
 
 
 @both_modes
-@catches("fresh", READER + "_is_ready", "backlog.is_fresh(self._machine.monotonic())", "True", mode="paxos")
+@catches("fresh", READER + "is_ready", "backlog.is_fresh(self._machine.monotonic())", "True", mode="paxos")
 def test_a_slow_watcher_gets_the_latest_state_when_it_asks(mode):
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS[:4], "old"))
@@ -239,7 +252,7 @@ async def consume_slowly(kv, events, after_each):
 
 
 @pytest.mark.extended
-@catches("W5", "client.coordination.watch_polls:Polls.next_batch", "cursor=batch.cursor", "", mode="paxos")
+@catches("W5", POLLS + "_next_batch", "cursor=batch.cursor", "", mode="paxos")
 @both_modes
 def test_a_slow_watcher_reaches_the_last_key_although_its_node_keeps_changing(mode):
     async def script(stage, kv):
@@ -265,6 +278,49 @@ def test_a_watcher_that_its_node_forgets_after_each_page_reaches_the_last_key(cl
     async def script(stage, kv):
         events = kv.watch(prefix="p/") if client == "current" else plain_events(kv, b"p/")
         await consume_slowly(kv, events, lambda: asyncio.sleep(0.4))
+
+    run(script)
+
+
+@pytest.mark.extended
+@both_modes
+@catches("W8", READER + "_step", "self._is_scan_overdue and", "False and", mode="paxos")
+def test_a_slow_watcher_gets_every_change_although_keys_are_added_faster_than_it_takes_them(mode):
+    async def script(stage, kv):
+        jobs, state = (b"p/job/%04d" % number for number in itertools.count()), {}
+        await kv.put_many(dict.fromkeys([b"p/first", b"p/gone", *itertools.islice(jobs, 12), b"p/last"], "old"))
+        watch = kv.watch(prefix="p/")
+        for number in range(80):
+            key, state[key], _ = await anext(watch)
+            if number == 1:
+                await kv.put("p/first", "new")
+                await kv.delete("p/gone")
+            await kv.put_many(dict.fromkeys(itertools.islice(jobs, 2), "old"))
+            await asyncio.sleep(0.2)
+        assert [state.get(key) for key in (b"p/first", b"p/gone", b"p/last")] == [b"new", None, b"old"]
+        assert watch.is_complete
+
+    run(script, mode)
+
+
+@pytest.mark.extended
+@catches("W8", BACKLOG + "add_names", "value is None or", "True or")
+@catches("W8", BACKLOG + "add_names", "self._view.postpone(key)", "pass")
+@catches("W8", BACKLOG + "add", " and not self._postponed", "")
+def test_a_scan_that_runs_ahead_keeps_no_values_and_changes_no_event():
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        watch = kv.watch(prefix="p/")
+        for value in b"old", b"new":
+            assert (await anext(watch))[:2] == (KEYS[0], value)
+            await asyncio.sleep(6)
+            assert not watch._reader._polls.is_scanning
+            assert len(watch._reader.backlog) < len(KEYS) // 2
+            for key in KEYS[1:]:
+                assert (watch.is_complete, watch.is_current) == (value == b"new", False)
+                assert (await anext(watch))[:2] == (key, value)
+            with stage.killed(serving_node(stage)), stage.cut_off():
+                await stage.remote(lambda other: other.put_many(dict.fromkeys(KEYS, "new")))
 
     run(script)
 
@@ -323,7 +379,7 @@ def test_a_shard_without_a_quorum_silences_only_its_own_keys(fault):
 
 
 @pytest.mark.extended
-@catches("W6", "core.scan:PageBuilder._skip", "1 << key_slot(key)", "0")
+@catches("W6", "core.scan:PageBuilder._skip", "operation.unread |=", "operation.unread &=")
 def test_a_key_whose_write_is_stuck_silences_no_other():
     """Two of its replicas answer scans, but a read cannot complete the write while one's journal hangs."""
 
@@ -344,6 +400,150 @@ def test_a_key_whose_write_is_stuck_silences_no_other():
         assert not watch.is_current
         assert (await follow(watch, state, 14))[stuck] == (await kv.get(stuck)).value
         assert watch.is_current
+
+    run(script, nodes=5, replicas=3)
+
+
+async def count_prompt_events(kv, watch, key, writes):
+    """Write a key twice a second. Returns how many of the values arrive before the next write."""
+    prompt = 0
+    for number in range(writes):
+        await kv.put(key, b"%d" % number)
+        prompt += (await follow(watch, {}, 0.5)).get(key) == b"%d" % number
+    return prompt
+
+
+@pytest.mark.extended
+@catches("W6", "core.scan:PageBuilder.advance", "elif not is_in_slots(key, operation.unread):", "else:")
+@catches("W6", "paxos.read.scanner:Scanner._proceed", "self._shard_of", "lambda key: 1")
+@catches("W6", HUB + "_probe_unread", "watch.stuck or ", "")
+def test_expired_keys_on_a_shard_that_cannot_delete_them_delay_no_other():
+    async def script(stage, kv):
+        lost = without_quorum(stage, (1, 2))
+        reachable = [key for key in KEYS if key not in lost]
+        await kv.put_many(dict.fromkeys(reachable, "old"))
+        await asyncio.gather(*[kv.put(key, "old", ttl=1) for key in lost])
+        watch = kv.watch(prefix="p/")
+        state = await follow(watch, {}, 0.5)
+        stage.cluster.servers[0].kill()
+        stage.cluster.servers[1].drive.hung_until[JOURNAL] = stage.world.scheduler.now + 45
+        await follow(watch, state, 28)
+        assert await count_prompt_events(kv, watch, reachable[0], 30) == 30
+        assert status(watch) == (True, True, False)
+        assert sorted(await follow(watch, state, 12)) == reachable
+        assert watch.is_current
+
+    run(script, nodes=5, replicas=3)
+
+
+@contextlib.contextmanager
+def far_away(stage, *nodes):
+    """Give these nodes a round trip of 1.1 s to all others."""
+    addresses = [server.host.address for server in stage.cluster.servers]
+    routes = [route for route in itertools.permutations(addresses, 2) if {addresses[n - 1] for n in nodes} & {*route}]
+    stage.world.network.slow.update(dict.fromkeys(routes, 0.55))
+    yield
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("endpoints", ["one", "all"])
+@catches("W6", HUB + "_begin_scan", "2 * watch.timeout_s", "watch.timeout_s", endpoints="one")
+@catches("W6", HUB + "tick", "if probe_at <= now", "if False", endpoints="one")
+def test_a_slow_shard_is_watched(endpoints):
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        alone = paxoskv.connect(stage.cluster.first_endpoints[3], discover=False, user="", tls=False)
+        with far_away(stage, 1, 2):
+            await asyncio.sleep(3)
+            async with alone, (alone if endpoints == "one" else kv).watch(prefix="p/") as watch:
+                assert await follow(watch, {}, 40) == dict.fromkeys(KEYS, b"old")
+                assert status(watch) == (True, True, True)
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W6", POLLS + "next_batch", "if self._pick(unread) else", "if True else")
+def test_a_watch_settles_once_no_node_reaches_a_shard():
+    async def script(stage, kv):
+        def scanned_keys():
+            return sum(server.node.driver.engine.scanner.counters["scan_keys"] for server in stage.cluster.servers[2:])
+
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        watch = kv.watch(prefix="p/")
+        await watch.first_state()
+        with stage.killed(1, 2):
+            await asyncio.sleep(3)
+            for sample in range(3000):
+                await asyncio.sleep(0.01)
+                assert watch.is_connected
+                assert "a shard has no quorum" in str(watch.error)
+                if sample == 1500:
+                    settled = scanned_keys()
+            assert scanned_keys() == settled
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W9", REREADS + "readable", "not self._failed or", "True or")
+@catches("W9", READER + "_record_reads", "not has_answer and self._key_to_check()", "False")
+def test_events_of_a_lost_shard_neither_delay_the_others_nor_disconnect_the_watch(monkeypatch):
+    monkeypatch.setitem(scripted.ROOMY, "capacity", Capacity())
+
+    async def script(stage, kv):
+        keys = KEYS[KEYS.index(without_quorum(stage, (1, 2))[0]) :]
+        await kv.put_many(dict.fromkeys(keys, "old"))
+        async with kv.watch(prefix="p/") as watch:
+            await asyncio.sleep(0.5)
+            with stage.killed(1, 2):
+                for _ in range(60):
+                    await asyncio.sleep(0.1)
+                    assert watch.is_connected
+                assert watch.error.retryable
+                for key in keys:
+                    async with asyncio.timeout(0.1):
+                        assert (await anext(watch)).key == key
+                    await asyncio.sleep(0.6)
+        await assert_nothing_left(stage, kv)
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W8", BACKLOG + "add_postponed", "self._view.give_up(key)", "pass")
+@catches("W8", READER + "_read_postponed", "self._polls.close()", "pass")
+def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach_for_a_while():
+    """Only the client's reads fail, so the watch's node has no reason to scan again."""
+
+    async def script(stage, kv):
+        async def call(request, timeout):
+            if request[1] in lost:
+                raise paxoskv.Unavailable("no quorum")
+            return await working_call(request, timeout)
+
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        lost, working_call, state = without_quorum(stage, (1, 2)), kv._call, {}
+        async with kv.watch(prefix="p/") as watch:
+            await asyncio.sleep(6)
+            kv._call = call
+            while event := await watch.next(3):
+                state[event.key] = event.value
+                assert watch.is_complete == (len(state) == len(KEYS))
+            assert state == dict.fromkeys(KEYS, b"old")
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W6", "server.clients.watches:Watches._wait_while_partial", "not watch.unread or", "True or")
+def test_a_released_client_is_sent_away_by_a_node_that_lacks_a_shard():
+    async def script(stage, kv):
+        with stage.killed(3, 4), pytest.raises(paxoskv.Unavailable, match="some of the watched keys"):  # noqa: PT012
+            await asyncio.sleep(2)
+            for _ in range(5):
+                async with asyncio.timeout(10):
+                    await kv._router.links[0].call(WATCH_CALL, (bytes(16), b"p/", True), tuple[list, bool, bool], True)
 
     run(script, nodes=5, replicas=3)
 
@@ -371,7 +571,7 @@ def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
 
 
 @pytest.mark.extended
-@catches("W6", "core.watch.hub:Hub._serve", "watch.ends_at <= self._host.now()", "False")
+@catches("W6", POLLS + "next_batch", "if self._pick(unread) else", "if False else")
 def test_a_watch_leaves_a_node_that_alone_cannot_reach_a_shard():
     async def script(stage, kv):
         addresses = [server.host.address for server in stage.cluster.servers]
@@ -437,6 +637,19 @@ def test_a_watch_whose_only_node_is_cut_off_is_not_current(mode, fault):
             assert (await anext(watch)).value == b"v"
 
     run(script, mode)
+
+
+def test_the_error_stays_that_of_the_nodes_that_answer():
+    async def script(stage, kv):
+        watch = kv.watch(prefix="p/")
+        await watch.first_state()
+        with stage.killed(2, 3):
+            await asyncio.sleep(NOTICE_S)
+            for _ in range(40):
+                await asyncio.sleep(0.05)
+                assert "cut off from the majority" in str(watch.error)
+
+    run(script)
 
 
 @catches("W7", READER + "_still_holds", " and link.is_steady", "")
