@@ -34,7 +34,7 @@ _RECENT_S: Final = 2.5
 _REREADS_MIN: Final = 4
 _REREADS_MAX: Final = 256
 _REREAD_BYTES: Final = 256 * 1024
-# A scan goes at the application's pace for this long. Then it runs ahead, since keys may be added faster than that.
+# How long a scan waits for the application in all. Then it runs ahead, since keys may be added faster than it goes.
 _PACED_S: Final = 3.0
 
 
@@ -53,7 +53,9 @@ class Reader:
         self._is_polling = False
         self._is_ahead = False
         """Whether the latest poll ran ahead of the application."""
-        self._scan_began_at = self._reread_at = -math.inf
+        self._paced_until = self._reread_at = -math.inf
+        self._needs_scan = False
+        """Whether postponed keys have been given up. Only a new scan finds them again."""
         self._is_served = False
         """Whether the latest request succeeded."""
         self._served_at = -math.inf
@@ -188,7 +190,7 @@ class Reader:
 
     @property
     def _is_scan_overdue(self) -> bool:
-        return self._polls.is_scanning and self._machine.monotonic() > self._scan_began_at + _PACED_S
+        return self._polls.is_scanning and self._machine.monotonic() > self._paced_until
 
     async def _run(self) -> None:
         while True:
@@ -224,6 +226,9 @@ class Reader:
             timer.cancel()
 
     async def _poll(self, is_ahead: bool) -> None:
+        if self._needs_scan and not self._polls.is_scanning:
+            self._needs_scan = False
+            self._polls.close()
         sent_at = self._machine.monotonic()
         waits = sent_at < self._batch_at + _RECENT_S or not self._polls.can_confirm
         self._is_caught_up &= waits
@@ -240,8 +245,7 @@ class Reader:
         finally:
             self._is_polling = False
         link, now = self._polls.link, self._machine.monotonic()
-        if batch.begins_scan:
-            self._scan_began_at = now
+        self._paced_until = now + _PACED_S if batch.begins_scan else self._paced_until + now - sent_at
         if is_ahead and not batch.begins_scan:
             self.backlog.add_names(batch)
         else:
@@ -249,7 +253,8 @@ class Reader:
         # The reply may have waited in a socket while this process was paused or the network was down.
         self._served_at = self._batch_at = now if link is not None and link.is_steady else sent_at
         self._is_served = int.from_bytes(batch.unread, "little") != ALL_SLOTS
-        self._is_partial, self._is_caught_up = self._is_served and bool(batch.unread), batch.is_current
+        self._is_partial = self._is_served and bool(batch.unread)
+        self._is_caught_up = batch.is_current and not self._needs_scan
         self.error = Unavailable("a shard has no quorum, so its keys are not watched") if batch.unread else None
 
     async def _reread(self) -> bool:
@@ -271,8 +276,7 @@ class Reader:
         items = await self._rereads.read(keys)
         self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
         if len(items) < len(keys):
-            self._polls.close()  # The next node scans again, and so finds the keys that were not read.
-            self._is_caught_up = False
+            self._needs_scan, self._is_caught_up = True, False
         self._record_reads(bool(items), sent_at)
 
     def _key_to_check(self) -> list[bytes]:

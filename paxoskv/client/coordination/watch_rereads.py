@@ -64,7 +64,8 @@ class Rereads:
         sent_at = machine.monotonic()
         request = GET, key, None, None, None, None
         answer = await self._owner._call(request, timeout or self._timeouts.get(shard, _TIMEOUT_S))
-        self._timeouts[shard] = min(max(_TIMEOUT_S, 3 * (machine.monotonic() - sent_at)), _TIMEOUT_S_MAX)
+        needed_s = max(3 * (machine.monotonic() - sent_at), 0.9 * self._timeouts.get(shard, 0.0))
+        self._timeouts[shard] = min(max(_TIMEOUT_S, needed_s), _TIMEOUT_S_MAX)
         return Item(key, cast(bytes | None, answer[1]), answer[2], answer[3] if len(answer) == 5 else 0)
 
     async def _probe(self, shard: _Shard, key: bytes) -> None:

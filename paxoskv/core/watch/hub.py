@@ -63,6 +63,7 @@ class Watch:
         "cursor",
         "dirty",
         "interest",
+        "is_current",
         "is_reading",
         "needs_scan",
         "partial_since",
@@ -94,6 +95,8 @@ class Watch:
         self.slowest_page_s = 0.0
         self.scan_began_at = -_NEVER
         self.reply: Reply | None = None
+        self.is_current = False
+        """What the last batch has told the watcher."""
         self.is_reading = False
         self.window = _READS_MIN
 
@@ -205,6 +208,9 @@ class Hub:
         # A scan always runs to its end. Restarting it under steady overflow would starve the last keys.
         if watch.cursor is not None:
             self._scan(watch, watch.cursor, False)
+        elif watch.is_current and watch.timeout_s > _READ_TIMEOUT_S and (watch.needs_scan or watch.dirty):
+            # The watcher would count as current for as long as these reads may take (W7).
+            self._answer(watch, self._batch(watch, [], -_NEVER))
         elif watch.needs_scan:
             self._begin_scan(watch)
         elif watch.dirty:
@@ -304,6 +310,7 @@ class Hub:
     def _answer(self, watch: Watch, outcome: Batch | Result) -> None:
         reply, watch.reply, watch.is_reading = watch.reply, None, False
         if isinstance(outcome, Batch):
+            watch.is_current = outcome.is_current
             for key, _, _, expires_at in outcome.items:
                 if expires_at:
                     self._expiries.add(key, self._host.now() + (expires_at - self._host.wall_ms()) / 1000)

@@ -456,8 +456,9 @@ def test_a_slow_shard_is_watched(endpoints):
         with far_away(stage, 1, 2):
             await asyncio.sleep(3)
             async with alone, (alone if endpoints == "one" else kv).watch(prefix="p/") as watch:
-                assert await follow(watch, {}, 40) == dict.fromkeys(KEYS, b"old")
-                assert status(watch) == (True, True, True)
+                assert len(await watch.first_state(40)) == len(KEYS)
+                await kv.put(slow := without_quorum(stage, (1, 2))[0], "new", timeout=20)
+                assert (await watch.next(40))[:2] == (slow, b"new")
 
     run(script, nodes=5, replicas=3)
 
@@ -512,7 +513,7 @@ def test_events_of_a_lost_shard_neither_delay_the_others_nor_disconnect_the_watc
 
 @pytest.mark.extended
 @catches("W8", BACKLOG + "add_postponed", "self._view.give_up(key)", "pass")
-@catches("W8", READER + "_read_postponed", "self._polls.close()", "pass")
+@catches("W8", READER + "_poll", "self._polls.close()", "pass")
 def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach_for_a_while():
     """Only the client's reads fail, so the watch's node has no reason to scan again."""
 
@@ -648,6 +649,23 @@ def test_the_error_stays_that_of_the_nodes_that_answer():
             for _ in range(40):
                 await asyncio.sleep(0.05)
                 assert "cut off from the majority" in str(watch.error)
+
+    run(script)
+
+
+@pytest.mark.extended
+@catches("W7", HUB + "_serve", "watch.is_current and", "False and")
+def test_a_watch_with_a_long_read_timeout_stops_being_current_as_soon_as_any_other():
+    async def script(stage, kv):
+        watch = kv.watch(prefix="p/")
+        await watch.first_state()
+        node = serving_node(stage)
+        [(served,)] = stage.cluster.servers[node - 1].node.watches._hub._watches.values()
+        await asyncio.sleep(1)
+        served.timeout_s = 8.0
+        with paused(stage, *{1, 2, 3} - {node}):
+            await asyncio.sleep(2)
+            assert not watch.is_current
 
     run(script)
 
