@@ -525,6 +525,8 @@ def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach
 
         await kv.put_many(dict.fromkeys(KEYS, "old"))
         lost, working_call, state = without_quorum(stage, (1, 2)), kv._call, {}
+        earlier = kv.watch(prefix="p/")  # Only a node's first watch of a prefix scans twice (W2).
+        await follow(earlier, {}, 0.5)
         async with kv.watch(prefix="p/") as watch:
             await asyncio.sleep(6)
             kv._call = call
