@@ -107,6 +107,8 @@ class Watch(AsyncGenerator[Event, None]):
         return self
 
     async def __anext__(self) -> Event:
+        if self._reader is not None and (event := self._reader.take_if_fresh()) is not None:
+            return event
         if not await self._wait_for_event(math.inf):
             raise StopAsyncIteration
         return self._take()
@@ -145,9 +147,6 @@ class Watch(AsyncGenerator[Event, None]):
 
     async def _wait_for_event(self, seconds: float) -> bool:
         """Return whether an event can be taken. If not, the time is up or the watch is closed."""
-        reader = self._reader
-        if reader is not None and reader.is_running and reader.is_in_own_loop() and reader.is_ready(False):
-            return bool(reader.backlog) and not self._is_closed
         machine = current_machine()
         deadline = machine.monotonic() + seconds
         while (reader := self._start()) is not None:

@@ -65,8 +65,10 @@ class Backlog:
         return list(islice(self._items, count))
 
     def is_fresh(self, now: float) -> bool:
-        """Whether the next event may be delivered without reading its key again."""
-        return now <= self._fresh_until[next(iter(self._items))]
+        """Whether there is a next event that may be delivered without reading its key again."""
+        for key in self._items:
+            return now <= self._fresh_until[key]
+        return False
 
     def keep_fresh(self, keys: list[bytes], until: float) -> None:
         """Let the events of these keys be delivered as they are until the given time."""

@@ -120,7 +120,7 @@ class Reader:
 
     async def wait(self, seconds: float, for_first_state: bool) -> None:
         """Wait until an event or the whole first state can be taken, the task has ended, or `seconds` have passed."""
-        if self.is_ready(for_first_state):
+        if self._is_ready(for_first_state):
             return
         waiter: asyncio.Future[None] = self._loop.create_future()
         self._waiters[waiter] = for_first_state
@@ -146,6 +146,12 @@ class Reader:
             _resolve(self._alarm)
         return event
 
+    def take_if_fresh(self) -> Event | None:
+        """Like `take`, if that needs no wait. Most events of a large first state come this way."""
+        if self._is_stopped or not self.backlog.is_fresh(self._machine.monotonic()) or not self.is_in_own_loop():
+            return None
+        return self.take()
+
     def take_first_state(self) -> list[Event]:
         """Remove and return the remaining events of the first state."""
         events = self.backlog.take_first_state()
@@ -153,8 +159,7 @@ class Reader:
             _resolve(self._alarm)
         return events
 
-    def is_ready(self, for_first_state: bool) -> bool:
-        """Whether `wait` would return at once."""
+    def _is_ready(self, for_first_state: bool) -> bool:
         backlog = self.backlog
         if self._is_stopped:
             return True
@@ -167,7 +172,7 @@ class Reader:
 
     def _wake_waiters(self) -> None:
         for waiter, for_first_state in self._waiters.items():
-            if self.is_ready(for_first_state):
+            if self._is_ready(for_first_state):
                 _resolve(waiter)
 
     # The task.
