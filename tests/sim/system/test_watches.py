@@ -716,7 +716,7 @@ def test_the_script_catches_its_mutant(test, arguments, mutant, monkeypatch):
     [
         (READER + "wait", "self._was_impatient = bool(self.backlog)", "self.backlog._view.versions.clear()"),
         (BACKLOG + "add", " and self._view.is_complete", ""),
-        (BACKLOG + "add", " or self._is_renewal(item)", ""),
+        (BACKLOG + "add", "self._is_renewal(item)", "False"),
     ],
     ids=["a cancelled wait forgets the state", "complete too early", "renewals are reported"],
 )
