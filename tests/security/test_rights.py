@@ -12,6 +12,7 @@ import pytest
 import redis
 from harness.native import NativeConnection, node_in_thread, wait_until
 
+import paxoskv.sync
 from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
@@ -118,6 +119,27 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
     assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
     assert user.try_call("backup.floor").status == DENIED
     assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True)).status == DENIED
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        (users.SET_PASSWORD, errors.AuthenticationFailed),
+        (users.REMOVE, errors.AuthenticationFailed),
+        (users.REVOKE, errors.PermissionDenied),
+    ],
+)
+def test_a_watch_that_loses_its_access_during_a_poll_names_the_cause(connect, served, change, error):
+    root, name, rights = connect("root"), change.replace(".", "-"), Rights(read=(b"a/",))
+    root.call(users.ADD, UserChange(name, "pw", rights))
+    endpoint = "{}:{}".format(*served[1])
+    with paxoskv.sync.connect(endpoint, user=name, password="pw") as kv, kv.watch(f"a/{name}") as watch:
+        watch.first_state(30)
+        wait_until(lambda: served[0].watches._polling)
+        root.call(change, UserChange(name, "new", rights))
+        root.run(op.PUT, f"a/{name}".encode(), b"secret")
+        with pytest.raises(error):
+            watch.next(30)
 
 
 def test_not_even_an_admin_can_touch_or_see_system_keys(connect):

@@ -12,8 +12,10 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
 from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WATCH_CALL, Batch, Poll
-from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
+from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
 
 WATCHES_MAX: Final = 100_000
@@ -30,9 +32,10 @@ _Name = tuple[bytes, bytes, bool]
 class Watches:
     """Implements `core.watch.hub.Host` and `dispatcher.ReplyTarget`."""
 
-    def __init__(self, context: NodeContext, driver: Driver, calls: CallTable) -> None:
+    def __init__(self, context: NodeContext, driver: Driver, dispatcher: Dispatcher) -> None:
         self._context = context
         self._driver = driver
+        self._policy = dispatcher.policy
         self._hub = Hub(self, probes=context.config.mode == "raft")
         self._idle: dict[_Name, tuple[Watch, float]] = {}
         """Watches between two polls, oldest first, with the time of their last batch."""
@@ -41,7 +44,7 @@ class Watches:
         self._polling = 0
         self._is_ticking = False
         driver.on_hints = self._hub.on_hints
-        calls.register(WATCH_CALL, Poll, self._poll, Access.USER)
+        dispatcher.calls.register(WATCH_CALL, Poll, self._poll, Access.USER)
 
     @property
     def count(self) -> int:
@@ -67,7 +70,10 @@ class Watches:
             if not isinstance(outcome, Batch):
                 reason = outcome.value.decode(errors="replace") if isinstance(outcome.value, bytes) else ""
                 raise errors.Unavailable(reason)
-            self._check(caller, poll)  # The right may have been revoked during the wait.
+            # The login may have ended during the wait, or the right may have been revoked.
+            if (refusal := self._policy.check_access(caller, Access.USER)) is not None:
+                raise error_of(refusal)
+            self._check(caller, poll)
             if name in self._idle:
                 raise errors.BadRequest("a watch allows only one poll at a time")
         except BaseException:
