@@ -49,6 +49,7 @@ ARGUMENTS = {
 ANONYMOUS_CALLS = {"login", "member.resume-join"}
 NON_ADMIN_CALLS = {
     *ANONYMOUS_CALLS,
+    "lock-queue",
     "map",
     "user.passwd",
     "member.list",
