@@ -24,7 +24,7 @@ PAGE_KEYS_MAX: Final = Capacity().page_keys
 FEW_KEYS: Final = 256
 """Largest limit for which storage is asked for record headers only. More headers could run far past the page's end."""
 LIMIT_MAX: Final = 2**63 - 1
-ALL_SLOTS: Final = (1 << SLOTS) - 1
+ALL_SLOTS: Final = int.from_bytes(bytes([255]) * (SLOTS // 8), "little")  # mypyc cannot inline so large a constant.
 UNBOUNDED: Final = 2**63 - 1
 """The version bound of a page during which a tombstone was evicted. Another attempt will find the tombstone on disk."""
 # Concurrent reads per page. Values may be large, so the window starts small and grows fourfold.

@@ -111,9 +111,12 @@ class BlockingWatch(Generator[Event, None, None]):
     def _next(self, timeout: float | None) -> Event | None:
         while self._run(self._hand_next, timeout):
             try:
-                return self._handed.popleft()
+                # Not `popleft`: the interpreter raises KeyboardInterrupt, or switches threads, as a call returns.
+                event = self._handed[0]
+                del self._handed[0]
             except IndexError:
-                pass  # Another thread has taken it.
+                continue  # Another thread has taken it.
+            return event
         return None
 
     # In the loop's thread.

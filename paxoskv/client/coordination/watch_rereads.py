@@ -73,6 +73,9 @@ class Rereads:
         while True:
             try:
                 await self._get(key, _TIMEOUT_S_MAX)
+                # That read may have waited for the end of an outage. Only the next shows how slow the shard is.
+                self._timeouts.pop(shard, None)
+                await self._get(key, _TIMEOUT_S_MAX)
                 break
             except PaxosKVError as error:
                 if not is_transient(error):

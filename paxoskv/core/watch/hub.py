@@ -15,8 +15,8 @@ from paxoskv.core.interests import Interest, Interests
 from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Item, ScanOperation, after, prefix_end
-from paxoskv.core.slots import SLOTS, is_in_slots
+from paxoskv.core.scan import ALL_SLOTS, Item, ScanOperation, after, prefix_end
+from paxoskv.core.slots import SLOTS, hash_tag, is_in_slots
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
 from paxoskv.core.watch.messages import Batch
 
@@ -250,6 +250,8 @@ class Hub:
         now = self._host.now()
         watch.cursor = page.following
         watch.slowest_page_s = max(watch.slowest_page_s, now - began_at)
+        if hash_tag(prefix := watch.interest[0]) != prefix:  # All its keys are in one slot.
+            page.unread = ALL_SLOTS if is_in_slots(prefix, page.unread) else 0
         if page.unread != watch.unread:
             watch.unread = page.unread
             watch.stuck += page.stuck

@@ -727,3 +727,61 @@ def test_the_random_workload_catches_its_mutant(where, old, new):
     with planted(Mutant(where, "", f"paxoskv.{where}", old, new)):
         failures = (simulate(replace(draw(seed, "paxos", nodes=1), **quiet, **busy)).failure for seed in range(20))
         assert any(failure is not None and failure.kind in ("watch", "illegal") for failure in failures)
+
+
+def keys_without_quorum(stage, keys):
+    placement = Placement(stage.cluster.map)
+    return [key for key in keys if {1, 2} <= set(placement.replicas(key).nodes)]
+
+
+def test_a_delete_that_a_scan_has_inferred_is_read_again_before_its_delivery():
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        watch = kv.watch(prefix="p/")
+        await follow(watch, {}, 1)
+        await kv.put(KEYS[1], "unread")
+        await asyncio.sleep(35)  # The node forgets the watch, so it scans.
+        await kv.delete(KEYS[0])
+        await kv.put_many(dict.fromkeys(KEYS[1:], "new"))
+        await anext(watch), await anext(watch)
+        await kv.put(KEYS[0], "back")
+        await asyncio.sleep(2.5)
+        values = []
+        while event := await watch.next(2):
+            values += [event.value] * (event.key == KEYS[0])
+        assert values == [b"back"]
+
+    run(script)
+
+
+def test_an_outage_of_a_shard_does_not_make_later_ones_delay_events_longer():
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        async with kv.watch(prefix="p/") as watch:
+            for _ in range(4):
+                await asyncio.sleep(2)
+                with paused(stage, 1, 2):
+                    async with asyncio.timeout(1.5):
+                        await anext(watch)
+                    await asyncio.sleep(3.5)
+
+    run(script, nodes=5, replicas=3)
+
+
+def test_a_prefix_with_a_hash_tag_depends_only_on_its_own_shard():
+    async def script(stage, kv):
+        prefixes = [b"{%d}/" % number for number in range(40)]
+        lost = keys_without_quorum(stage, prefixes)[0]
+        healthy = next(prefix for prefix in prefixes if not keys_without_quorum(stage, [prefix]))
+        await kv.put_many({lost + b"a": "1", healthy + b"a": "1"})
+        watch = kv.watch(prefix=lost)
+        await watch.first_state()
+        with stage.killed(1, 2):
+            await asyncio.sleep(NOTICE_S)
+            assert status(watch) == (True, False, False)
+            assert [event.key for event in await kv.watch(prefix=healthy).first_state(5)] == [healthy + b"a"]
+        await kv.put(lost + b"a", "2")
+        assert await follow(watch, {}, 10) == {lost + b"a": b"2"}
+        assert status(watch) == (True, True, True)
+
+    run(script, nodes=5, replicas=3)
