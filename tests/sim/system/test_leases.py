@@ -15,6 +15,7 @@ from paxoskv.client.connection import features
 from paxoskv.client.coordination.lease_store import CALLS_PER_SHARD_MAX
 from sim.system.scripted import run
 
+pytestmark = pytest.mark.extended
 TTL = 3
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 with_and_without_resends = pytest.mark.parametrize("retry_writes", [True, False])

@@ -18,7 +18,7 @@ from paxoskv.sim.system.world import new_client
 from paxoskv.wire import peer
 from sim.system import scripted
 
-pytestmark = pytest.mark.interpreted
+pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
 LAYOUTS = {"paxos": ("paxos", 3, 0), "raft": ("raft", 3, 0), "sharded": ("paxos", 5, 3)}
 every_layout = pytest.mark.parametrize("layout", LAYOUTS)
 DAY = 86_400
@@ -132,7 +132,6 @@ async def release_later(lock):
     await lock.release()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("layout", "use", "is_contended"),
     [
@@ -361,7 +360,6 @@ async def cut_off_from_the_queue(stage, kv):
     assert all([worker.cancel() for worker in workers])
 
 
-@pytest.mark.extended
 def test_a_waiter_whose_node_is_cut_off_from_the_queue_does_not_starve():
     run(cut_off_from_the_queue)
 
@@ -481,7 +479,6 @@ def test_a_first_waiter_that_cannot_write_lets_the_next_one_try(limit):
     run(partial(stuck_waiter, limit))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("layout", "limit", "hold_s"), [("sharded", 1, 0), ("raft", 1, 0), ("paxos", 3, 0.01)])
 def test_a_hand_over_costs_at_most_three_writes_with_300_waiters(layout, limit, hold_s):
     async def script(stage, kv):
@@ -709,7 +706,6 @@ MUTANTS = {
 }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_script_catches_the_mutant(name):
     where, function, script = MUTANTS[name]

@@ -329,9 +329,9 @@ def test_a_scan_that_runs_ahead_keeps_no_values_and_changes_no_event():
 # Shards without a quorum.
 
 
-def without_quorum(stage, down):
+def without_quorum(stage, down, keys=KEYS):
     placement = Placement(stage.cluster.map)
-    return [key for key in KEYS if set(down) <= set(placement.replicas(key).nodes)]
+    return [key for key in keys if set(down) <= set(placement.replicas(key).nodes)]
 
 
 @contextlib.contextmanager
@@ -729,11 +729,6 @@ def test_the_random_workload_catches_its_mutant(where, old, new):
         assert any(failure is not None and failure.kind in ("watch", "illegal") for failure in failures)
 
 
-def keys_without_quorum(stage, keys):
-    placement = Placement(stage.cluster.map)
-    return [key for key in keys if {1, 2} <= set(placement.replicas(key).nodes)]
-
-
 def test_a_delete_that_a_scan_has_inferred_is_read_again_before_its_delivery():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -771,8 +766,8 @@ def test_an_outage_of_a_shard_does_not_make_later_ones_delay_events_longer():
 def test_a_prefix_with_a_hash_tag_depends_only_on_its_own_shard():
     async def script(stage, kv):
         prefixes = [b"{%d}/" % number for number in range(40)]
-        lost = keys_without_quorum(stage, prefixes)[0]
-        healthy = next(prefix for prefix in prefixes if not keys_without_quorum(stage, [prefix]))
+        lost = without_quorum(stage, (1, 2), prefixes)[0]
+        healthy = next(prefix for prefix in prefixes if not without_quorum(stage, (1, 2), [prefix]))
         await kv.put_many({lost + b"a": "1", healthy + b"a": "1"})
         watch = kv.watch(prefix=lost)
         await watch.first_state()
