@@ -100,6 +100,7 @@ class _Keeper:
         self._expires_at = math.inf
         self._terminal: Terminal | None = None
         self._terminate_others_at = math.inf
+        self._were_others_terminated = False
         self._kill_at = math.inf
         self._has_expired = False
         self._is_stopping = False
@@ -144,7 +145,10 @@ class _Keeper:
                     now = time.monotonic()
                     if now > self._copies_due.pop((route, number), -math.inf):
                         self._copies_due["caught" if route == "signal" else "signal", number] = now + _SAME_SIGNAL_S
+                        is_repeated = number in self._signals
                         self._forward(number)
+                        if is_repeated and number == signal.SIGTERM:  # A shell may be waiting for one of the others.
+                            self._terminate_others()
                 case ["stop"]:
                     self._stop(time.monotonic())
 
@@ -164,10 +168,8 @@ class _Keeper:
         if self._command is None:
             return
         if number in ENDING_SIGNALS:
-            self._descendants.interrupt_group(number)
-            if number == signal.SIGTERM and number in self._signals:  # A shell may be waiting for one of them.
-                self._descendants.terminate_others()
             self._signals.add(number)
+            self._descendants.interrupt_group(number)
         elif self._status is None:  # The others kill a process that does not expect them, so children do not get them.
             with contextlib.suppress(OSError):
                 os.kill(self._command.pid, number)
@@ -179,9 +181,15 @@ class _Keeper:
         self._count_down(since, self._grace_s)
 
     def _count_down(self, since: float, seconds: float) -> None:
-        if self._kill_at == math.inf or self._terminate_others_at < math.inf:  # They get SIGTERM only once.
+        if not self._were_others_terminated:
             self._terminate_others_at = min(self._terminate_others_at, since + seconds / 2)
         self._kill_at = min(self._kill_at, since + seconds)
+
+    def _terminate_others(self) -> None:
+        """Send SIGTERM outside the command's group, only once: a second one would cut their clean-up short."""
+        if not self._were_others_terminated:
+            self._descendants.terminate_others()
+        self._were_others_terminated, self._terminate_others_at = True, math.inf
 
     def _supervise(self, pid: int) -> list[int]:
         """Return once the command has ended, with the pids of the descendants that could not be killed."""
@@ -216,8 +224,7 @@ class _Keeper:
                 give_up_at = min(give_up_at, now + GIVE_UP_S)
                 descendants.kill()
             elif self._terminate_others_at < (math.inf if descendants.is_group_gone() else now):
-                self._terminate_others_at = math.inf
-                descendants.terminate_others()
+                self._terminate_others()
             if self._kill_at == math.inf:
                 self._handle_messages(self._expires_at - time.monotonic())
             else:

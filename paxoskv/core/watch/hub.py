@@ -16,7 +16,7 @@ from paxoskv.core.operations import GET, OK, Operation
 from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ALL_SLOTS, Item, ScanOperation, after, prefix_end
-from paxoskv.core.slots import SLOTS, hash_tag, is_in_slots
+from paxoskv.core.slots import SLOTS, hash_tag, is_in_slots, key_slot
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
 from paxoskv.core.watch.messages import Batch
 
@@ -193,6 +193,7 @@ class Hub:
             watch.recovered = probed if all(each.status == OK for each in results) else 0
             for probe in probes:
                 watch.recovered &= ~probe.unread
+            watch.recovered = _as_a_whole(watch.interest[0], watch.recovered)
             if watch.recovered:
                 watch.needs_scan = True
                 self._serve(watch)
@@ -233,6 +234,8 @@ class Hub:
         page = ScanOperation(start, prefix_end(watch.interest[0]), deadline=began_at + watch.timeout_s)
         page.skips_unreachable = True
         page.unread = watch.unread
+        if hash_tag(prefix := watch.interest[0]) != prefix:
+            page.unread |= ALL_SLOTS ^ (1 << key_slot(prefix))  # Do not wait for the other shards.
 
         def on_result(result: Result) -> None:
             if result.status != OK:
@@ -250,8 +253,7 @@ class Hub:
         now = self._host.now()
         watch.cursor = page.following
         watch.slowest_page_s = max(watch.slowest_page_s, now - began_at)
-        if hash_tag(prefix := watch.interest[0]) != prefix:  # All its keys are in one slot.
-            page.unread = ALL_SLOTS if is_in_slots(prefix, page.unread) else 0
+        page.unread = _as_a_whole(watch.interest[0], page.unread)
         if page.unread != watch.unread:
             watch.unread = page.unread
             watch.stuck += page.stuck
@@ -318,3 +320,10 @@ class Hub:
                     self._expiries.add(key, self._host.now() + (expires_at - self._host.wall_ms()) / 1000)
         if reply is not None:
             reply(outcome)
+
+
+def _as_a_whole(prefix: bytes, slots: int) -> int:
+    """All keys of a prefix with a hash tag are in one slot, which therefore stands for all slots."""
+    if hash_tag(prefix) == prefix:
+        return slots
+    return ALL_SLOTS if is_in_slots(prefix, slots) else 0

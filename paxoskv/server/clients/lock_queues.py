@@ -100,5 +100,5 @@ class LockQueues:
         """Send a waiter its place. Unless it has nothing to do, it must ask again soon."""
         is_first = self._queues[name][0] is waiter
         if is_roll_call or (is_first and not is_blocked):
-            waiter.expires_at = min(waiter.expires_at, now + GRACE_S + (0 if is_roll_call else FIRST_ASKS_S))
+            waiter.expires_at = min(waiter.expires_at, now + FIRST_ASKS_S * is_first + GRACE_S)
         self._send(waiter.via, Place(waiter.id, waiter.serial, waiter.ticket, is_first, is_roll_call))

@@ -311,14 +311,14 @@ def dead_waiters(fault):
             await asyncio.sleep(0.1)
             for process in processes:
                 process.kill() if fault == "kill" else process.pause(60)
-        async with asyncio.timeout(1.5):
+        async with asyncio.timeout(2):
             await successor
 
     return script
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_any_number_of_dead_waiters_delay_the_queue_by_at_most_a_second_and_a_half(fault):
+def test_any_number_of_dead_waiters_delay_the_queue_by_under_two_seconds(fault):
     run(dead_waiters(fault))
 
 
@@ -401,7 +401,7 @@ def test_paused_waiters_delay_the_queue_briefly_if_the_lock_becomes_free_without
         for process in processes:
             process.pause(60)
         await kv.delete("l")
-        async with asyncio.timeout(2.5):
+        async with asyncio.timeout(3):
             await successor
 
     run(script)
@@ -434,6 +434,21 @@ def test_a_free_lock_is_acquired_over_a_slow_link(round_trip_s, timeout):
         for client in [kv] * (timeout > 1) + [await stage.connect()] * 3:
             async with client.lock("l", timeout=timeout), client.semaphore("s", 2, timeout=timeout) as second:
                 assert second.slot == 1
+
+    run(script)
+
+
+def test_a_first_waiter_on_a_slow_link_keeps_its_place():
+    async def script(stage, kv):
+        await kv.put("l", "taken")
+        host = stage.process(use_lock).machine
+        for server in stage.cluster.servers:
+            ends = host.address, server.host.address
+            stage.world.network.slow.update(dict.fromkeys([ends, ends[::-1]], 0.35 / 2))
+        await asyncio.sleep(6)
+        stage.process(use_lock)
+        await stage.until(lambda: stage.waiters() == 2)
+        assert not await stage.world.wait_until(lambda: stage.waiters() != 2, 5, poll_s=0.02)
 
     run(script)
 
