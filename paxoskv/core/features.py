@@ -3,12 +3,11 @@
 from typing import Final
 
 CLUSTER_MAP: Final = "cluster-map"
-LOCK_QUEUES: Final = "lock-queues"
 RETRYABLE_WRITES: Final = "retryable-writes"
 USERS: Final = "users"
 WATCH: Final = "watch"
 
-ALL: Final = (CLUSTER_MAP, LOCK_QUEUES, RETRYABLE_WRITES, USERS, WATCH)
+ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 
 LOGIN: Final = "login"
 """Enabled before the first user is added. It is not a capability: every release with USERS supports it."""

@@ -28,6 +28,7 @@ from paxoskv.server.lifecycle.resources import clients_max
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.wire import client as wire
+from paxoskv.wire.lock_queue import LOCK_QUEUES
 from paxoskv.wire.net.partial_requests import PartialRequests
 
 _REFUSAL_LOG_INTERVAL_S: Final = 10.0
@@ -135,7 +136,7 @@ class Dispatcher:
 
     def hello_for(self, client: wire.ClientHello) -> wire.NodeHello:
         """Build the reply to a client's handshake."""
-        available = (wire.CLUSTER_ID, *self._cluster.features)
+        available = (wire.CLUSTER_ID, LOCK_QUEUES, *self._cluster.features)
         common = tuple([name for name in available if name in client.capabilities])
         return wire.NodeHello(
             self._context.config.cluster,

@@ -70,7 +70,7 @@ class Node:
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
         self.watches = Watches(context, self.driver, self.dispatcher)
-        self.lock_waiters = LockWaiters(context, self.cluster, self.peers, self.dispatcher.calls)
+        self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)

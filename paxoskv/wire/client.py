@@ -34,6 +34,7 @@ from paxoskv.core.message import Fields, Number
 from paxoskv.core.operations import Argument, Condition, Expiry
 from paxoskv.wire import framing
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
+from paxoskv.wire.lock_queue import LOCK_QUEUES
 
 WIRE_VERSION: Final = 4
 LEGACY_VERSION: Final = 3
@@ -43,7 +44,7 @@ LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
 """Part of the GOODBYE with which a version 3 node rejects a newer HELLO. Reconnect with `pack_legacy_hello`."""
 
 CLUSTER_ID: Final = "cluster-id"
-CAPABILITIES: Final = (CLUSTER_ID, *features.ALL)
+CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, *features.ALL)
 """The features that this release's client can use."""
 
 HELLO: Final = 0

@@ -31,7 +31,7 @@ def _run_or_abandon(thread: LoopThread, call: Coroutine[Any, Any, T], abandon: C
 class BlockingLock:
     """See `paxoskv.Lock`. A ``with`` block cannot be interrupted, so check `held`. LockLost comes at its end."""
 
-    def __init__(self, thread: LoopThread, lock: Lock, client: object) -> None:
+    def __init__(self, thread: LoopThread, lock: Lock, client: object = None) -> None:
         self.name = lock.name
         self._client = client
         """The blocking client, which would close if it were collected."""
@@ -89,7 +89,7 @@ class BlockingLock:
 class BlockingSemaphore(BlockingLock):
     """See `paxoskv.Semaphore`."""
 
-    def __init__(self, thread: LoopThread, semaphore: Semaphore, client: object) -> None:
+    def __init__(self, thread: LoopThread, semaphore: Semaphore, client: object = None) -> None:
         super().__init__(thread, semaphore, client)
         self.limit = semaphore.limit
 
@@ -97,7 +97,7 @@ class BlockingSemaphore(BlockingLock):
 class BlockingElection:
     """See `paxoskv.Election`."""
 
-    def __init__(self, thread: LoopThread, election: Election, client: object) -> None:
+    def __init__(self, thread: LoopThread, election: Election, client: object = None) -> None:
         self.name = election.name
         self._client = client
         self._thread = thread

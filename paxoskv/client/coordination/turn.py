@@ -11,9 +11,8 @@ from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.store import is_transient
 from paxoskv.client.link import Link
 from paxoskv.client.routing import Router
-from paxoskv.core import features
 from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
-from paxoskv.wire.lock_queue import FIRST_ASKS_S, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
+from paxoskv.wire.lock_queue import FIRST_ASKS_S, LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
 # The least time for which a node may be silent before a waiter asks the next one. Both reach the same queue.
@@ -134,4 +133,4 @@ class Turn:
 
 def _has_queues(link: Link) -> bool:
     hello = None if link.connection is None else link.connection.hello
-    return hello is not None and features.LOCK_QUEUES in hello.capabilities
+    return hello is not None and LOCK_QUEUES in hello.capabilities

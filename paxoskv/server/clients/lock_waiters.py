@@ -12,15 +12,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxoskv.core import errors, features
+from paxoskv.core import errors
 from paxoskv.core.cluster.placement import Placement, home_index
 from paxoskv.server.clients.calls import Access, Caller, CallTable
 from paxoskv.server.clients.lock_queues import LockQueues
 from paxoskv.server.context import NodeContext
-from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.peers.peers import Peers
 from paxoskv.wire import framing
-from paxoskv.wire.lock_queue import POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
+from paxoskv.wire.lock_queue import LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 
 _TICK_S: Final = 0.1
 # A silent queue node is passed over until it answers, or the failure detector has had time to notice.
@@ -30,9 +29,8 @@ _PASSED_OVER_S: Final = 3.0
 class LockWaiters:
     """Connects the clients' calls and the peers' messages to the queues."""
 
-    def __init__(self, context: NodeContext, cluster: ClusterState, peers: Peers, calls: CallTable) -> None:
+    def __init__(self, context: NodeContext, peers: Peers, calls: CallTable) -> None:
         self._context = context
-        self._cluster = cluster
         self._peers = peers
         self._queues = LockQueues(self._send)
         self._placement = Placement(context.cluster_map)
@@ -109,7 +107,7 @@ class LockWaiters:
     def _is_responsive(self, node: int) -> bool:
         link = self._peers.links.get(node)
         is_passed_over = RELAY_S <= self._context.now() - self._asked_at.get(node, -math.inf) <= _PASSED_OVER_S
-        return link is not None and link.up and not is_passed_over and features.LOCK_QUEUES in self._cluster.features
+        return link is not None and link.up and not is_passed_over and LOCK_QUEUES in link.capabilities
 
     def _send(self, node: int, message: Ask | Place) -> None:
         if node == self._context.id:

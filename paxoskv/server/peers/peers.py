@@ -25,7 +25,7 @@ from paxoskv.server.peers.listener import PeerListener
 from paxoskv.server.peers.registry import PeerRegistry
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
-from paxoskv.wire.lock_queue import Ask, Place
+from paxoskv.wire.lock_queue import LOCK_QUEUES, Ask, Place
 
 _COMMITS: Final = "peer_commits"
 _STORE_COMMITS_S: Final = 10.0
@@ -71,7 +71,7 @@ class Peers:
             nodes=storage.membership.nodes,
             key_bytes_max=config.limits.key_bytes_max,
             value_bytes_max=config.limits.value_bytes_max,
-            capabilities=cluster.capabilities,
+            capabilities=(*cluster.capabilities, LOCK_QUEUES),
             address=str(config.node(context.id).peer),
             layout=layout_digest(context.cluster_map),
         )

@@ -15,7 +15,7 @@ from paxoskv.client.coordination.strays import delete_own
 from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.sim.system.world import new_client
-from paxoskv.wire import peer
+from paxoskv.wire import client as wire
 from sim.system import scripted
 
 pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
@@ -674,7 +674,7 @@ def test_names_up_to_the_key_limit_work_and_others_are_refused():
 
 
 def test_waiters_compete_where_the_nodes_have_no_queues(monkeypatch):
-    monkeypatch.setattr(peer, "CAPABILITIES", tuple(set(features.ALL) - {features.LOCK_QUEUES}))
+    monkeypatch.setattr(wire, "CAPABILITIES", (wire.CLUSTER_ID, *features.ALL))
 
     async def script(stage, kv):
         served = []
