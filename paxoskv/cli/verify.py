@@ -268,13 +268,12 @@ def _show_locks(report: "LockReport") -> None:
     from paxoskv.tools.verify.lock_history import LIMITS, LOCKS_REPORT_NAME
 
     console, counts = make_console(), report.history.counts
-    columns = ("acquired", "during_faults", "lost", "timed_out", "cancelled", "failed")
-    table = Table(title="locks")
-    table.add_column("kind")
-    for column in ("limit", *columns):
-        table.add_column(column.replace("_", " "), justify="right")
+    table = Table(title="acquires")
+    table.add_column("outcome")
     for kind, limit in LIMITS.items():
-        table.add_row(kind, str(limit), *[f"{counts[kind][column]:,}" for column in columns])
+        table.add_column(f"{kind} (limit {limit})", justify="right")
+    for name in ("acquired", "during_faults", "lost", "timed_out", "cancelled", "failed"):
+        table.add_row(name.replace("_", " "), *[f"{counts[kind][name]:,}" for kind in LIMITS])
     console.print(table)
     words = {"ok": "limits kept and tokens rising", "illegal": "NOT safe", "unknown": "undecided"}
     acquired = sum(each["acquired"] for each in counts.values())
