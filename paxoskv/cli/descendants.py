@@ -102,6 +102,7 @@ class Descendants:
         self._group = group
         """The command's process group, or 0 once it has been empty, after which its id may be reused."""
         self._known: set[tuple[int, int]] = set()
+        self._terminated: set[tuple[int, int]] = set()
         self._has_children = True
 
     def find(self) -> list[Process]:
@@ -166,8 +167,18 @@ class Descendants:
         self.signal_group(signal.SIGCONT)
 
     def terminate_others(self) -> None:
-        """Send SIGTERM to those outside the command's process group, and wake them."""
-        others = [process for process in self.find() if process.group != self._group]
+        """Send SIGTERM to those outside the command's process group, and wake them.
+
+        A process that has had it is spared, and so are its children, since another would cut its clean-up short.
+        """
+        spared: set[int] = set()
+        others = []
+        for process in self.find():
+            if (process.pid, process.start) in self._terminated or process.parent in spared:
+                spared.add(process.pid)
+            elif process.group != self._group:
+                others.append(process)
+        self._terminated.update([(process.pid, process.start) for process in others])
         for number in (signal.SIGTERM, signal.SIGCONT):
             for process in others:
                 _send(process, number)

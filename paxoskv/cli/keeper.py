@@ -100,7 +100,6 @@ class _Keeper:
         self._expires_at = math.inf
         self._terminal: Terminal | None = None
         self._terminate_others_at = math.inf
-        self._were_others_terminated = False
         self._kill_at = math.inf
         self._has_expired = False
         self._is_stopping = False
@@ -148,7 +147,7 @@ class _Keeper:
                         is_repeated = number in self._signals
                         self._forward(number)
                         if is_repeated and number == signal.SIGTERM:  # A shell may be waiting for one of the others.
-                            self._terminate_others()
+                            self._descendants.terminate_others()
                 case ["stop"]:
                     self._stop(time.monotonic())
 
@@ -181,15 +180,8 @@ class _Keeper:
         self._count_down(since, self._grace_s)
 
     def _count_down(self, since: float, seconds: float) -> None:
-        if not self._were_others_terminated:
-            self._terminate_others_at = min(self._terminate_others_at, since + seconds / 2)
+        self._terminate_others_at = min(self._terminate_others_at, since + seconds / 2)
         self._kill_at = min(self._kill_at, since + seconds)
-
-    def _terminate_others(self) -> None:
-        """Send SIGTERM outside the command's group, only once: a second one would cut their clean-up short."""
-        if not self._were_others_terminated:
-            self._descendants.terminate_others()
-        self._were_others_terminated, self._terminate_others_at = True, math.inf
 
     def _supervise(self, pid: int) -> list[int]:
         """Return once the command has ended, with the pids of the descendants that could not be killed."""
@@ -224,7 +216,8 @@ class _Keeper:
                 give_up_at = min(give_up_at, now + GIVE_UP_S)
                 descendants.kill()
             elif self._terminate_others_at < (math.inf if descendants.is_group_gone() else now):
-                self._terminate_others()
+                self._terminate_others_at = math.inf
+                descendants.terminate_others()
             if self._kill_at == math.inf:
                 self._handle_messages(self._expires_at - time.monotonic())
             else:

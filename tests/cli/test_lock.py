@@ -110,13 +110,15 @@ def test_a_signal_ends_all_descendants_before_the_lock_is_released(cluster, kv, 
         assert holder.wait(WAIT_S) == 128 + signal.SIGTERM
 
 
-def test_a_second_sigterm_stops_the_step_that_a_shell_waits_for(cluster, name, fifo):
+def test_each_further_sigterm_stops_the_step_that_a_shell_waits_for(cluster, name, fifo):
     listener = "sh -c 'trap \"echo signalled >&3; exit\" TERM; echo ready >&3; while sleep 0.05; do :; done' &"
-    script = fifo.script("trap 'exit 1' TERM;", listener, IN_OTHER_GROUP.rstrip("&"))
+    script = fifo.script("trap : TERM;", listener, *[IN_OTHER_GROUP.replace(" &", ";")] * 2, "exit 1")
     with running(cluster, "lock", name, "--", *script) as holder:
         fifo.wait_ready(2)
         holder.terminate()
         assert fifo.read_line() == "signalled"
+        holder.terminate()
+        fifo.wait_ready()
         holder.terminate()
         assert holder.wait(WAIT_S) == 1
         assert fifo.has_ended()

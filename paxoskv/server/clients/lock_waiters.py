@@ -112,7 +112,8 @@ class LockWaiters:
     def _send(self, node: int, message: Ask | Place) -> None:
         if node == self._context.id:
             self._receive(node, message)
-        elif (link := self._peers.links.get(node)) is not None:
+        elif (link := self._peers.links.get(node)) is not None and LOCK_QUEUES in link.capabilities:
+            # The peer may have restarted with an earlier release, which would close the connection.
             link.send_if_writable(framing.pack(message))
 
     def _receive(self, node: int, message: Ask | Place) -> None:
