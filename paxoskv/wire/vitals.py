@@ -5,11 +5,28 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 
-class Vitals(Struct):
-    """A node's disk state and recent load. None means that the node does not report the figure."""
+class Condition(Struct):
+    """What health findings are drawn from. A node's status has the same keys. None means that it is not reported."""
 
     disk: Annotated[str, Meta(pattern=r"\A[a-z]{1,16}\Z")] = "ok"
+    disk_size_bytes: int | None = None
+    disk_available_bytes: int | None = None
+    release: str | None = None
+    certificate_expires_at: float | None = None
+    """Seconds since the Unix epoch."""
+    certificate_rejected: bool = False
+    """The files in the TLS directory have failed validation."""
+    restore_unfinished: bool = False
+
+
+class Vitals(Condition):
+    """A node's condition, links and recent load."""
+
+    reaches: tuple[int, ...] | None = None
+    """The peers to which it has a live link."""
     keys: int | None = None
     requests_per_s: float | None = None
+    errors_per_s: float | None = None
+    """Requests that failed for a reason other than the client's own input."""
     p50_ms: float | None = None
     p99_ms: float | None = None

@@ -14,6 +14,7 @@ from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership import join
 from paxoskv.server.modes import MODES, Mode
+from paxoskv.server.monitoring.installation import report_installation
 from paxoskv.server.monitoring.logs import Log, NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
@@ -60,6 +61,7 @@ class _RealProcess:
 
     async def attach(self, node: Node, storage: Storage) -> None:
         context, engine, options = node.context, node.driver.engine, self._options
+        report_installation(context)
         if options.listen_http is not None:
             from paxoskv.server.monitoring.http import start_http
 

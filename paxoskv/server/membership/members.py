@@ -20,6 +20,8 @@ from paxoskv.server.driver import Driver
 from paxoskv.server.membership import move_plan
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.move_plan import Busy, Target
+from paxoskv.server.monitoring.health import judge
+from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.members import MemberInfo, MemberList, MemberState
@@ -63,7 +65,7 @@ class Members:
             current.epoch,
             current.replicas,
             current.move is not None,
-            self._peers.tolerated_failures(),
+            judge(own_view(self._context, self._peers, self._driver)).tolerated_failures,
             current.shared_zones(),
             [self._describe_member(member) for member in current.members],
         )

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from importlib import resources
 from typing import Final, Protocol
 
@@ -36,8 +37,11 @@ class Source(Protocol):
     def overview(self) -> object:
         """Return the dashboard's data."""
 
-    async def check_readiness(self) -> str | None:
-        """Return why the node is not ready, or None if it is."""
+    async def check_cluster(self) -> str | None:
+        """Return why some key cannot be served through this node, or None."""
+
+    async def check_node(self) -> str | None:
+        """Return why this node should get no requests, or None."""
 
 
 class HttpServer:
@@ -48,7 +52,8 @@ class HttpServer:
         app = web.Application()
         app.router.add_get("/metrics", self._serve_metrics)
         app.router.add_get("/livez", _serve_constant(b"ok\n", "text/plain"))
-        app.router.add_get("/readyz", self._serve_readiness)
+        app.router.add_get("/readyz", _serve_probe(source.check_cluster))
+        app.router.add_get("/readyz/node", _serve_probe(source.check_node))
         app.router.add_get("/overview.json", self._serve_overview)
         static = resources.files("paxoskv.server.monitoring") / "static"
         for path, (name, content_type) in _ASSETS.items():
@@ -81,9 +86,13 @@ class HttpServer:
     async def _serve_overview(self, request: web.Request) -> web.Response:
         return await _respond(msgspec.json.encode(self._source.overview()), "application/json")
 
-    async def _serve_readiness(self, request: web.Request) -> web.Response:
-        problem = await self._source.check_readiness()
+
+def _serve_probe(check: Callable[[], Awaitable[str | None]]) -> Handler:
+    async def serve(request: web.Request) -> web.Response:
+        problem = await check()
         return await _respond(f"{problem or 'ok'}\n".encode(), "text/plain; charset=utf-8", 503 if problem else 200)
+
+    return serve
 
 
 def _serve_constant(body: bytes, content_type: str) -> Handler:

@@ -1,119 +1,170 @@
-"""Decides from the nodes' status reports whether every slot has a quorum, and whether the clocks agree."""
+"""Turns a view of the cluster into a verdict: whether every slot has a quorum, with what margin, and what is wrong."""
 
-from collections.abc import Collection, Sequence
-from typing import Any, Final
+from collections.abc import Collection
+from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from paxoskv.core.cluster.quorum import spare_votes
+from paxoskv.core.cluster.map import Range
+from paxoskv.server.monitoring.findings import KINDS, Finding, list_findings, name_nodes
+from paxoskv.server.monitoring.tolerance import spare_connected_nodes, spare_nodes
+from paxoskv.server.monitoring.view import DOWN, PARTITIONED, UNCHECKED, Report, View
+from paxoskv.wire.vitals import Condition
 
-Status = dict[str, Any]
+# States of the cluster.
+HEALTHY: Final = "healthy"
+DEGRADED: Final = "degraded"
+NO_QUORUM: Final = "no quorum"
+UNKNOWN: Final = "unknown"
 
-DOWN: Final = "down"
-CLOCK_OFFSET_S_MAX: Final = 2.0
-# A disk that is only behind with checkpoints catches up by itself.
-_DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
+# The count of available nodes in the summary already reflects these.
+_COUNTED: Final = ("node-down", "node-joining", "node-refused", "disk-full", "disk-hangs", "login-failed", "tls-failed")
+_SUMMARIZED_MAX: Final = 3
 
 
 class MemberHealth(Struct, frozen=True):
-    """One member. It counts towards quorums unless it has a `problem`."""
+    """One member. It counts as failed if it has a `problem`."""
 
     node: int
     address: str | None
     problem: str | None
-    clock_offset_s: float | None = None
+    clock_offset_s: float | None
     """How far its system clock is ahead of the cluster time, if that is known."""
-    clock_problem: str | None = None
+    clock_problem: str | None
     """Degrades the cluster, but does not keep the member from voting."""
+    release: str | None
+    disk_available_bytes: int | None
+    certificate_expires_at: float | None
 
 
 class Health(Struct, frozen=True):
     """The output of `paxoskv health --json`."""
 
+    state: str
     quorum: bool
+    """Whether a quorum for every slot was confirmed."""
     tolerated_failures: int
     """How many more nodes may fail, whichever they are. Negative without a quorum."""
     summary: str
     members: list[MemberHealth]
+    findings: list[Finding]
+
+    def serves(self, slots: Range) -> bool:
+        """Whether these slots have a quorum."""
+        working = {each.node for each in self.members if each.problem is None}
+        return self.quorum or spare_nodes(working, (slots.old, slots.new)) >= 0
 
 
-def find_problem(state: str, disk: str) -> str | None:
-    """Return why a node in this state does not vote, or None if it does."""
-    return _DISK_PROBLEMS.get(disk) if state == "ready" else state
+class StopCheck(Struct, frozen=True):
+    """Whether every slot is sure to keep its quorum if some nodes stop now."""
+
+    nodes: list[int]
+    safe: bool
+    tolerated_failures: int
+    """After they have stopped. Negative if it is not safe."""
+    summary: str
 
 
-def is_wrong_clock(offset_s: float) -> bool:
-    """Whether a clock this far from the cluster time needs the operator's attention."""
-    return abs(offset_s) > CLOCK_OFFSET_S_MAX
+def judge(view: View) -> Health:
+    """Judge the cluster by its weakest replica set. In a network partition, the best-connected observer counts."""
+    reached = _find_best_reach(view)
+    problems: dict[int, str | None] = {each.node: each.problem or PARTITIONED for each in view.reports}
+    problems |= {each.node: each.problem for each in reached}
+    working, voters = {each.node for each in reached if each.problem is None}, _voters_among(reached)
+    spare = spare_nodes(voters, view.replica_sets) if view.reports else -1
+    if spare > 0:
+        spare = max(0, _spare_with_links(view, working))
+    is_unknown = spare < 0 and _may_have_quorum(view, reached)
+    findings = list_findings(view, voters, lacks_quorum=spare < 0 and not is_unknown)
+    count = f"{len(working)} of {len(problems)} nodes available" if problems else "no node answered"
+    if is_unknown:
+        state, details = UNKNOWN, [_describe_unchecked(view)]
+    elif spare < 0:
+        state, details = NO_QUORUM, [count]
+    else:
+        state = HEALTHY if all(KINDS[each.kind].is_notice for each in findings) else DEGRADED
+        details = [count, _describe_margin(spare), *_describe_findings(findings)]
+    members = [_describe_member(each, problems[each.node]) for each in view.reports]
+    return Health(state, spare >= 0, spare, f"{state}: {'; '.join(details)}", members, findings)
 
 
-def find_clock_problem(offset_s: float | None, is_time_unknown: bool) -> str | None:
-    """Return what is wrong with a node's clock, or None."""
-    if is_time_unknown:
-        return "time unknown"
-    if offset_s is None or not is_wrong_clock(offset_s):
-        return None
-    return f"clock {abs(offset_s):,.1f} s {'ahead' if offset_s > 0 else 'behind'}"
+def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
+    """Decide whether it is safe to stop these members now."""
+    after = replace(view, reports=[replace(each, state=DOWN) if each.node in nodes else each for each in view.reports])
+    working = {each.node for each in after.reports if each.problem is None}
+    spare, stopped = _spare_with_links(after, working), name_nodes(nodes)
+    if spare >= 0:
+        summary = f"safe to stop {stopped}: the cluster then {_describe_margin(spare)}"
+    elif spare_nodes(working, view.replica_sets) >= 0:
+        summary = f"not safe to stop {stopped}: the remaining nodes do not all reach each other"
+    else:
+        summary = f"not safe to stop {stopped}: too few nodes are known to work"
+    return StopCheck(sorted(nodes), spare >= 0, spare, summary)
 
 
-def summarize(members: list[MemberHealth], replica_sets: Collection[Collection[int]]) -> Health:
-    """Judge the cluster by its weakest replica set."""
-    working = {member.node for member in members if member.problem is None}
-    spare = min(spare_votes(nodes, working) for nodes in replica_sets)
-    count = f"{len(working)} of {len(members)} nodes available"
-    if spare < 0:
-        return Health(False, spare, f"no quorum: {count}", members)
-    clocks = "".join(f"; {each.clock_problem} on node {each.node}" for each in members if each.clock_problem)
-    state = "healthy" if len(working) == len(members) and not clocks else "degraded"
-    failures = "1 more failure" if spare == 1 else f"{spare or 'no'} more failures"
-    return Health(True, spare, f"{state}: {count}; tolerates {failures}{clocks}", members)
+def _find_best_reach(view: View) -> list[Report]:
+    """Return the members that the best-connected observer reaches."""
 
+    def reach(observer: Report) -> list[Report]:
+        return [each for each in view.reports if each.node not in observer.unreachable]
 
-def member_addresses(statuses: Sequence[Status]) -> dict[int, str | None]:
-    """Return the members' client addresses. Nodes from before the cluster map report only their peers' ids."""
-    newest = _newest(statuses)
-    if "membership" in newest:
-        return {member["id"]: member["client"] for member in newest["membership"]["members"]}
-    return dict.fromkeys(sorted([newest["node"], *map(int, newest["peers"])]))
+    def rank(reached: list[Report]) -> tuple[int, int]:
+        voters = _voters_among(reached)
+        return spare_nodes(voters, view.replica_sets), len(voters)
 
-
-def assess(statuses: Sequence[Status]) -> Health:
-    """Combine the reports of one cluster's nodes. In a network partition, the best-connected node's view counts."""
-    answers = [status for status in statuses if status["up"]]
-    if not answers:
-        return Health(False, -1, "no quorum: no node answered", [])
-    addresses = member_addresses(answers)
-    # A refused process may be using a member's id, so the member's own report takes precedence.
-    reports = {status["node"]: status for status in sorted(answers, key=lambda status: not status.get("refusal"))}
-    all_answered = len(answers) == len(statuses)
-
-    def judge(node: int, observer: Status) -> str | None:
-        link = observer["peers"].get(str(node), {})
-        is_connected = node == observer["node"] or link.get("state") == "up"
-        if report := reports.get(node):
-            state = report.get("state") or ("joining" if report["joining"] else "ready")
-            return find_problem(state, report["disk"]) or (None if is_connected else "partitioned")
-        # Without an address the node could not be asked, unless it is one of the endpoints that did not answer.
-        if addresses[node] is None and all_answered and is_connected:
-            return None if link.get("votes", True) else "joining"
-        return DOWN
-
-    def describe(node: int, observer: Status) -> MemberHealth:
-        if clock := reports.get(node, {}).get("clock"):
-            offset_s, is_time_unknown = clock["offset_s"], not clock["known"]
-        else:
-            # A node of an older release does not report its clock, but its upgraded peers do.
-            measured = [each["peers"].get(str(node), {}).get("clock_offset_s") for each in answers]
-            offset_s, is_time_unknown = next((each for each in measured if each is not None), None), False
-        clock_problem = find_clock_problem(offset_s, is_time_unknown)
-        return MemberHealth(node, addresses[node], judge(node, observer), offset_s, clock_problem)
-
-    replica_sets = _newest(answers).get("replica_sets", [list(addresses)])
     # A node that cannot vote cannot coordinate writes either, so its links do not make a quorum.
-    observers = [each for each in answers if judge(each["node"], each) is None] or answers
-    views = [summarize([describe(node, observer) for node in addresses], replica_sets) for observer in observers]
-    return max(views, key=lambda view: (view.tolerated_failures, sum(not each.problem for each in view.members)))
+    observers = [each for each in view.reports if each.node in view.observers]
+    working = [each for each in observers if each.problem is None]
+    return max(map(reach, working or observers), key=rank, default=[])
 
 
-def _newest(statuses: Sequence[Status]) -> Status:
-    return max(statuses, key=lambda each: (not each.get("refusal"), each.get("membership", {}).get("epoch", -1)))
+def _voters_among(reports: list[Report]) -> set[int]:
+    return {each.node for each in reports if not each.problem or (each.is_voting_joiner and not each.disk_problem)}
+
+
+def _spare_with_links(view: View, working: Collection[int]) -> int:
+    return spare_connected_nodes(working, view.broken_links(), view.replica_sets, view.is_moving)
+
+
+def _may_have_quorum(view: View, reached: list[Report]) -> bool:
+    """Whether the nodes that could not be checked would make a quorum, if they work."""
+    if not view.reports:
+        return bool(view.unchecked)
+    possible = _voters_among(reached) | {each.node for each in reached if each.state in UNCHECKED}
+    return spare_nodes(possible, view.replica_sets) >= 0
+
+
+def _describe_unchecked(view: View) -> str:
+    unchecked = [each for each in view.reports if each.state in UNCHECKED]
+    states = sorted({each.state for each in unchecked} | {state for state, _ in view.unchecked})
+    nodes = name_nodes([each.node for each in unchecked]) if unchecked else "the cluster"
+    return f"{nodes} could not be checked ({', '.join(states)})"
+
+
+def _describe_margin(spare: int) -> str:
+    return "tolerates 1 more failure" if spare == 1 else f"tolerates {spare or 'no'} more failures"
+
+
+def _describe_findings(findings: list[Finding]) -> list[str]:
+    """Name the first few faults, and count the rest."""
+    rest = [each for each in findings if each.kind not in _COUNTED]
+    named = [each.message.partition(" (")[0] for each in rest if not KINDS[each.kind].is_notice][:_SUMMARIZED_MAX]
+    if count := len(rest) - len(named):
+        noun = "finding" if named else "warning"
+        named.append(f"{count} {'more ' if named else ''}{noun}{'s' if count > 1 else ''}")
+    return named
+
+
+def _describe_member(report: Report, problem: str | None) -> MemberHealth:
+    condition = report.condition or Condition()
+    return MemberHealth(
+        report.node,
+        report.address,
+        problem,
+        report.clock_offset_s,
+        report.clock_problem,
+        condition.release,
+        condition.disk_available_bytes,
+        condition.certificate_expires_at,
+    )

@@ -12,7 +12,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from paxoskv.core.errors import BY_STATUS
-from paxoskv.server.monitoring.health import Health, Status
+from paxoskv.server.monitoring.health import Health
 from paxoskv.server.monitoring.histogram import BOUNDS_S, Histogram
 from paxoskv.server.monitoring.requests import RequestStats
 
@@ -41,6 +41,7 @@ SCALARS: Final = (
     ("write_stall_seconds_total", "write_stall_s", "Time that writes have waited for checkpoints."),
     ("map_epoch", "membership.epoch", "Epoch of the cluster map."),
     ("move_active", "membership.moving", "Whether a move is in progress."),
+    ("restore_unfinished", "restore_unfinished", "Whether a restore is running or was interrupted."),
     ("raft_term", "raft.term", "Current Raft term."),
     ("raft_leader", "raft.leader", "Node id of the Raft leader, or 0 if none is known."),
     ("raft_commit_index", "raft.commit_index", "Highest log index known to be committed."),
@@ -54,12 +55,10 @@ _BUCKET_LABELS: Final = (*map(floatToGoString, BOUNDS_S), "+Inf")
 class Scrape(Collector):
     """The inputs of one scrape."""
 
-    status: Status
+    status: dict[str, Any]
     health: Health
     requests: RequestStats
     commits: Histogram
-    disk_space: tuple[int, int] | None
-    """Total and available bytes of the data directory's file system, if known."""
 
     def render(self) -> bytes:
         """Return the node's and the process's metrics in the text format."""
@@ -70,7 +69,7 @@ class Scrape(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the node's metrics."""
-        names = ("cluster", "node", "mode", "build")
+        names = ("cluster", "node", "mode", "build", "release")
         yield _labelled("node_info", "The node's identity.", names, {tuple(str(self.status[n]) for n in names): 1})
         for name, path, text in SCALARS:
             section, _, field = path.rpartition(".")
@@ -81,6 +80,7 @@ class Scrape(Collector):
         yield from self._collect_disk()
         yield from self._collect_cluster()
         yield from self._collect_clocks()
+        yield from self._collect_findings()
 
     def _collect_requests(self) -> Iterator[Metric]:
         counts: Counter[tuple[str, str]] = Counter()
@@ -99,8 +99,8 @@ class Scrape(Collector):
         yield HistogramMetricFamily("paxoskv_commit_duration_seconds", text, _buckets(self.commits), self.commits.sum_s)
         states = {(state,): state == self.status["disk"] for state in _DISK_STATES}
         yield _labelled("disk_state", "Whether the disk is in this state.", ("state",), states)
-        if self.disk_space is not None:
-            total, available = self.disk_space
+        total, available = self.status["disk_size_bytes"], self.status["disk_available_bytes"]
+        if total is not None and available is not None:
             yield _scalar("disk_size_bytes", "Size of the data directory's file system.", total)
             yield _scalar("disk_available_bytes", "Free space on the data directory's file system.", available)
 
@@ -130,6 +130,14 @@ class Scrape(Collector):
         yield _labelled(
             "peer_clock_offset_seconds", "The peer's system clock minus the cluster time.", ("peer",), known
         )
+
+    def _collect_findings(self) -> Iterator[Metric]:
+        found = {(each.kind, each.severity, str(each.node or "")): 1 for each in self.health.findings}
+        text = "A health finding about a member, or about the cluster if the member is empty."
+        yield _labelled("finding", text, ("kind", "severity", "member"), found)
+        if (end := self.status["certificate_expires_at"]) is not None:
+            text = "When this node's certificate or its CA expires, in seconds since the Unix epoch."
+            yield _scalar("certificate_expiry_timestamp_seconds", text, end)
 
 
 def _scalar(name: str, text: str, value: float) -> Metric:

@@ -1,13 +1,23 @@
-"""Collects the status of every member, starting from any endpoints."""
+"""The command line's view of a cluster, from the status of every member that any endpoint knows of."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final
 
-from paxoskv.core.errors import BadRequest
-from paxoskv.server.monitoring.health import Status, member_addresses
+import msgspec
+
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, PermissionDenied
+from paxoskv.server.monitoring.health import Health, judge
+from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, READY, TLS_FAILED, Report, View
+from paxoskv.wire.vitals import Condition
+
+Status = dict[str, Any]
 
 Ask = Callable[[str], Awaitable[list[Status]]]
 """Returns the status of each of some comma-separated addresses, within a timeout."""
+
+_STATE_BY_CAUSE: Final = {"login": LOGIN_FAILED, "tls": TLS_FAILED}
 
 
 async def ask_other_members(known: list[Status], ask: Ask) -> list[Status]:
@@ -26,6 +36,8 @@ async def ask_other_members(known: list[Status], ask: Ask) -> list[Status]:
     async def ask_member(address: str, node: int) -> Status:
         try:
             [status] = await ask(address)
+        except (AuthenticationFailed, PermissionDenied) as error:
+            return {"address": address, "up": False, "error": f"{address}: {error}", "cause": "login"}
         except BadRequest as error:
             return {"address": address, "up": False, "error": f"{address}: {error}"}
         if status["up"] and not _is_same_cluster(status, answers[0]):
@@ -37,3 +49,79 @@ async def ask_other_members(known: list[Status], ask: Ask) -> list[Status]:
 
 def _is_same_cluster(one: Status, other: Status) -> bool:
     return one["cluster"] == other["cluster"] and len({one.get("cluster_id"), other.get("cluster_id")} - {None}) < 2
+
+
+def member_addresses(statuses: Sequence[Status]) -> dict[int, str | None]:
+    """Return the members' client addresses. Nodes from before the cluster map report only their peers' ids."""
+    newest = _newest(statuses)
+    if "membership" in newest:
+        return {member["id"]: member["client"] for member in newest["membership"]["members"]}
+    return dict.fromkeys(sorted([newest["node"], *map(int, newest["peers"])]))
+
+
+def _newest(statuses: Sequence[Status]) -> Status:
+    return max(statuses, key=lambda each: (not each.get("refusal"), each.get("membership", {}).get("epoch", -1)))
+
+
+def assess(statuses: Sequence[Status]) -> Health:
+    """Judge a cluster by its nodes' status reports."""
+    return judge(view_of(statuses))
+
+
+def view_of(statuses: Sequence[Status]) -> View:
+    """Combine the status reports of one cluster's nodes, and the errors of those that gave none."""
+    answers = [status for status in statuses if status["up"]]
+    failures = {status.get("address"): status for status in statuses if not status["up"]}
+    addresses = member_addresses(answers) if answers else {}
+    # A refused process may be using a member's id, so the member's own report takes precedence.
+    own = {status["node"]: status for status in sorted(answers, key=lambda status: not status.get("refusal"))}
+
+    def report(node: int, address: str | None) -> Report:
+        links = [each["peers"][str(node)] for each in answers if str(node) in each["peers"]]
+        if node in own:
+            return _read_status(own[node], addresses, links)
+        # Without an address the node could not be asked, unless it is one of the endpoints that did not answer.
+        if address is None and not failures and (up := [link for link in links if link["state"] == "up"]):
+            return Report(node, None, READY if up[0].get("votes", True) else JOINING)
+        failure = failures.get(address, {}) if address else {}
+        return Report(node, address, _STATE_BY_CAUSE.get(failure.get("cause", ""), DOWN), failure.get("error", ""))
+
+    reports = [report(node, address) for node, address in addresses.items()]
+    asked_in_vain = {each.address for each in reports if each.node not in own}
+    newest = _newest(answers) if answers else {}
+    return View(
+        reports,
+        list(own),
+        newest.get("replica_sets", [list(addresses)] if addresses else []),
+        time.time(),
+        is_moving=newest.get("membership", {}).get("moving", False),
+        lacks_leader="raft" in newest and not any(each.get("raft", {}).get("leader") for each in answers),
+        unchecked=[
+            (_STATE_BY_CAUSE[each["cause"]], each["error"])
+            for address, each in failures.items()
+            if each.get("cause") in _STATE_BY_CAUSE and address not in asked_in_vain
+        ],
+    )
+
+
+def _read_status(status: Status, addresses: dict[int, str | None], links_to_it: list[Status]) -> Report:
+    node = status["node"]
+    if clock := status.get("clock"):
+        offset_s, is_time_unknown = clock["offset_s"], not clock["known"]
+    else:
+        # A node of an older release does not report its clock, but its upgraded peers do.
+        measured = [link.get("clock_offset_s") for link in links_to_it]
+        offset_s, is_time_unknown = next((each for each in measured if each is not None), None), False
+    state = status.get("state") or (JOINING if status["joining"] else READY)
+    links = {other: status["peers"].get(str(other), {}) for other in addresses if other != node}
+    return Report(
+        node,
+        addresses[node],
+        state,
+        status.get("refusal") or "",
+        msgspec.convert(status, Condition),
+        {other: link.get("reason", "") for other, link in links.items() if link.get("state") != "up"},
+        offset_s,
+        is_time_unknown,
+        is_voting_joiner=state == JOINING and any(link.get("votes") for link in links_to_it),
+    )

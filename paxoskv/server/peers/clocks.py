@@ -5,8 +5,8 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.server.monitoring.health import is_wrong_clock
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.monitoring.view import is_wrong_clock
 from paxoskv.server.peers.cluster_time import ROUNDING_MS, STEP_MS, TOLERANCE_MS, ClusterTime
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.net.machine import Machine

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from paxoskv.core.cluster.quorum import is_majority, majority
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.clients.reservations import Reservations
 from paxoskv.server.context import NodeContext
@@ -138,6 +138,7 @@ class Peers:
         """Send this node's current state to every connected peer."""
         membership, cluster = self._storage.membership, self._cluster
         progress, members = self._driver.engine.move_progress(), self._context.cluster_map.ids
+        self._context.vitals.reaches = tuple([node for node, link in self.links.items() if link.up])
         for node, link in self.links.items():
             system_ms, clock = self._context.clocks.report_for(node)
             heartbeat = peer.Heartbeat(
@@ -182,15 +183,11 @@ class Peers:
         present = [self._context.id, *self.reachable_voters()]
         return [node for node in self._context.cluster_map.ids if node not in present]
 
-    def tolerated_failures(self) -> int:
-        """Return how many more voters may fail before some key has no quorum. Negative if one has none already."""
-        up = set(self.reachable_voters())
-        return min(len(up.intersection(nodes)) - majority(nodes) for nodes in self._driver.engine.required_majorities())
-
     def has_quorum(self) -> bool:
         """Whether this node reaches a quorum for every key, or follows a leader that it reaches."""
-        voters, leader = self.reachable_voters(), self._driver.engine.leader_hint
-        return self.tolerated_failures() >= 0 or (leader in self.links and leader in voters)
+        voters, leader = set(self.reachable_voters()), self._driver.engine.leader_hint
+        has_majorities = all([is_majority(nodes, voters) for nodes in self._driver.engine.required_majorities()])
+        return has_majorities or (leader in self.links and leader in voters)
 
     def refusal(self) -> str:
         """If a peer refuses this node and the rest are no quorum, return the reason and remedy; else nothing."""

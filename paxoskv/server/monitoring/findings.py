@@ -1,0 +1,255 @@
+"""The findings that `health`, `status`, the probes, the metrics and the dashboard share.
+
+`KINDS` gives each kind its severity and remedy, and generates the table in the manual. Findings are served without a
+login, so they must not reveal keys, values or users.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, REFUSED, TLS_FAILED, Report, View
+from paxoskv.wire.vitals import Condition
+
+CRITICAL: Final = "critical"
+WARNING: Final = "warning"
+
+CERTIFICATE_WARNING_DAYS: Final = 30
+DAY_S: Final = 86400
+# Both must hold, so that neither a small nor a very large disk is reported while it has plenty of room.
+_LOW_DISK_FRACTION: Final = 0.1
+_LOW_DISK_BYTES: Final = 20 << 30
+_NAMED_MAX: Final = 8
+_LAST_SECOND: Final = 253402300799  # Of the year 9999.
+
+
+class Kind(NamedTuple):
+    """One kind of finding."""
+
+    severity: str
+    meaning: str
+    remedy: str
+    is_notice: bool = False
+    """Nothing has failed yet, so the cluster still counts as healthy."""
+
+
+_RENEW: Final = "Renew the certificates with `paxoskv certs`, and copy them to the node. It reloads them."
+KINDS: Final = {
+    "no-quorum": Kind(
+        CRITICAL,
+        "Some or all keys are unavailable",
+        "Start or reconnect the missing nodes. If their disks are lost, use `paxoskv salvage` or a backup.",
+    ),
+    "no-leader": Kind(
+        CRITICAL,
+        "Raft mode has a quorum but no leader",
+        "Wait a few seconds for the election. If this lasts, check the links and the nodes' logs.",
+    ),
+    "restore-unfinished": Kind(
+        CRITICAL,
+        "A restore is running or was interrupted, so keys are missing",
+        "Let it finish, run the same `paxoskv restore` again, or end it with `paxoskv restore --abandon`.",
+    ),
+    "login-failed": Kind(
+        CRITICAL,
+        "The command could not log in, so the node's state is unknown",
+        "Check PAXOSKV_USER and PAXOSKV_PASSWORD.",
+    ),
+    "tls-failed": Kind(
+        CRITICAL,
+        "The command's TLS handshake failed, so the node's state is unknown",
+        "Check PAXOSKV_TLS_CA, and the names and dates in the node's certificate.",
+    ),
+    "node-refused": Kind(
+        CRITICAL,
+        "The node's peers refuse it",
+        "Follow the advice in the node's log. If it has lost its data, replace it.",
+    ),
+    "disk-full": Kind(CRITICAL, "The node does not vote, because its disk is full", "Free space or grow the volume."),
+    "disk-hangs": Kind(
+        CRITICAL, "The node does not vote, because its disk hangs", "Repair the device, or replace the node."
+    ),
+    "certificate-expired": Kind(CRITICAL, "New connections to and from the node fail", _RENEW),
+    "time-unknown": Kind(
+        CRITICAL,
+        "The node refuses writes with a TTL, and locks",
+        "Synchronize the clocks, and start the missing nodes.",
+    ),
+    "node-down": Kind(
+        WARNING,
+        "The node does not answer, so its keys have one copy fewer",
+        "Start the node. If its data is lost, replace it.",
+    ),
+    "node-joining": Kind(WARNING, "The node adds no fault tolerance yet", "Wait; see `paxoskv member list`."),
+    "link-broken": Kind(
+        WARNING,
+        "Running nodes cannot reach each other",
+        "Check the firewall, the peer addresses and the certificates. The nodes' logs give the reason.",
+    ),
+    "clock-wrong": Kind(
+        WARNING, "The clock is more than 2 s from the cluster time", "Synchronize the clock, for example with NTP."
+    ),
+    "certificate-rejected": Kind(
+        WARNING,
+        "The files in the TLS directory are unusable, so the node would fail after a restart",
+        "Correct the files before you restart the node. Its log gives the reason.",
+        is_notice=True,
+    ),
+    "certificate-expiring": Kind(
+        WARNING,
+        f"The node's certificate or its CA expires within {CERTIFICATE_WARNING_DAYS} days",
+        _RENEW,
+        is_notice=True,
+    ),
+    "disk-low": Kind(
+        WARNING,
+        f"Less than {_LOW_DISK_FRACTION:.0%} of the disk and less than {_LOW_DISK_BYTES >> 30} GiB are free",
+        "Free space or grow the volume.",
+        is_notice=True,
+    ),
+    "disk-behind": Kind(
+        WARNING,
+        "The node pauses its votes until checkpoints catch up",
+        "If this lasts, give the node a larger cache or a faster disk.",
+        is_notice=True,
+    ),
+    "too-few-replicas": Kind(
+        WARNING,
+        "The cluster has three or more nodes, but one failure can make keys unavailable",
+        "Run `paxoskv member set-replicas 3`.",
+        is_notice=True,
+    ),
+    "mixed-releases": Kind(WARNING, "The nodes run different releases", "Finish the upgrade.", is_notice=True),
+}
+_ORDER: Final = {name: position for position, name in enumerate(KINDS)}
+_UNCHECKED_KINDS: Final = {LOGIN_FAILED: "login-failed", TLS_FAILED: "tls-failed"}
+
+
+class Finding(Struct, frozen=True):
+    """One thing that needs the operator's attention."""
+
+    kind: str
+    severity: str
+    node: int | None
+    """None if it concerns the whole cluster."""
+    message: str
+    remedy: str
+
+
+def finding(kind: str, node: int | None, message: str, reason: str = "") -> Finding:
+    """Create a finding. `reason` may come from a peer, so control characters in it are escaped."""
+    if reason:
+        message += f" ({printable(reason)})"
+    return Finding(kind, KINDS[kind].severity, node, message, KINDS[kind].remedy)
+
+
+def printable(text: str) -> str:
+    """Escape control characters in text that came from a node."""
+    return text if text.isprintable() else ascii(text)
+
+
+def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> list[Finding]:
+    """Return all findings, the most serious first. `working` are the members that count towards quorums."""
+    found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view)]
+    for report in view.reports:
+        found += _check_state(report)
+        found += _check_clock(report)
+        if report.condition is not None:
+            found += _check_disk(report.node, report.condition)
+            found += check_certificate(report.node, report.condition, view.now_s)
+    return sorted(found, key=lambda each: (_ORDER[each.kind], each.node or 0))
+
+
+def name_nodes(nodes: Iterable[int]) -> str:
+    """Return "node 1", "nodes 1 and 2", "nodes 1, 2 and 3" and so on."""
+    names = [str(node) for node in sorted(nodes)]
+    if len(names) > _NAMED_MAX:
+        names[_NAMED_MAX - 1 :] = [f"{len(names) - _NAMED_MAX + 1} others"]
+    return f"node {names[0]}" if len(names) == 1 else f"nodes {', '.join(names[:-1])} and {names[-1]}"
+
+
+def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> Iterator[Finding]:
+    for state, error in view.unchecked:
+        yield finding(_UNCHECKED_KINDS[state], None, "an endpoint could not be checked", error)
+    if lacks_quorum:
+        yield finding("no-quorum", None, _describe_outage(view, working))
+    elif view.lacks_leader and all(is_majority(each, working) for each in view.replica_sets):
+        yield finding("no-leader", None, "no leader is known")
+    conditions = {each.node: each.condition for each in view.reports if each.condition and each.is_running}
+    if any(each.restore_unfinished for each in conditions.values()):
+        yield finding("restore-unfinished", None, "a restore is unfinished, so keys are missing")
+    copies = min(map(len, view.replica_sets), default=0)
+    if copies < 3 <= len(view.reports) and not view.is_moving:
+        yield finding("too-few-replicas", None, f"each key has only {'one copy' if copies == 1 else 'two copies'}")
+    by_release: dict[str, list[int]] = {}
+    for node, condition in conditions.items():
+        by_release.setdefault(condition.release or "an earlier release", []).append(node)
+    if len(by_release) > 1:
+        parts = [f"{printable(release)} on {name_nodes(nodes)}" for release, nodes in by_release.items()]
+        yield finding("mixed-releases", None, f"releases differ: {'; '.join(parts)}")
+
+
+def _describe_outage(view: View, working: Collection[int]) -> str:
+    lost = [each for each in view.replica_sets if not is_majority(each, working)]
+    if not lost:
+        return "no node answered; check the endpoints too"
+    missing = name_nodes({node for each in lost for node in each}.difference(working))
+    # During a move, a key needs two sets, so a set that has a majority does not prove that any key is available.
+    if len(lost) == len(view.replica_sets):
+        keys = "all keys"
+    else:
+        keys = "keys" if view.is_moving else "some keys, and all scans,"
+    return f"{keys} are unavailable without {missing}"
+
+
+def _check_links(view: View) -> Iterator[Finding]:
+    """Report each link once, under the end that has more broken links."""
+    broken = view.broken_links()
+    while broken:
+        [(node, _)] = Counter([end for link in sorted(broken) for end in link]).most_common(1)
+        own = {sum(link) - node: broken.pop(link) for link in sorted(broken) if node in link}
+        yield finding("link-broken", node, f"node {node} has no link to {name_nodes(own)}", max(own.values(), key=bool))
+
+
+def _check_state(report: Report) -> Iterator[Finding]:
+    node, state = report.node, report.state
+    if state == DOWN:
+        yield finding("node-down", node, f"node {node} is down or unreachable", report.reason)
+    elif state == JOINING:
+        yield finding("node-joining", node, f"node {node} is joining")
+    elif state == REFUSED:
+        yield finding("node-refused", node, f"node {node} is refused by its peers", report.reason)
+    elif state in _UNCHECKED_KINDS:
+        yield finding(_UNCHECKED_KINDS[state], node, f"node {node} could not be checked", report.reason)
+
+
+def _check_clock(report: Report) -> Iterator[Finding]:
+    if problem := report.clock_problem:
+        kind = "time-unknown" if report.is_time_unknown else "clock-wrong"
+        yield finding(kind, report.node, f"{problem} on node {report.node}")
+
+
+def _check_disk(node: int, condition: Condition) -> Iterator[Finding]:
+    states = {"full": "is full", "hangs": "hangs", "behind": "is behind with checkpoints"}
+    if condition.disk in states:
+        yield finding(f"disk-{condition.disk}", node, f"the disk of node {node} {states[condition.disk]}")
+    size, free = condition.disk_size_bytes, condition.disk_available_bytes
+    if size and free is not None and free < min(size * _LOW_DISK_FRACTION, _LOW_DISK_BYTES) and condition.disk != "full":
+        yield finding("disk-low", node, f"the disk of node {node} has {free >> 20:,} MiB free ({free / size:.1%})")
+
+
+def check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
+    """Yield the findings about one node's certificate."""
+    if condition.certificate_rejected:
+        yield finding("certificate-rejected", node, f"node {node} has rejected its certificate files")
+    end = condition.certificate_expires_at
+    if end is not None and end - now_s < CERTIFICATE_WARNING_DAYS * DAY_S:
+        date = f"{datetime.fromtimestamp(min(max(end, 0), _LAST_SECOND), UTC):%Y-%m-%d %H:%M} UTC"
+        if end <= now_s:
+            yield finding("certificate-expired", node, f"the certificate of node {node} expired on {date}")
+        else:
+            yield finding("certificate-expiring", node, f"the certificate of node {node} expires on {date}")

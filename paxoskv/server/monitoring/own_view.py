@@ -1,0 +1,53 @@
+"""A node's view of its cluster, from its peers' heartbeats. It needs no credentials and never waits for a peer."""
+
+from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import Driver
+from paxoskv.server.monitoring.view import DOWN, JOINING, PARTITIONED, READY, REFUSED, Report, View
+from paxoskv.server.peers.peers import Peers
+from paxoskv.wire.vitals import Vitals
+
+
+def current_vitals(context: NodeContext, peers: Peers) -> dict[int, Vitals]:
+    """Return the vitals of this node, and of the peers that it hears now."""
+    heard = {node: peers.heartbeats[node].vitals for node in peers.reachable() if node in peers.heartbeats}
+    return {**heard, context.id: context.vitals}
+
+
+def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
+    """Return what this node knows now."""
+    current, clocks, vitals = context.cluster_map, context.clocks, current_vitals(context, peers)
+    reachable, voters = set(peers.reachable()), set(peers.reachable_voters())
+    # Older releases do not report their links.
+    links = {node: {node, *each.reaches} for node, each in vitals.items() if each.reaches is not None}
+    links[context.id] = reachable
+    running = set().union(*links.values())
+    added = current.move.joining if current.move else ()
+
+    def state_of(node: int) -> str:
+        if node not in reachable:
+            return PARTITIONED if node in running else DOWN
+        if node == context.id and peers.refusal():
+            return REFUSED
+        return READY if node in voters and node not in added else JOINING
+
+    reports = [
+        Report(
+            member.id,
+            member.client,
+            state_of(member.id),
+            condition=vitals.get(member.id),
+            unreachable={node: "" for node in current.ids if member.id in links and node not in links[member.id]},
+            clock_offset_s=clocks.offset_s(member.id),
+            is_time_unknown=clocks.is_unknown_to(member.id),
+            is_voting_joiner=member.id in added and member.id in voters,
+        )
+        for member in current.members
+    ]
+    return View(
+        reports,
+        [context.id],
+        driver.engine.required_majorities(),
+        context.machine.wall_ms() / 1000,
+        is_moving=current.move is not None,
+        lacks_leader=context.config.mode == "raft" and not driver.engine.leader_hint,
+    )

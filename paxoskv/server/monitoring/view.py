@@ -1,0 +1,102 @@
+"""What an observer knows about a cluster. Every health report is computed from this, so that all of them agree.
+
+The command line builds a view from the nodes' status reports (`survey`), and a node builds one from its peers'
+heartbeats (`own_view`). `health.judge` turns a view into a verdict and `findings`.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from msgspec import Struct, field
+
+from paxoskv.wire.vitals import Condition
+
+# States of a member.
+READY: Final = "ready"
+JOINING: Final = "joining"
+REFUSED: Final = "refused"
+DOWN: Final = "down"
+PARTITIONED: Final = "partitioned"
+LOGIN_FAILED: Final = "login failed"
+TLS_FAILED: Final = "TLS error"
+UNCHECKED: Final = (LOGIN_FAILED, TLS_FAILED)
+"""Something answers at the member's address, but did not give its status. The member may well be working."""
+
+CLOCK_OFFSET_S_MAX: Final = 2.0
+# A disk that is only behind with checkpoints catches up by itself.
+_DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
+
+
+def is_wrong_clock(offset_s: float) -> bool:
+    """Whether a clock this far from the cluster time needs the operator's attention."""
+    return abs(offset_s) > CLOCK_OFFSET_S_MAX
+
+
+class Report(Struct, frozen=True):
+    """What is known about one member."""
+
+    node: int
+    address: str | None
+    state: str
+    reason: str = ""
+    """The error behind the state, if there is one."""
+    condition: Condition | None = None
+    """None if the member has not been heard."""
+    unreachable: dict[int, str] = field(default_factory=dict)
+    """The members to which it reports no live link, each with the reason if that is known."""
+    clock_offset_s: float | None = None
+    is_time_unknown: bool = False
+    is_voting_joiner: bool = False
+    """The move that adds it is unfinished. Its vote can complete a quorum, but it adds no fault tolerance yet."""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the member is known to run and to belong to the cluster."""
+        return self.state in (READY, JOINING, PARTITIONED)
+
+    @property
+    def problem(self) -> str | None:
+        """Why the member counts as failed, or None."""
+        return self.disk_problem if self.state == READY else self.state
+
+    @property
+    def disk_problem(self) -> str | None:
+        """Why the member's disk keeps it from voting, or None."""
+        return _DISK_PROBLEMS.get(self.condition.disk) if self.condition else None
+
+    @property
+    def clock_problem(self) -> str | None:
+        """What is wrong with the member's clock, or None."""
+        if self.is_time_unknown:
+            return "time unknown"
+        if self.clock_offset_s is None or not is_wrong_clock(self.clock_offset_s):
+            return None
+        return f"clock {abs(self.clock_offset_s):,.1f} s {'ahead' if self.clock_offset_s > 0 else 'behind'}"
+
+
+class View(Struct, frozen=True):
+    """A cluster at one moment."""
+
+    reports: Sequence[Report]
+    """One for each member. Empty if no node has said who the members are."""
+    observers: Collection[int]
+    """The members whose links may prove a quorum: all that answered, or the one node that builds the view."""
+    replica_sets: Sequence[Sequence[int]]
+    now_s: float
+    """Seconds since the Unix epoch."""
+    is_moving: bool = False
+    lacks_leader: bool = False
+    """In Raft mode, whether no observer knows a leader."""
+    unchecked: Sequence[tuple[str, str]] = ()
+    """The state and error of each endpoint that gave no status and cannot be matched with a member."""
+
+    def broken_links(self) -> dict[tuple[int, int], str]:
+        """Return each pair of running members of which either does not reach the other, with the reason."""
+        running = {each.node for each in self.reports if each.is_running}
+        broken: dict[tuple[int, int], str] = {}
+        for each in self.reports:
+            for other, reason in each.unreachable.items():
+                if each.node in running and other in running:
+                    pair = min(each.node, other), max(each.node, other)
+                    broken[pair] = broken.get(pair) or reason
+        return broken
