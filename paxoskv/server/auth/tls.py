@@ -1,10 +1,10 @@
 """A node's use of TLS: both ports, outgoing peer connections, peer identities and certificate reloads."""
 
 import asyncio
-import contextlib
 import ipaddress
 import ssl
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
@@ -14,12 +14,14 @@ from paxoskv.core.errors import ConfigurationError, ProtocolError
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire import client, framing, peer
 from paxoskv.wire.security import tls
+from paxoskv.wire.security.node_certificate import CertificateFiles, NodeCertificate, PeerIdentity
 from paxoskv.wire.security.tls_stream import TlsStream
 
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
 Factory = Callable[[], asyncio.Protocol]
 
 _RELOAD_INTERVAL_S: Final = 1.0
+_PROBE_S_MAX: Final = 2.0
 _LOG_INTERVAL_S: Final = 10.0
 PEER_HANDSHAKES_MAX: Final = 32
 _CLIENT_HANDSHAKES_MAX: Final = 1024
@@ -28,49 +30,54 @@ _CLIENT_HANDSHAKES_MAX: Final = 1024
 class NodeTls:
     """Without a certificate directory, connections pass through in plain text."""
 
-    def __init__(self, directory: Path | None, log: Log) -> None:
-        """Raises ConfigurationError if the directory cannot be loaded."""
-        self._directory = directory
+    def __init__(self, directory: Path | None, log: Log, identify: Callable[[], PeerIdentity] | None = None) -> None:
+        """`identify` returns the name under which peers know this node, which a joining node does not have yet.
+
+        Raises ConfigurationError if the directory cannot be loaded. A certificate that peers would refuse is only
+        reported: the clock may be wrong at boot, and a node without peers can serve with it.
+        """
         self._log = log
-        self._files = _read_files(directory) if directory else []
-        self._contexts = tls.NodeContexts(directory) if directory else None
+        self._identify = identify or (lambda: None)
+        self._certificate = NodeCertificate(CertificateFiles.read(directory)) if directory else None
+        self._flaws = self._certificate.find_flaws(self._identify()) if self._certificate else []
+        """The flaws with which the certificate in use was accepted."""
+        self.reload_error = ""
+        """Why the files on disk would not work after a restart. Empty if they are valid and in use."""
+        self._report("certificates invalid", self._flaws)
+        self._dialed: weakref.WeakKeyDictionary[TlsStream, Address] = weakref.WeakKeyDictionary()
         self._client_handshakes = _Handshakes("client", log)
         self._peer_handshakes = _Handshakes("peer", log)
 
     @property
+    def expires_at(self) -> float | None:
+        """When the certificate in use or one of its issuers expires, in Unix seconds. None without TLS."""
+        return self._certificate.expires_at if self._certificate else None
+
+    @property
     def dial_context(self) -> ssl.SSLContext | None:
         """The context for connecting to a peer port."""
-        return self._contexts.dial if self._contexts else None
+        return self._certificate.dial if self._certificate else None
 
     def accept_client(self, factory: Factory, free_connections: int) -> asyncio.Protocol:
         """Create the protocol for a connection to the client port."""
-        if self._contexts is None:
+        if self._certificate is None:
             return factory()
-        stream = TlsStream(self._contexts.client_port, factory, _reply_to_plain_client)
+        stream = TlsStream(self._certificate.client_port, factory, _reply_to_plain_client)
         return self._client_handshakes.add(stream, min(free_connections, _CLIENT_HANDSHAKES_MAX))
 
     def accept_peer(self, factory: Factory) -> asyncio.Protocol:
         """Create the protocol for a connection to the peer port."""
-        if self._contexts is None:
+        if self._certificate is None:
             return factory()
-        stream = TlsStream(self._contexts.peer_port, factory, _reply_to_plain_peer)
+        stream = TlsStream(self._certificate.peer_port, factory, _reply_to_plain_peer)
         return self._peer_handshakes.add(stream, PEER_HANDSHAKES_MAX)
 
     async def dial(self, factory: Callable[[], ProtocolT], host: str, port: int) -> ProtocolT:
         """Connect to a peer port. Raises OSError, or ProtocolError if the TLS handshake fails."""
-        loop = asyncio.get_running_loop()
-        if self._contexts is None:
-            return (await loop.create_connection(factory, host, port))[1]
-        protocol = factory()
-        stream = TlsStream(self._contexts.dial, lambda: protocol)
-        await loop.create_connection(lambda: stream, host, port)
-        try:
-            failure = await stream.handshake
-        except asyncio.CancelledError:
-            stream.abort()
-            raise
-        if failure:
-            raise ProtocolError(failure)
+        if self._certificate is None:
+            return (await asyncio.get_running_loop().create_connection(factory, host, port))[1]
+        protocol, address = factory(), Address(host, port)
+        self._dialed[await _connect(self._certificate.dial, protocol, address)] = address
         return protocol
 
     def check_peer(self, transport: asyncio.BaseTransport, cluster: str, node: int, address: str | None) -> None:
@@ -78,34 +85,75 @@ class NodeTls:
 
         `address` is None if the local map is too old to list the node. Any address of the cluster then matches.
         """
-        if self._contexts is None:
+        if self._certificate is None:
             return
         alternatives = transport.get_extra_info("peercert").get("subjectAltName", ())
         names = [name for kind, name in alternatives if kind == "URI"]
-        by_id, by_address = tls.node_uri(cluster, node), tls.address_uri(cluster, address or "")
-        if not any(name in (by_id, by_address) or (address is None and name.startswith(by_address)) for name in names):
+        identity = PeerIdentity(cluster, node, address)
+        if not identity.is_among(names):
             raise ProtocolError(
-                f"the certificate belongs to another cluster or node: it names {framing.shown(names)}, not {by_id} or "
-                f"{by_address}; issue one with `paxoskv certs`"
+                f"the certificate belongs to another cluster or node: it names {framing.shown(names)}, not "
+                f"{' or '.join(identity.uris)}; issue one with `paxoskv certs`"
             )
 
     async def reload_on_change(self) -> None:
-        """Use replaced files for new connections. Unusable files leave the previous ones in effect."""
-        while self._directory is not None:
+        """Use replaced files for new connections, once they are valid."""
+        while self._certificate is not None:
             await asyncio.sleep(_RELOAD_INTERVAL_S)
-            files = await asyncio.to_thread(_read_files, self._directory)
-            if files != self._files:
-                self._files = files
-                try:
-                    self._contexts = await asyncio.to_thread(tls.NodeContexts, self._directory)
-                    self._log.info("certificates reloaded", path=self._directory)
-                except ConfigurationError as error:
-                    self._log.warning("certificates not reloaded", reason=str(error))
+            await self.reload()
+
+    async def reload(self) -> None:
+        """Check the files once. Rejected files are checked again each time: the clock or a peer may have caught up."""
+        current = self._certificate
+        assert current is not None
+        try:
+            files = await asyncio.to_thread(CertificateFiles.read, current.files.directory)
+            if files == current.files and not self.reload_error:
+                return
+            candidate = current if files == current.files else await asyncio.to_thread(NodeCertificate, files)
+        except ConfigurationError as error:
+            self._report("certificates not reloaded", [str(error)])
+            return
+        flaws = await asyncio.to_thread(candidate.find_flaws, self._identify())
+        if candidate is not current:
+            # A flaw that the node already runs with must not prevent a renewal.
+            new_flaws = [flaw for flaw in flaws if flaw not in self._flaws]
+            if reasons := new_flaws or await self._find_distrusted_peers(current, candidate):
+                self._report("certificates not reloaded", reasons)
+                return
+            self._log.info("certificates reloaded", path=files.directory)
+        self._certificate, self._flaws = candidate, flaws
+        self._report("certificates invalid", flaws)
+
+    async def _find_distrusted_peers(self, current: NodeCertificate, candidate: NodeCertificate) -> list[str]:
+        """Explain which connected peers a new CA file would cut off.
+
+        This takes new handshakes, because a peer may have replaced its certificate since it was connected.
+        """
+        if candidate.files.ca == current.files.ca:
+            return []
+
+        async def is_distrusted(address: Address) -> bool:
+            return await _probe(candidate, address) is False and await _probe(current, address) is True
+
+        peers = sorted({address for stream, address in self._dialed.items() if not stream.is_closing()})
+        answers = await asyncio.gather(*map(is_distrusted, peers))
+        distrusted = ", ".join([str(address) for address, answer in zip(peers, answers, strict=True) if answer])
+        reason = (
+            f"{candidate.files.directory / tls.CA_FILE} does not trust the peers at {distrusted}; list both the old "
+            "and the new CA in it until every node has a new certificate"
+        )
+        return [reason] if distrusted else []
+
+    def _report(self, event: str, reasons: Sequence[str]) -> None:
+        previous, self.reload_error = self.reload_error, ". ".join(reasons)
+        if reasons and self.reload_error != previous:
+            self._log.warning(event, reason=self.reload_error)
 
     def warn_if_exposed(self, bound: Sequence[Address], has_users: bool) -> None:
         """Warn if the node listens beyond loopback without TLS or without users."""
         exposed = [str(address) for address in bound if not ipaddress.ip_address(address.host).is_loopback]
-        missing = [name for name, present in (("TLS", self._contexts), ("users", has_users)) if not present]
+        missing = [name for name, present in (("TLS", self._certificate), ("users", has_users)) if not present]
         if exposed and missing:
             self._log.warning(
                 f"listening beyond loopback without {' or '.join(missing)}",
@@ -140,12 +188,30 @@ class _Handshakes:
             self._log.warning(f"{self._port} refused", address=stream.remote_host, reason=reason)
 
 
-def _read_files(directory: Path) -> list[bytes]:
-    contents = []
-    for name in (tls.CA_FILE, tls.CERTIFICATE_FILE, tls.KEY_FILE):
-        with contextlib.suppress(OSError):  # Loading the file reports this.
-            contents.append((directory / name).read_bytes())
-    return contents
+async def _connect(context: ssl.SSLContext, protocol: asyncio.Protocol, address: Address) -> TlsStream:
+    """Raises OSError, or ProtocolError if the TLS handshake fails."""
+    stream = TlsStream(context, lambda: protocol)
+    await asyncio.get_running_loop().create_connection(lambda: stream, *address)
+    try:
+        failure = await stream.handshake
+    except asyncio.CancelledError:
+        stream.abort()
+        raise
+    if failure:
+        raise ProtocolError(failure)
+    return stream
+
+
+async def _probe(certificate: NodeCertificate, address: Address) -> bool | None:
+    """Return whether a handshake with a peer port succeeds, or None if the port does not answer."""
+    try:
+        async with asyncio.timeout(_PROBE_S_MAX):
+            (await _connect(certificate.dial, asyncio.Protocol(), address)).close()
+    except ProtocolError:
+        return False
+    except OSError:
+        return None
+    return True
 
 
 def _reply_to_plain_client(data: bytes) -> bytes:

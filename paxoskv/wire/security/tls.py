@@ -1,4 +1,4 @@
-"""TLS contexts, peer identities and explanations of failed handshakes.
+"""The client's TLS context, peer identities and explanations of failed handshakes.
 
 A node's certificate directory has the layout of a Kubernetes TLS secret. The certificate names its cluster and node in
 URI subject alternative names: by id, or by peer address for a node that gets its id only when it joins.
@@ -6,8 +6,7 @@ URI subject alternative names: by id, or by peer address for a node that gets it
 
 import os
 import ssl
-from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 from urllib.parse import quote
 
 from paxoskv.core.errors import ConfigurationError
@@ -56,45 +55,12 @@ def client_context(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
     if ca is None:
         return ssl.create_default_context()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    _trust(context, ca)
-    return context
-
-
-class NodeContexts:
-    """The contexts built from one certificate directory. Raises ConfigurationError."""
-
-    def __init__(self, directory: Path) -> None:
-        self.client_port = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self.peer_port = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self.dial = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.dial.check_hostname = False  # Peers are identified by URI, which also works through a proxy.
-        for context in (self.peer_port, self.dial):
-            context.verify_mode = ssl.CERT_REQUIRED
-            context.minimum_version = ssl.TLSVersion.TLSv1_3
-            _trust(context, directory / CA_FILE)
-        for context in (self.client_port, self.peer_port, self.dial):
-            context.options |= ssl.OP_NO_RENEGOTIATION
-            _present(context, directory / CERTIFICATE_FILE, directory / KEY_FILE)
-        self.peer_port.num_tickets = 0  # A resumed session would skip certificate verification.
-
-
-def _trust(context: ssl.SSLContext, ca: str | os.PathLike[str]) -> None:
     try:
         context.load_verify_locations(ca)
     except OSError as error:
         reason = "it is not a PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
         raise ConfigurationError(f"cannot load the CA certificate {ca}: {reason}") from None
-
-
-def _present(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    def refuse_to_prompt() -> NoReturn:
-        raise ConfigurationError(f"the key {key} is encrypted; store it without a passphrase")
-
-    try:
-        context.load_cert_chain(certificate, key, refuse_to_prompt)
-    except OSError as error:
-        reason = "they are not a matching pair of PEM files" if isinstance(error, ssl.SSLError) else error.strerror
-        raise ConfigurationError(f"cannot load the certificate {certificate} and key {key}: {reason}") from None
+    return context
 
 
 def explain_failure(error: OSError) -> str:
