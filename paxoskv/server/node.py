@@ -20,6 +20,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.admin.restore_calls import RestoreCalls
+from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.storage_calls import StorageCalls
 from paxoskv.server.admin.user_calls import UserCalls
 from paxoskv.server.auth.user_store import UserStore
@@ -69,13 +70,14 @@ class Node:
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers.reservations, self)
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
+        self.restore = RestoreState(context, self.dispatcher)
         self.watches = Watches(context, self.driver, self.dispatcher)
         self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
-        StorageCalls(context, storage, self.driver.checkpointer, self.dispatcher).register()
-        RestoreCalls(self.dispatcher, self.members.raise_version_floor).register()
+        StorageCalls(context, storage, self.driver.checkpointer, self.dispatcher, self.restore).register()
+        RestoreCalls(self.dispatcher, self.restore, self.members.raise_version_floor).register()
         context.clocks.on_heartbeat_due = self._schedule_heartbeats
         context.clocks.on_step = self.clients.announce_time
 
@@ -93,6 +95,7 @@ class Node:
         self.peers.start()
         self.context.spawn(self.cluster.run())
         self.context.spawn(self.users.run())
+        self.context.spawn(self.restore.run())
         self.context.spawn(self.monitor.run())
         self.context.spawn(self._reconciler.run())
         self.driver.start()

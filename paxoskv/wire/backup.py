@@ -12,6 +12,8 @@ RESTORE_BLOCK: Final = "restore.block"
 SAVE_PROGRESS: Final = "restore.progress"
 COMPACT: Final = "compact"
 
+STEP_S_MAX: Final = 10.0
+"""How long a node works on one read or write of a restore."""
 BLOCK_KEYS_MAX: Final = 1024
 VERSION_FLOOR_MAX: Final = 2**63 - 2**58
 """Leaves a restored cluster a billion Paxos rounds."""

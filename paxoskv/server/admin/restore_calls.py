@@ -8,28 +8,18 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-import msgspec
-
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.core.system_keys import RESTORE_KEY, is_system_key
+from paxoskv.core.system_keys import is_system_key
+from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.clients.calls import Access, Caller
 from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import backup as wire
 
-_OPERATION_S: Final = 10.0
 _IF_ABSENT: Final = 0
-
-
-async def read_progress(dispatcher: Dispatcher) -> tuple[wire.RestoreProgress | None, int]:
-    """Return the state of the last restore, if there was one, and the version of that record."""
-    result = await dispatcher.execute(Operation(operations.GET, RESTORE_KEY, deadline=dispatcher.now() + _OPERATION_S))
-    if not isinstance(result.value, bytes):
-        return None, 0
-    return msgspec.msgpack.decode(result.value, type=wire.RestoreProgress), result.version
 
 
 class _BlockReply:
@@ -56,7 +46,10 @@ class _BlockReply:
 class RestoreCalls:
     """The steps of a restore. All need the admin right."""
 
-    def __init__(self, dispatcher: Dispatcher, raise_version_floor: Callable[[int], Awaitable[None]]) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, state: RestoreState, raise_version_floor: Callable[[int], Awaitable[None]]
+    ) -> None:
+        self._state = state
         self._dispatcher = dispatcher
         self._raise_version_floor = raise_version_floor
 
@@ -70,7 +63,7 @@ class RestoreCalls:
     async def _begin(self, caller: Caller, request: wire.BeginRestore) -> int:
         """Claim the cluster, and return the number of entries that need not be sent again."""
         self._check_limits(request.longest_key, request.longest_value)
-        progress, version = await read_progress(self._dispatcher)
+        progress, version = await self._state.read()
         if progress and not progress.finished and progress.digest != request.digest:
             raise errors.BadRequest("the restore of another file is unfinished; finish it, or use a new cluster")
         if await self._is_empty():
@@ -113,14 +106,13 @@ class RestoreCalls:
         return max(request.keys, progress.keys)
 
     async def _read_claim(self, digest: bytes) -> tuple[wire.RestoreProgress, int]:
-        progress, version = await read_progress(self._dispatcher)
+        progress, version = await self._state.read()
         if progress is None or progress.digest != digest:
             raise errors.BadRequest("no restore of this file has begun")
         return progress, version
 
     async def _store(self, progress: wire.RestoreProgress, if_version: int) -> None:
-        put = Operation(operations.PUT, RESTORE_KEY, msgspec.msgpack.encode(progress), if_version, self._deadline())
-        if (await self._dispatcher.execute(put)).status != operations.OK:
+        if not await self._state.replace(progress, if_version):
             raise errors.Unavailable("another restore is running")
 
     async def _is_empty(self) -> bool:
@@ -140,7 +132,7 @@ class RestoreCalls:
             raise _too_long("value", value_bytes)
 
     def _deadline(self) -> float:
-        return self._dispatcher.now() + _OPERATION_S
+        return self._dispatcher.now() + wire.STEP_S_MAX
 
 
 def _too_long(part: str, size: int) -> errors.OutOfLimits:

@@ -4,7 +4,7 @@ import asyncio
 
 from paxoskv.core import errors
 from paxoskv.core.scan import ScanOperation, after
-from paxoskv.server.admin.restore_calls import read_progress
+from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.server.clients.calls import Access, Caller
@@ -18,12 +18,18 @@ class StorageCalls:
     """The calls that concern a node's data as a whole."""
 
     def __init__(
-        self, context: NodeContext, storage: Storage, checkpointer: Checkpointer, dispatcher: Dispatcher
+        self,
+        context: NodeContext,
+        storage: Storage,
+        checkpointer: Checkpointer,
+        dispatcher: Dispatcher,
+        restore: RestoreState,
     ) -> None:
         self._context = context
         self._storage = storage
         self._checkpointer = checkpointer
         self._dispatcher = dispatcher
+        self._restore = restore
         self._compacting = asyncio.Lock()
 
     def register(self) -> None:
@@ -36,7 +42,7 @@ class StorageCalls:
 
     async def _describe_source(self, caller: Caller, request: None) -> wire.Source:
         _check_reads_all(caller)
-        progress, _ = await read_progress(self._dispatcher)
+        progress, _ = await self._restore.read()
         if progress and not progress.finished:
             raise errors.BadRequest("a backup would be incomplete, because a restore is unfinished; finish it first")
         current = self._context.cluster_map

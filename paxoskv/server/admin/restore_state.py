@@ -1,0 +1,73 @@
+"""Reads and writes RESTORE_KEY, and keeps this node's knowledge of it current for health reports."""
+
+import asyncio
+import contextlib
+from typing import Final
+
+import msgspec
+
+from paxoskv.core import errors, operations
+from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.core.operations import Operation
+from paxoskv.core.slots import key_slot
+from paxoskv.core.system_keys import RESTORE_KEY
+from paxoskv.server.context import NodeContext
+from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.wire import backup as wire
+
+POLL_S: Final = 2.0
+_QUORUM_CHECK_S: Final = 0.5
+
+
+class RestoreState:
+    """The cluster's last restore, as far as this node knows."""
+
+    def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
+        self.unfinished: wire.RestoreProgress | None = None
+        """The last known state of a restore that is neither finished nor abandoned. It outlasts a loss of quorum."""
+        self._context = context
+        self._dispatcher = dispatcher
+        self._version = 0
+
+    async def run(self) -> None:
+        """Poll the record."""
+        while True:
+            await asyncio.sleep(_QUORUM_CHECK_S)
+            # Reads that keep failing go through the proposer, which would store a promise for an absent key.
+            if self._reaches_quorum():
+                with contextlib.suppress(errors.PaxosKVError):
+                    await self.read(POLL_S)
+                await asyncio.sleep(POLL_S - _QUORUM_CHECK_S)
+
+    def _reaches_quorum(self) -> bool:
+        slots, reachable = self._context.cluster_map.range_of(key_slot(RESTORE_KEY)), self._dispatcher.reachable_nodes()
+        return is_majority(slots.old, reachable) and is_majority(slots.new, reachable)
+
+    async def read(self, timeout_s: float = wire.STEP_S_MAX) -> tuple[wire.RestoreProgress | None, int]:
+        """Return the record from a quorum, if there is one, and its version. Raises PaxosKVError."""
+        get = Operation(operations.GET, RESTORE_KEY, deadline=self._context.now() + timeout_s)
+        result = await self._dispatcher.execute(get)
+        if not isinstance(result.value, bytes):
+            return None, 0
+        record = msgspec.msgpack.decode(result.value, type=wire.RestoreProgress)
+        self._learn(record, result.version)
+        return record, result.version
+
+    async def replace(self, record: wire.RestoreProgress, if_version: int) -> bool:
+        """Compare and set the record, and return whether the version matched. Raises PaxosKVError."""
+        deadline = self._context.now() + wire.STEP_S_MAX
+        put = Operation(operations.PUT, RESTORE_KEY, msgspec.msgpack.encode(record), if_version, deadline)
+        result = await self._dispatcher.execute(put)
+        if result.status == operations.OK:
+            self._learn(record, result.version)
+        return result.status == operations.OK
+
+    def _learn(self, record: wire.RestoreProgress, version: int) -> None:
+        if version <= self._version:
+            return  # A read that began before this node's own write can finish after it.
+        self._version = version
+        previous, self.unfinished = self.unfinished, None if record.finished else record
+        if previous is None and not record.finished:
+            self._context.log.warning("restore unfinished", keys=record.keys)
+        elif previous is not None and record.finished:
+            self._context.log.info("restore finished", keys=record.keys)
