@@ -263,7 +263,11 @@ class Client(KeyOperations):
         return Lease(self, ttl)
 
     async def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
-        """Return each node's status in endpoint order; ``{"address", "up": False, "error"}`` if it is unreachable."""
+        """Return each node's status in endpoint order, or ``{"address", "up": False, "error", "cause"}``.
+
+        The cause is "tls", "login", "refused" or "unreachable". Raises AuthenticationFailed if the client has no valid
+        credentials for the cluster.
+        """
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
 

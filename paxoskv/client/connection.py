@@ -15,10 +15,11 @@ from typing import Any, Final, Protocol, TypeVar, cast
 import msgspec
 
 from paxoskv.client.answers import error_of
+from paxoskv.client.causes import Cause, ConnectionFailed, cause_of, cause_of_goodbye
 from paxoskv.client.credentials import Credentials
 from paxoskv.client.receiving import ReceivingProtocol
 from paxoskv.core import features
-from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, ProtocolError
+from paxoskv.core.errors import BadRequest, NotReached, Overloaded, PaxosKVError, ProtocolError
 from paxoskv.core.operations import Argument, Expiry
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -124,7 +125,9 @@ class Connection(ReceivingProtocol):
         self.clock_offset_ms = 0.0
         """The node's wall clock minus loop time, as of its last report."""
         self._scans: dict[int, PageCallback] = {}
-        self._reason = "the node closed the connection"
+        self.reason = "the node closed the connection"
+        self.cause: Cause = "unreachable"
+        """With `reason`, why the connection has ended."""
 
     @classmethod
     async def open(
@@ -161,7 +164,10 @@ class Connection(ReceivingProtocol):
                 stream.abort()
                 raise
             if failure:
-                raise NotReached(f"{address}: {failure if 'TLS failed' in failure else f'TLS failed: {failure}'}")
+                if not stream.has_received:
+                    # A proxy or a published port does this when nothing is behind it.
+                    raise ConnectionFailed(f"{address}: {failure}")
+                raise ConnectionFailed(f"{address}: TLS failed: {failure.removeprefix('TLS failed: ')}", "tls")
             return dialed
 
         connection: Connection | None = None
@@ -176,15 +182,15 @@ class Connection(ReceivingProtocol):
                     connection = await dial(wire.pack_legacy_hello())
                     await connection._handshake
         except TimeoutError:
-            # `on_lost` may run later and must report the same reason.
             reason = f"it did not answer within {timeout_s:.1f} s"
             if connection is not None:
                 connection.close(reason)
             raise NotReached(f"{address}: {reason}") from None
         except ProtocolError as error:
+            assert connection is not None
             has_remedy = wire.FULL in str(error) or "TLS" in str(error)
             advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
-            raise NotReached(f"{address}: {error}{advice}") from None
+            raise ConnectionFailed(f"{address}: {error}{advice}", connection.cause) from None
         except OSError as error:
             raise NotReached(f"{address}: {explain(error)}") from None
         except asyncio.CancelledError:
@@ -203,8 +209,12 @@ class Connection(ReceivingProtocol):
                 await self.call("login", (credentials.user, credentials.password), type(None))
         except BaseException as error:
             self.close(str(error) or "the login did not finish")
-            if isinstance(error, TimeoutError) or (isinstance(error, PaxosKVError) and error.retryable):
-                raise NotReached(str(error) or f"{self.address}: the login timed out") from None
+            if isinstance(error, TimeoutError):
+                raise NotReached(f"{self.address}: the login timed out") from None
+            if isinstance(error, PaxosKVError) and error.retryable:
+                # A node reports a lockout as Overloaded.
+                cause = "login" if isinstance(error, Overloaded) else cause_of(error)
+                raise ConnectionFailed(str(error), cause) from None
             raise
 
     def submit(
@@ -361,7 +371,7 @@ class Connection(ReceivingProtocol):
     async def _ask(self, head: tuple[int], *rest: object, fails_over: bool = False) -> Any:
         self._reclaim()
         if self._transport is None or self._transport.is_closing():
-            raise NotReached(f"{self.address}: {self._reason}")
+            raise ConnectionFailed(f"{self.address}: {self.reason}", self.cause)
         identifier = self.next_id()
         future = self._asked[identifier] = self.loop.create_future()
         self._transport.write(framing.pack((*head, identifier, *rest)))
@@ -398,7 +408,7 @@ class Connection(ReceivingProtocol):
         """Close the connection; pending callbacks get LOST or UNSENT, with the reason."""
         self._reclaim()
         if self._transport is not None:
-            self._reason = reason
+            self.reason = reason
             if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
                 # An abandoned write must not arrive much later and overwrite newer data.
                 discard_unsent(self._transport)
@@ -475,7 +485,9 @@ class Connection(ReceivingProtocol):
             if self.leaving:
                 self._leave()
         except ProtocolError as error:
-            self._reason = f"it has too many connections; {wire.FULL}" if data == wire.TOO_MANY else str(error)
+            self.reason = str(error)
+            if data == wire.TOO_MANY:
+                self.reason, self.cause = f"it has too many connections; {wire.FULL}", "refused"
             if self._transport is not None:
                 self._transport.abort()
 
@@ -493,7 +505,11 @@ class Connection(ReceivingProtocol):
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]
         if kind == wire.HELLO:
-            self.hello = wire.parse_node_hello(body)
+            try:
+                self.hello = wire.parse_node_hello(body)
+            except ProtocolError:
+                self.cause = "refused"
+                raise
             self.takes_ids = features.RETRYABLE_WRITES in self.hello.capabilities
             self._read_clock(self.hello.wall_ms)
             if not self._handshake.done():
@@ -522,6 +538,7 @@ class Connection(ReceivingProtocol):
             if self.on_leaving is not None:
                 self.on_leaving()
         elif kind == wire.GOODBYE and len(body) == 2:
+            self.cause = cause_of_goodbye(str(body[1]))
             raise ProtocolError(f"the node closed the connection: {body[1]}")
         else:
             raise ProtocolError("the node sent an unknown frame type")
@@ -541,31 +558,31 @@ class Connection(ReceivingProtocol):
     def _leave(self) -> None:
         """Close the connection to a draining node once all replies have arrived."""
         if self._transport is not None and not (self.in_flight or self._scans or self._asked):
-            self._reason = "the node is stopping"
+            self.reason = "the node is stopping"
             self._transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._reclaim()
         self.closed = True
         self._transport = None
-        if exc is not None:
-            self._reason = getattr(exc, "strerror", None) or str(exc)
+        if exc is not None and self.cause == "unreachable":
+            self.reason = getattr(exc, "strerror", None) or str(exc)
         if not self._handshake.done():
-            self._handshake.set_exception(ProtocolError(self._reason))
+            self._handshake.set_exception(ProtocolError(self.reason))
             self._handshake.exception()  # Mark it as retrieved, since there may be no waiter.
         for future in self._asked.values():
             if not future.done():
-                future.set_exception(NotReached(f"{self.address}: {self._reason}"))
+                future.set_exception(ConnectionFailed(f"{self.address}: {self.reason}", self.cause))
         callbacks, self.in_flight = self.in_flight, {}
         unsent = {request.id for request in self._requests}
         self._requests = []
-        reason = self._reason.encode()
+        reason = self.reason.encode()
         for identifier, callback in callbacks.items():
             callback(UNSENT if identifier in unsent else LOST, reason, 0)
         scans, self._scans = self._scans, {}
         for take in scans.values():
             take(LOST, reason, (), None)
-        self._on_lost(self, self._reason)
+        self._on_lost(self, self.reason)
 
 
 def explain(error: OSError) -> str:

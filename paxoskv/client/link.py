@@ -11,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from paxoskv.client.connection import Connection, explain
+from paxoskv.client.causes import Cause, cause_of
+from paxoskv.client.connection import CallsUnsupported, Connection, explain
 from paxoskv.client.credentials import Credentials
 from paxoskv.client.deadlines import after
 from paxoskv.client.health import Health
@@ -143,6 +144,8 @@ class Link:
         """Whether the current outage has been logged."""
         self.connection: Connection | None = None
         self.reason = ""
+        self.cause: Cause = "unreachable"
+        """With `reason`, why there is no connection."""
         self.mismatch = ""
         """Set if the latest connection attempt reached a node of another cluster."""
         self.was_verified = False
@@ -238,10 +241,12 @@ class Link:
                 connection = await self._connect()
             except AuthenticationFailed as error:
                 self.reason = self.login_error = str(error)
+                self.cause = "login"
                 self._hooks.refused()
                 backoff = _LOGIN_RETRY_S
             except NotReached as error:
                 self.reason, self.mismatch, self.login_error = str(error), "", ""
+                self.cause = cause_of(error)
                 if not self._warned:
                     self._warned = True
                     rest = "calls wait for it" if len(self._group) == 1 else "using the other nodes meanwhile"
@@ -249,10 +254,13 @@ class Link:
             except Exception as error:
                 # Only this task reconnects, so it must survive any error, such as a resolver that has shut down.
                 self.reason = f"{self.address}: {type(error).__name__}: {error}"
+                # A release without named calls has no users either.
+                self.cause = "login" if isinstance(error, CallsUnsupported) else "unreachable"
             else:
                 self.handshake_s = min(self.handshake_s, asyncio.get_running_loop().time() - began)
-                # The connection may have closed before this task resumed.
-                if not connection.closed and self._verify(connection):
+                if connection.closed:  # It may have closed before this task resumed.
+                    self.reason, self.cause = self._named(connection.reason), connection.cause
+                elif self._verify(connection):
                     if self._warned:
                         self._warned = False
                         _log.info("%s: connected", self.address)
@@ -279,6 +287,7 @@ class Link:
             if not self.mismatch:
                 _log.warning("%s", error)
             self.reason = self.mismatch = str(error)
+            self.cause = connection.cause = "refused"
             connection.close(self.reason)
         else:
             assert connection.hello is not None
@@ -294,7 +303,7 @@ class Link:
             attempts = await self._name.attempts(CONNECT_S)
         except OSError as error:
             raise NotReached(f"{self.address}: {explain(error)}") from None
-        reason = ""
+        failure = NotReached(f"{self.address}: the host has no address")
         for host, seconds in attempts:
             try:
                 return await Connection.open(
@@ -308,14 +317,16 @@ class Link:
                     self.host,
                 )
             except NotReached as error:
-                reason = str(error)
-        raise NotReached(reason)
+                # A rejection says more than a later address at which nothing listens.
+                if cause_of(failure) == "unreachable":
+                    failure = error
+        raise failure
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
-        if self.connection is connection or self.connection is None:
+        if self.connection is connection:
             self.connection, self.has_plain_watches = None, False
             self._hooks.route()
-            self.reason = self._named(reason)
+            self.reason, self.cause = self._named(reason), connection.cause
             self._lost.set()
             if self._silence_timer is not None:
                 self._silence_timer.cancel()
@@ -474,19 +485,19 @@ class Link:
                 if self.connection is None:
                     await self.first_attempt(min(seconds, CONNECT_S))
                 if (asked := self.connection) is None:
-                    return self._down(self.reason or "no answer")
+                    return self._down(self.reason or "no answer", self.cause)
                 return {**await asked.status(), "address": self.address, "up": True}
         except TimeoutError:
             if asked is not None:
                 self.suspect(asked)
-            return self._down(f"no answer within {seconds:g} s")
+            return self._down(f"no answer within {seconds:g} s", "unreachable")
         except (AuthenticationFailed, PermissionDenied):
             raise
         except PaxosKVError as error:
-            return self._down(str(error))
+            return self._down(str(error), cause_of(error))
 
-    def _down(self, reason: str) -> dict[str, Any]:
-        return {"address": self.address, "up": False, "error": self._named(reason)}
+    def _down(self, reason: str, cause: Cause) -> dict[str, Any]:
+        return {"address": self.address, "up": False, "error": self._named(reason), "cause": cause}
 
     def _named(self, reason: str) -> str:
         """Prefix the reason with the node's address, unless it already has it."""

@@ -34,6 +34,11 @@ CLOSED: Final = "the client is closed; create a new one with connect()"
 _GRACE_S_MIN: Final = 0.01
 _GRACE_S_MAX: Final = 0.1
 _PREFERRED_S: Final = 0.25
+_SUMMARIES: Final = {
+    "login": "no node accepted the login",
+    "tls": "no TLS connection could be established",
+    "refused": "no node accepted the connection",
+}
 
 
 class Router:
@@ -260,7 +265,9 @@ class Router:
         reasons = "; ".join(map(_explain, self.links))
         if any(link.connection for link in self.links):
             return Unavailable(f"no node was ready within {timeout:g} s: {reasons}")
-        return NotReached(f"no node could be reached within {timeout:g} s: {reasons}")
+        causes = {link.cause for link in self.links}
+        summary = next((text for cause, text in _SUMMARIES.items() if cause in causes), "no node could be reached")
+        return NotReached(f"{summary} within {timeout:g} s: {reasons}")
 
     async def _wait_for_change(self) -> None:
         self._changed.clear()

@@ -1398,7 +1398,8 @@ async def test_status_has_one_entry_for_each_endpoint_in_their_order(pair: Pair)
         second.hang = True
         statuses = await kv.status(timeout=1.0)
     assert statuses[0] == {"node": 1, "mode": "fake", "address": first.address, "up": True}
-    assert statuses[1] == {"address": second.address, "up": False, "error": f"{second.address}: no answer within 1 s"}
+    error = f"{second.address}: no answer within 1 s"
+    assert statuses[1] == {"address": second.address, "up": False, "error": error, "cause": "unreachable"}
 
 
 async def test_status_works_with_all_nodes_down(pair: Pair) -> None:
