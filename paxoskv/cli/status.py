@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import textwrap
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -13,10 +15,11 @@ from rich.text import Text
 from paxoskv.cli import DEFINITE_ERROR, json_option, make_console
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.client.client import connect
-from paxoskv.server.monitoring.health import Status, assess
-from paxoskv.server.monitoring.survey import ask_other_members
+from paxoskv.server.monitoring.findings import Finding, printable
+from paxoskv.server.monitoring.survey import STATE_BY_CAUSE, Status, ask_other_members, assess
 
 _ID_CHARACTERS = 12
+_REMEDY_WIDTH = 78
 
 
 def _field(*path: str) -> Callable[[Status], object]:
@@ -38,6 +41,16 @@ def _clock_offset(status: Status) -> object:
     return clock and (clock["offset_s"] if clock["known"] else "time unknown")
 
 
+def _free_space(status: Status) -> object:
+    free = status.get("disk_available_bytes")
+    return free and free >> 20
+
+
+def _certificate_end(status: Status) -> object:
+    end = status.get("certificate_expires_at")
+    return end and time.strftime("%Y-%m-%d", time.gmtime(end))
+
+
 def _peers(status: Status) -> object:
     return " ".join(f"{number}:{peer.get('state')}" for number, peer in status.get("peers", {}).items())
 
@@ -46,9 +59,11 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("node", _field("node")),
     ("incarnation", _field("incarnation")),
     ("cluster id", lambda status: (status.get("cluster_id") or "")[:_ID_CHARACTERS] or None),
+    ("release", _field("release")),
     ("build", _field("build")),
     ("up for (s)", _field("uptime_s")),
     ("clock offset (s)", _clock_offset),
+    ("certificate expires", _certificate_end),
     ("peers", _peers),
     ("keys", _field("keys")),
     ("cached keys", _field("cached_keys")),
@@ -57,6 +72,7 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("operations in flight", _field("operations_in_flight")),
     ("operations per batch", _field("batches", "operations_per_turn")),
     ("disk", _field("disk")),
+    ("disk free (MiB)", _free_space),
     ("write stalls (s)", _field("write_stall_s")),
     ("journal rows", _field("storage", "journal_rows")),
     ("commit p50 (ms)", _field("storage", "commit_p50_ms")),
@@ -96,7 +112,8 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
     """Show each node's state, peers, key count, disk latency and counters.
 
     One endpoint is enough to find all members. In Raft mode, also show each node's role, term, leader and log
-    positions. The last line says how many more failures the cluster tolerates.
+    positions. The findings of `paxoskv health` follow, and the last line says how many more failures the cluster
+    tolerates.
 
     Exits with 3 only if no node answers. To test for a quorum, use `paxoskv health`.
 
@@ -119,7 +136,7 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
             console.print(_table(part))
         if features := sorted({name for node in nodes for name in node.get("features", ())}):
             console.print(Text(f"features: {' '.join(features)}"))
-        print_failures(nodes)
+        print_findings(nodes, health.findings)
         click.echo(health.summary)
     if not any(node["up"] for node in nodes):
         raise SystemExit(DEFINITE_ERROR)
@@ -139,13 +156,20 @@ async def survey(endpoints: str, timeout: float) -> tuple[list[Status], list[Sta
     return given, await ask_other_members(given, ask)
 
 
-def print_failures(nodes: Sequence[Status]) -> None:
-    """Explain on standard error why nodes did not answer, or are refused by their peers."""
+def print_findings(nodes: Sequence[Status], findings: Sequence[Finding]) -> None:
+    """Print the findings. Errors of endpoints that none of them mentions go to standard error."""
     for node in nodes:
-        if not node["up"]:
-            click.echo(f"down: {_printable(node['error'])}", err=True)
-        elif node.get("refusal"):
-            click.echo(f"node {node['node']} is {_printable(node['refusal'])}", err=True)
+        error = printable(node.get("refusal") or "" if node["up"] else node["error"])
+        if error and not any(error in each.message for each in findings):
+            subject = f"node {node['node']} is" if node["up"] else "down:" if _is_down(node) else "not checked:"
+            click.echo(f"{subject} {error}", err=True)
+    for each in findings:
+        click.echo(f"{each.severity}: {each.message}")
+        click.echo(textwrap.indent(textwrap.fill(each.remedy, _REMEDY_WIDTH, break_on_hyphens=False), "  "))
+
+
+def _is_down(node: Status) -> bool:
+    return node.get("cause") not in STATE_BY_CAUSE
 
 
 def _split_by_width(nodes: Sequence[Status], width: int) -> list[Sequence[Status]]:
@@ -169,15 +193,10 @@ def _table(nodes: Sequence[Status]) -> Table:
 
 def _up(node: Status) -> Text:
     if not node["up"]:
-        return Text("NO", "red")
+        return Text("NO" if _is_down(node) else STATE_BY_CAUSE[node["cause"]], "red")
     if node.get("refusal"):
         return Text("refused", "red")
     return Text("joining", "yellow") if node.get("joining") else Text("yes")
-
-
-def _printable(text: str) -> str:
-    """Escape control characters in text that came from a peer."""
-    return text if text.isprintable() else ascii(text)
 
 
 def _show(value: object) -> str:

@@ -70,11 +70,11 @@ class Node:
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers.reservations, self)
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
-        self.restore = RestoreState(context, self.dispatcher)
         self.watches = Watches(context, self.driver, self.dispatcher)
         self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
-        self.monitor = Monitor(context, storage, self.driver, self.peers)
+        self.restore = RestoreState(context, self.dispatcher)
+        self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
         StorageCalls(context, storage, self.driver.checkpointer, self.dispatcher, self.restore).register()
         RestoreCalls(self.dispatcher, self.restore, self.members.raise_version_floor).register()
@@ -224,7 +224,7 @@ class Node:
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
             **engine,
-            "disk": self.monitor.disk_state(),
+            **self.monitor.condition(),
             "storage": storage.status(),
             "peers": {str(number): self._peer_status(link) for number, link in self.peers.member_links().items()},
             "membership": msgspec.to_builtins(self.members.describe()),

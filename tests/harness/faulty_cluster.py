@@ -16,7 +16,7 @@ from typing import Final
 
 import paxoskv
 from paxoskv.client.connection import Connection
-from paxoskv.server.monitoring.health import assess
+from paxoskv.server.monitoring.survey import assess
 from paxoskv.tools.local import proxy
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from paxoskv.server.monitoring.health import assess
+from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.server.monitoring.load import LoadWindow
 from paxoskv.server.monitoring.requests import RequestStats
-from paxoskv.server.monitoring.survey import ask_other_members
+from paxoskv.server.monitoring.survey import ask_other_members, assess
 from paxoskv.wire.vitals import Vitals
 
 
@@ -85,9 +85,13 @@ def test_load_figures_cover_only_the_recent_window():
     window = LoadWindow(stats, 0)
     stats.latency["get"].observe(0.002, 90)
     stats.latency["put"].observe(60, 10)
+    stats.counts.update(
+        {("get", Unavailable.status): 6, ("put", OutcomeUnknown.status): 2, ("get", BadRequest.status): 9}
+    )
     window.update(vitals, 2)
+    assert vitals.errors_per_s == 4
     assert (vitals.requests_per_s, vitals.p99_ms) == (50, 10_000)
     assert 1 < vitals.p50_ms < 2.5
     for now in (3, 4):
         window.update(vitals, now)
-    assert vitals == Vitals(requests_per_s=0)
+    assert vitals == Vitals(requests_per_s=0, errors_per_s=0)

@@ -159,7 +159,10 @@ async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
         assert get(cluster, "/readyz", 3) == (503, "disk hangs\n")
         result = await asyncio.to_thread(run, health, cluster)
         assert result.exit_code == 0
-        assert "node 3: disk hangs\ndegraded: 2 of 3 nodes available; tolerates no more failures" in result.stdout
+        assert "node 3: disk hangs\ncritical: the disk of node 3 hangs\n" in result.stdout
+        assert result.stdout.endswith("degraded: 2 of 3 nodes available; tolerates no more failures\n")
+        assert get(cluster, "/readyz/node", 3) == (503, "disk hangs\n")
+        assert metric(cluster, "finding", kind="disk-hangs", severity="critical", member="3") == 1
     finally:
         await stall_disk(cluster, 3, False)
 
@@ -173,7 +176,9 @@ def test_with_two_nodes_paused_the_third_is_live_but_not_ready(cluster):
         assert get(cluster, "/livez")[0] == 200
         result = run(health, cluster, "--timeout", "1")
         assert result.exit_code == 3
-        assert result.stdout.endswith("node 2: down\nnode 3: down\nno quorum: 1 of 3 nodes available\n")
+        assert "node 2: down\nnode 3: down\ncritical: all keys are unavailable without nodes 2 and 3\n" in result.stdout
+        assert result.stdout.endswith("no quorum: 1 of 3 nodes available\n")
+        assert get(cluster, "/readyz/node")[0] == 503
         assert run(status, cluster, "--timeout", "1").exit_code == 0
         wait_until(lambda: metric(cluster, "tolerated_failures") == -1)
     finally:

@@ -26,7 +26,7 @@ from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.server.admin import member_calls
 from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.clients.calls import CallTable
-from paxoskv.server.monitoring.health import assess
+from paxoskv.server.monitoring.survey import assess
 from paxoskv.wire import users
 from paxoskv.wire.members import CHANGE, Abort, Candidate, ChangeRequest, Remove, Replace
 from paxoskv.wire.security.users import Rights

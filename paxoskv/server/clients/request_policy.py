@@ -60,6 +60,11 @@ class RequestPolicy:
             return refusal(errors.BadRequest, reason)
         return self.check_access(session, needed)
 
+    @property
+    def has_stale_users(self) -> bool:
+        """Whether this node's copy of the users is too old to authorize access to data."""
+        return self._context.uptime_s() > self._access.valid_until
+
     def check_access(self, session: Session, needed: Access) -> Result | None:
         """Check the login and the admin right."""
         if needed is Access.ANYONE:
@@ -68,7 +73,7 @@ class RequestPolicy:
             return _STALE_USERS if self._access.table is None else _NO_LOGIN
         # An unconfirmed table may be empty only because it is stale, and would make an anonymous client an admin.
         needs_quorum = needed is not Access.STATUS and not (needed is Access.RECOVERY and session.user)
-        if needs_quorum and self._context.uptime_s() > self._access.valid_until:
+        if needs_quorum and self.has_stale_users:
             return _STALE_USERS
         if (needed is Access.ADMIN or needed is Access.RECOVERY) and not session.is_admin:
             if not session.user:

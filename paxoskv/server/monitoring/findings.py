@@ -160,7 +160,7 @@ def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> l
         found += _check_clock(report)
         if report.condition is not None:
             found += _check_disk(report.node, report.condition)
-            found += check_certificate(report.node, report.condition, view.now_s)
+            found += _check_certificate(report.node, report.condition, view.now_s)
     return sorted(found, key=lambda each: (_ORDER[each.kind], each.node or 0))
 
 
@@ -238,15 +238,23 @@ def _check_disk(node: int, condition: Condition) -> Iterator[Finding]:
     if condition.disk in states:
         yield finding(f"disk-{condition.disk}", node, f"the disk of node {node} {states[condition.disk]}")
     size, free = condition.disk_size_bytes, condition.disk_available_bytes
-    if size and free is not None and free < min(size * _LOW_DISK_FRACTION, _LOW_DISK_BYTES) and condition.disk != "full":
+    if (
+        size
+        and free is not None
+        and free < min(size * _LOW_DISK_FRACTION, _LOW_DISK_BYTES)
+        and condition.disk != "full"
+    ):
         yield finding("disk-low", node, f"the disk of node {node} has {free >> 20:,} MiB free ({free / size:.1%})")
 
 
-def check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
-    """Yield the findings about one node's certificate."""
+def _check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
     if condition.certificate_rejected:
         yield finding("certificate-rejected", node, f"node {node} has rejected its certificate files")
-    end = condition.certificate_expires_at
+    yield from check_expiry(node, condition.certificate_expires_at, now_s)
+
+
+def check_expiry(node: int, end: float | None, now_s: float) -> Iterator[Finding]:
+    """Yield a finding if a node's certificate has expired or soon will."""
     if end is not None and end - now_s < CERTIFICATE_WARNING_DAYS * DAY_S:
         date = f"{datetime.fromtimestamp(min(max(end, 0), _LAST_SECOND), UTC):%Y-%m-%d %H:%M} UTC"
         if end <= now_s:

@@ -71,7 +71,10 @@ class NodeSource:
     def overview(self) -> object:
         """Return the dashboard's data."""
         context, membership, health = self._context, self._node.members.describe(), self._assess()
-        vitals, problems = current_vitals(context, self._node.peers), {each.node: each.problem for each in health.members}
+        vitals, problems = (
+            current_vitals(context, self._node.peers),
+            {each.node: each.problem for each in health.members},
+        )
         return asdict(membership) | {
             "cluster": context.config.cluster,
             "mode": context.config.mode,

@@ -3,15 +3,18 @@
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from paxoskv.core.errors import StorageError
+from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
+from paxoskv.server.monitoring.findings import CRITICAL, DAY_S, check_expiry
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.net.output_backlog import make_room
+from paxoskv.wire.vitals import Condition
 
 # Disk states.
 OK: Final = "ok"
@@ -32,13 +35,18 @@ _RESERVED_BY: Final = 0.9
 class Monitor:
     """Watches one node's disk, peers, clients and clock."""
 
-    def __init__(self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers) -> None:
+    def __init__(
+        self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers, restore: RestoreState
+    ) -> None:
         self._context = context
         self._log = context.log
         self._storage = storage
         self._driver = driver
         self._peers = peers
+        self._restore = restore
         self._logged_disk = OK
+        self._next_warning_at: dict[str, float] = {}
+        """The last warning about the certificate, and the uptime at which to repeat it."""
         self._logged_joining = False
         self._no_quorum_checks = 0
         self._refused_values = 0
@@ -53,6 +61,8 @@ class Monitor:
             # After a process pause, finished commits may not have been collected yet.
             if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
                 self._check_disk()
+            self._update_vitals()
+            self._warn_of_expiry()
             self._driver.checkpointer.start_if_needed()
             self._peers.send_heartbeats()
             for link in self._peers.links.values():
@@ -81,6 +91,26 @@ class Monitor:
                 else:
                     log_ready()
             await asyncio.sleep(_INTERVAL_S)
+
+    def condition(self) -> dict[str, Any]:
+        """Return the fields of `Condition` for the node's status."""
+        self._update_vitals()
+        vitals = self._context.vitals
+        return {name: getattr(vitals, name) for name in Condition.__struct_fields__} | {"disk": self.disk_state()}
+
+    def _update_vitals(self) -> None:
+        vitals, tls = self._context.vitals, self._context.tls
+        vitals.certificate_expires_at, vitals.certificate_rejected = tls.expires_at, bool(tls.reload_error)
+        vitals.restore_unfinished = self._restore.unfinished is not None
+
+    def _warn_of_expiry(self) -> None:
+        """Log once a day while the certificate is about to expire, and again as soon as it has."""
+        context = self._context
+        for each in check_expiry(context.id, context.tls.expires_at, context.machine.wall_ms() / 1000):
+            if context.uptime_s() >= self._next_warning_at.get(each.message, 0.0):
+                self._next_warning_at = {each.message: context.uptime_s() + DAY_S}
+                log = self._log.error if each.severity == CRITICAL else self._log.warning
+                log(each.kind.replace("-", " "), reason=each.message, remedy=each.remedy)
 
     def disk_state(self) -> str:
         """Return OK, FULL, HANGS or BEHIND."""

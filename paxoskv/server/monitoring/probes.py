@@ -1,7 +1,8 @@
 """The readiness probes. Each returns the reason for failing, or None.
 
-`check_node` is for load balancers. It passes while the node can serve any key, because a fault that all nodes share, such
-as one lost shard, would otherwise take all of them out of rotation. `check_cluster` passes only if it can serve every key.
+`check_node` is for load balancers. It passes while the node can serve any key, because a fault that all nodes share,
+such as one lost shard, would otherwise take all of them out of rotation. `check_cluster` passes only if the node can
+serve every key.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.monitoring.health import Health
 
+_PROBE_KEY: Final = SYSTEM_PREFIX + b"ready"
 _READ_S_MAX: Final = 2.0
 
 
@@ -28,7 +30,7 @@ async def check_cluster(dispatcher: Dispatcher, health: Health) -> str | None:
     for each in health.findings:
         if each.kind == "restore-unfinished":
             return each.message
-    return await _read(dispatcher, SYSTEM_PREFIX + b"ready")
+    return await _read(dispatcher, _PROBE_KEY)
 
 
 async def check_node(dispatcher: Dispatcher, health: Health) -> str | None:
@@ -39,8 +41,8 @@ async def check_node(dispatcher: Dispatcher, health: Health) -> str | None:
     served = {each.start for each in current.ranges if health.serves(each)}
     if not served:
         return health.summary
-    # All system keys share one slot, so read an ordinary key. Its value, if it has one, is discarded.
-    keys = (b"\xff\xffready/%d" % number for number in itertools.count())
+    # All system keys share one slot. If that is lost, read an ordinary key, and discard any value.
+    keys = itertools.chain([_PROBE_KEY], (b"\xff\xffready/%d" % number for number in itertools.count()))
     return await _read(dispatcher, next(key for key in keys if current.range_of(key_slot(key)).start in served))
 
 

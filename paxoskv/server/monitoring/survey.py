@@ -17,7 +17,7 @@ Status = dict[str, Any]
 Ask = Callable[[str], Awaitable[list[Status]]]
 """Returns the status of each of some comma-separated addresses, within a timeout."""
 
-_STATE_BY_CAUSE: Final = {"login": LOGIN_FAILED, "tls": TLS_FAILED}
+STATE_BY_CAUSE: Final = {"login": LOGIN_FAILED, "tls": TLS_FAILED}
 
 
 async def ask_other_members(known: list[Status], ask: Ask) -> list[Status]:
@@ -84,7 +84,7 @@ def view_of(statuses: Sequence[Status]) -> View:
         if address is None and not failures and (up := [link for link in links if link["state"] == "up"]):
             return Report(node, None, READY if up[0].get("votes", True) else JOINING)
         failure = failures.get(address, {}) if address else {}
-        return Report(node, address, _STATE_BY_CAUSE.get(failure.get("cause", ""), DOWN), failure.get("error", ""))
+        return Report(node, address, STATE_BY_CAUSE.get(failure.get("cause", ""), DOWN), failure.get("error", ""))
 
     reports = [report(node, address) for node, address in addresses.items()]
     asked_in_vain = {each.address for each in reports if each.node not in own}
@@ -97,9 +97,9 @@ def view_of(statuses: Sequence[Status]) -> View:
         is_moving=newest.get("membership", {}).get("moving", False),
         lacks_leader="raft" in newest and not any(each.get("raft", {}).get("leader") for each in answers),
         unchecked=[
-            (_STATE_BY_CAUSE[each["cause"]], each["error"])
+            (STATE_BY_CAUSE[each["cause"]], each["error"])
             for address, each in failures.items()
-            if each.get("cause") in _STATE_BY_CAUSE and address not in asked_in_vain
+            if each.get("cause") in STATE_BY_CAUSE and address not in asked_in_vain
         ],
     )
 
