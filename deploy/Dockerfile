@@ -18,6 +18,6 @@ USER 10001:10001
 VOLUME /var/lib/paxoskv
 EXPOSE 7401 7501 7601
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
-    CMD ["python", "-c", "from urllib.request import *; build_opener(ProxyHandler({})).open('http://127.0.0.1:7601/readyz')"]
+    CMD ["python", "-c", "from urllib.request import *; build_opener(ProxyHandler({})).open('http://127.0.0.1:7601/readyz/node')"]
 ENTRYPOINT ["paxoskv"]
 CMD ["serve"]

@@ -125,7 +125,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz/node, port: http}
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 2

@@ -14,6 +14,7 @@ from paxoskv.cli.serve import serve
 from paxoskv.core.errors import PaxosKVError, all_errors
 from paxoskv.paxos.messages import Message
 from paxoskv.server import config
+from paxoskv.server.monitoring.findings import KINDS
 
 CONFIGURATION = "docs/reference/configuration.md"
 
@@ -31,6 +32,12 @@ def test_the_error_table_matches_the_classes() -> None:
             f"{'yes' if error.retryable else 'no'} | {meaning} |"
         )
     assert_generated("docs/reference/errors.md", "errors", "\n".join(rows))
+
+
+def test_the_table_of_findings_matches_the_code() -> None:
+    rows = ["| Kind | Severity | Meaning | Remedy |", "| --- | --- | --- | --- |"]
+    rows += [f"| `{name}` | {kind.severity} | {kind.meaning} | {kind.remedy} |" for name, kind in KINDS.items()]
+    assert_generated("docs/reference/findings.md", "findings", "\n".join(rows))
 
 
 def test_every_error_has_its_own_description_and_code() -> None:

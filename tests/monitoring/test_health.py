@@ -1,11 +1,21 @@
 """Health verdicts for partitions, shards, moves and older nodes, and the dashboard's load figures."""
 
-import pytest
+import itertools
+import json
+import random
+import time
 
+import pytest
+from click.testing import CliRunner
+
+from paxoskv.cli import main
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
+from paxoskv.server.monitoring.findings import DAY_S, KINDS
+from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.load import LoadWindow
 from paxoskv.server.monitoring.requests import RequestStats
-from paxoskv.server.monitoring.survey import ask_other_members, assess
+from paxoskv.server.monitoring.survey import ask_other_members, assess, view_of
+from paxoskv.server.monitoring.tolerance import spare_connected_nodes, spare_nodes
 from paxoskv.wire.vitals import Vitals
 
 
@@ -78,6 +88,156 @@ async def test_another_cluster_at_a_members_address_does_not_count():
 
     first = report(1, [2, 3])
     assert problems(first, *await ask_other_members([first], ask)) == [None, None, "down"]
+
+
+def linked(broken, sets=((1, 2, 3),), **fields):
+    nodes = sorted(set().union(*sets))
+    return [report(node, [each for each in nodes if {node, each} not in broken], sets, **fields) for node in nodes]
+
+
+def kinds(*reports):
+    return [(each.kind, each.node) for each in assess(reports).findings]
+
+
+def failed(node, cause):
+    return {"up": False, "address": f"n{node}", "error": f"n{node}: why", "cause": cause}
+
+
+def test_a_broken_link_costs_the_spare_node():
+    reports = linked([{1, 2}])
+    health = assess(reports)
+    assert (
+        health.summary == "degraded: 3 of 3 nodes available; tolerates no more failures; node 1 has no link to node 2"
+    )
+    assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [True, True, False]
+
+
+def test_a_link_that_only_one_end_reports_as_down_is_broken():
+    assert assess([report(1, [2, 3]), report(2, [3]), report(3, [1, 2])]).tolerated_failures == 0
+
+
+def test_a_link_between_shards_matters_only_during_a_move():
+    reports = linked([{1, 4}], [(1, 2, 3), (4, 5, 6)])
+    assert (assess(reports).tolerated_failures, kinds(*reports)) == (1, [("link-broken", 1)])
+    reports[0]["membership"]["moving"] = True
+    assert assess(reports).tolerated_failures == 0
+
+
+def test_the_margin_is_that_of_the_best_fully_connected_group():
+    rng = random.Random(1)
+    for _ in range(300):
+        nodes = range(1, rng.randint(2, 8))
+        sets = [rng.sample(nodes, rng.randint(1, len(nodes))) for _ in range(rng.randint(1, 3))]
+        broken = [pair for pair in itertools.combinations(nodes, 2) if rng.random() < 0.2]
+        groups = [group for size in range(len(nodes) + 1) for group in itertools.combinations(nodes, size)]
+        connected = [group for group in groups if not set(itertools.combinations(group, 2)) & set(broken)]
+        best = max(-1, *[spare_nodes(group, sets) for group in connected])
+        assert spare_connected_nodes(nodes, broken, sets, is_moving=True) == best
+
+
+def test_a_search_that_is_cut_short_still_finds_a_group():
+    nodes = range(1, 102)
+    assert spare_connected_nodes(nodes, [(node, node + 1) for node in range(1, 80, 2)], [nodes], False) == 10
+
+
+def test_a_joiners_vote_completes_a_quorum_but_adds_no_margin():
+    first, joiner = report(1, [2], [(1,), (1, 2)]), report(2, [1], [(1,), (1, 2)], joining=True)
+    assert not assess([first, joiner]).quorum
+    first["peers"]["2"]["votes"] = True
+    assert assess([first, joiner]).summary == "degraded: 1 of 2 nodes available; tolerates no more failures"
+
+
+@pytest.mark.parametrize(("cause", "kind"), [("login", "login-failed"), ("tls", "tls-failed")])
+def test_a_failed_login_or_handshake_is_not_a_lost_quorum(cause, kind):
+    refusing = [failed(2, cause), failed(3, cause)]
+    assert (assess(refusing).state, kinds(*refusing)) == ("unknown", [(kind, None), (kind, None)])
+    partly = [report(1, [2, 3]), *refusing]
+    assert (assess(partly).state, assess(partly).quorum, kinds(*partly)) == ("unknown", False, [(kind, 2), (kind, 3)])
+    assert assess([report(1, []), *refusing]).state == "no quorum", "node 1 does not reach them either"
+    assert not check_stop(view_of([report(1, [2, 3]), report(2, [1, 3]), refusing[1]]), [1]).safe
+
+
+@pytest.mark.parametrize(
+    ("fields", "kind", "node", "state"),
+    [
+        ({"certificate_expires_at": time.time() + 29 * DAY_S}, "certificate-expiring", 3, "healthy"),
+        ({"certificate_expires_at": time.time() - 1}, "certificate-expired", 3, "degraded"),
+        ({"certificate_rejected": True}, "certificate-rejected", 3, "healthy"),
+        ({"disk_size_bytes": 100 << 30, "disk_available_bytes": 9 << 30}, "disk-low", 3, "healthy"),
+        ({"disk": "behind"}, "disk-behind", 3, "healthy"),
+        ({"disk": "full", "disk_size_bytes": 100, "disk_available_bytes": 0}, "disk-full", 3, "degraded"),
+        ({"release": "9.0"}, "mixed-releases", None, "healthy"),
+        ({"restore_unfinished": True}, "restore-unfinished", None, "degraded"),
+        ({"state": "refused", "refusal": "why"}, "node-refused", 3, "degraded"),
+        ({"joining": True}, "node-joining", 3, "degraded"),
+    ],
+)
+def test_each_condition_has_one_finding(fields, kind, node, state):
+    reports = [*linked([])[:2], report(3, [1, 2], **fields)]
+    assert (kinds(*reports), assess(reports).state) == ([(kind, node)], state)
+    assert assess(reports).findings[0].remedy == KINDS[kind].remedy
+
+
+def test_ample_space_and_a_distant_expiry_are_no_findings():
+    fields = {"certificate_expires_at": time.time() + 31 * DAY_S, "disk_size_bytes": 1 << 40}
+    assert kinds(*linked([], disk_available_bytes=50 << 30, **fields)) == []
+
+
+def test_a_cluster_without_a_leader_or_without_spare_copies_has_a_finding():
+    assert kinds(*linked([], raft={"leader": 0})) == [("no-leader", None)]
+    assert kinds(*linked([], [(1,), (2,), (3,)])) == [("too-few-replicas", None)]
+    assert kinds(*linked([], [(1,)])) == []
+
+
+def test_a_lost_copy_is_a_warning_and_a_lost_shard_is_critical():
+    sets = [(1, 2, 3), (3, 4, 5)]
+    [lost_copy] = assess([report(node, (1, 2, 3, 4), sets) for node in (1, 2, 3, 4)]).findings
+    assert (lost_copy.severity, lost_copy.message) == ("warning", "node 5 is down or unreachable")
+    lost_shard = assess([report(node, (1, 2, 3), sets) for node in (1, 2, 3)]).findings[0]
+    assert lost_shard.severity == "critical"
+    assert lost_shard.message == "some keys, and all scans, are unavailable without nodes 4 and 5"
+
+
+def test_text_from_a_node_cannot_control_the_terminal():
+    [found] = assess([*linked([])[:2], report(3, [], state="refused", refusal="\x1b[2J")]).findings
+    assert found.message.isprintable()
+
+
+@pytest.fixture
+def health_of(monkeypatch):
+    def run(reports, *arguments):
+        async def survey(endpoints, timeout):
+            return reports, []
+
+        monkeypatch.setattr("paxoskv.cli.health.survey", survey)
+        return CliRunner().invoke(main, ["health", "--endpoints", "n:1", *arguments])
+
+    return run
+
+
+def test_strict_and_without_fail_with_1_and_only_a_lost_quorum_with_3(health_of):
+    def codes(reports):
+        return [health_of(reports, *each).exit_code for each in ([], ["--strict"], ["--without", "3"])]
+
+    assert codes(linked([])) == [0, 0, 0]
+    assert codes(linked([], certificate_rejected=True)) == [0, 1, 0]
+    assert codes(linked([{1, 2}])) == [0, 1, 1]
+    assert codes([report(1, [])]) == codes([failed(1, "unreachable")]) == codes([failed(1, "tls")]) == [3, 3, 3]
+    both = json.loads(health_of(linked([]), "--without", "1", "--without", "2", "--json").stdout)
+    assert (both["tolerated_failures"], both["without"]["nodes"], both["without"]["safe"]) == (1, [1, 2], False)
+
+
+def test_without_takes_an_id_a_host_name_or_an_address(health_of):
+    reports = linked([])
+    for member, address in zip(
+        reports[0]["membership"]["members"], ["db-0.kv:1", "10.0.0.2:1", "10.0.0.2:2"], strict=True
+    ):
+        member["client"] = address
+    for name, node in [("2", 2), ("DB-0", 1), ("db-0.kv", 1), ("10.0.0.2:2", 3)]:
+        assert f"\nsafe to stop node {node}:" in health_of(reports, "--without", name).stdout
+    for name, error in [("10", "is not a member"), ("", "is not a member"), ("10.0.0.2", "matches nodes 2 and 3")]:
+        result = health_of(reports, "--without", name)
+        assert (result.exit_code, error in result.stderr) == (2, True)
 
 
 def test_load_figures_cover_only_the_recent_window():

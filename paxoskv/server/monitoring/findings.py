@@ -39,6 +39,7 @@ class Kind(NamedTuple):
 
 _RENEW: Final = "Renew the certificates with `paxoskv certs`, and copy them to the node. It reloads them."
 KINDS: Final = {
+    "no-answer": Kind(CRITICAL, "No node answered the command", "Check the endpoints, and that the nodes are running."),
     "no-quorum": Kind(
         CRITICAL,
         "Some or all keys are unavailable",
@@ -175,7 +176,9 @@ def name_nodes(nodes: Iterable[int]) -> str:
 def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> Iterator[Finding]:
     for state, error in view.unchecked:
         yield finding(_UNCHECKED_KINDS[state], None, "an endpoint could not be checked", error)
-    if lacks_quorum:
+    if lacks_quorum and not view.reports:
+        yield finding("no-answer", None, "no node answered")
+    elif lacks_quorum:
         yield finding("no-quorum", None, _describe_outage(view, working))
     elif view.lacks_leader and all(is_majority(each, working) for each in view.replica_sets):
         yield finding("no-leader", None, "no leader is known")
@@ -195,8 +198,6 @@ def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> 
 
 def _describe_outage(view: View, working: Collection[int]) -> str:
     lost = [each for each in view.replica_sets if not is_majority(each, working)]
-    if not lost:
-        return "no node answered; check the endpoints too"
     missing = name_nodes({node for each in lost for node in each}.difference(working))
     # During a move, a key needs two sets, so a set that has a majority does not prove that any key is available.
     if len(lost) == len(view.replica_sets):

@@ -1,0 +1,83 @@
+"""Findings about certificates and restores reach the command line, the log, the probes and the metrics."""
+
+import json
+from datetime import timedelta
+
+import pytest
+from click.testing import CliRunner
+from harness.monitoring import fetch, http_address, wait_until
+from harness.processes import running_cluster
+
+import paxoskv
+from paxoskv.cli import main
+from paxoskv.client.calls import call
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.wire import backup
+from paxoskv.wire.security.certificates import Authority
+
+pytestmark = pytest.mark.extended
+
+
+def health(cluster, *arguments):
+    result = CliRunner().invoke(main, ["health", "--endpoints", cluster.endpoints[0], "--json", *map(str, arguments)])
+    return result.exit_code, json.loads(result.stdout)
+
+
+def kinds(verdict):
+    """Leave out the free space, which depends on the machine."""
+    return [each["kind"] for each in verdict["findings"] if each["kind"] != "disk-low"]
+
+
+def get(cluster, path, node=1):
+    return fetch(http_address(cluster, node), path)
+
+
+def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
+    config = prepare(tmp_path, 1, free_base_port(1), None, secure=True)
+    node, authority, log = config.node(1), Authority(tmp_path / "ca"), tmp_path / "node-1.log"
+    trust = ("--tls-ca", tmp_path / "ca/ca.crt")
+
+    def issue(**lifetime):
+        authority.issue(node.tls_dir, config.cluster, 1, node.peer, [], timedelta(**lifetime))
+
+    issue(days=29)
+    cluster = LocalCluster(config, http=True)
+    cluster.start_all()
+    try:
+        wait_until(lambda: get(cluster, "/readyz")[0] == 200)
+        code, verdict = health(cluster, *trust, "--strict")
+        assert (code, verdict["state"], kinds(verdict)) == (1, "healthy", ["certificate-expiring"])
+        assert verdict["members"][0]["release"] == paxoskv.__version__
+        assert verdict["members"][0]["disk_available_bytes"] > 0
+        assert "\npaxoskv_certificate_expiry_timestamp_seconds " in get(cluster, "/metrics")[1]
+        wait_until(lambda: "certificate expiring" in log.read_text())
+
+        issue(seconds=5)
+        wait_until(lambda: "certificate expired" in log.read_text())
+        for path in ("/readyz", "/readyz/node"):
+            assert get(cluster, path)[0] == 503
+        assert (
+            'paxoskv_finding{kind="certificate-expired",member="1",severity="critical"} 1'
+            in get(cluster, "/metrics")[1]
+        )
+        code, verdict = health(cluster, *trust)
+        assert (code, verdict["state"], kinds(verdict)) == (3, "unknown", ["tls-failed"])
+
+        issue(days=31)
+        wait_until(lambda: not kinds(health(cluster, *trust)[1]))
+        assert get(cluster, "/readyz") == (200, "ok\n")
+        assert log.read_text().count('event="certificate expired"') == 1
+    finally:
+        cluster.stop_all()
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+async def test_an_unfinished_restore_is_reported_by_every_node(tmp_path, mode):
+    with running_cluster(tmp_path, 3, mode=mode, http=True) as cluster:
+        async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+            await call(kv, backup.BEGIN_RESTORE, backup.BeginRestore(bytes(32), 1, 1, 1), int)
+        for node in (1, 2, 3):
+            wait_until(lambda node=node: "restore is unfinished" in get(cluster, "/readyz", node)[1])
+            wait_until(lambda node=node: get(cluster, "/readyz/node", node)[0] == 200)
+        assert "\npaxoskv_restore_unfinished 1" in get(cluster, "/metrics")[1]
+        assert "restore-unfinished" in kinds(json.loads(get(cluster, "/overview.json")[1])["health"])

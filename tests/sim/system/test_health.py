@@ -1,0 +1,106 @@
+"""Health reports and probes against what the cluster then does, in virtual time."""
+
+import asyncio
+import itertools
+import random
+
+import pytest
+
+from paxoskv.core.slots import key_slot
+from paxoskv.core.system_keys import USERS_KEY
+from paxoskv.server.monitoring import probes
+from paxoskv.server.monitoring.health import check_stop, judge
+from paxoskv.server.monitoring.own_view import own_view
+from paxoskv.server.monitoring.survey import assess, view_of
+from sim.system.scripted import run
+
+MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
+DETECTION_S = 6
+
+
+def break_links(stage, links):
+    address = {number: server.host.address for number, server in enumerate(stage.cluster.servers, 1)}
+    stage.world.network.blocked.update([(address[a], address[b]) for link in links for a, b in (link, link[::-1])])
+
+
+def seen_by(stage, number):
+    node = stage.cluster.servers[number - 1].node
+    return judge(own_view(node.context, node.peers, node.driver))
+
+
+async def probe(stage, number, check):
+    """Run a probe on the node's own loop."""
+    node, results = stage.cluster.servers[number - 1].node, []
+
+    async def ask():
+        results.append(await check(node.dispatcher, seen_by(stage, number)))
+
+    node.context.spawn(ask())
+    assert await stage.world.wait_until(lambda: results, 10)
+    return results[0]
+
+
+@MODES
+def test_all_reports_agree_on_a_broken_link(mode):
+    async def script(stage, kv):
+        assert [seen_by(stage, node).findings for node in (1, 2, 3)] == [[], [], []]
+        break_links(stage, [(1, 2)])
+        await asyncio.sleep(DETECTION_S)
+        statuses = await kv.status()
+        for health in [assess(statuses), *[seen_by(stage, node) for node in (1, 2, 3)]]:
+            assert health.tolerated_failures == 0
+            assert [each.node for each in health.findings if each.kind == "link-broken"] == [1]
+            assert not [each for each in health.findings if each.kind == "node-down"]
+        assert [each["membership"]["tolerated_failures"] for each in statuses] == [0, 0, 0]
+
+    run(script, mode)
+
+
+@MODES
+@pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8)]])
+def test_the_cluster_serves_after_every_stop_that_is_called_safe(mode, seed):
+    rng, nodes = random.Random(seed), (1, 2, 3, 4, 5) if seed else (1, 2, 3)
+    links = rng.sample(list(itertools.combinations(nodes, 2)), rng.randint(1, len(nodes) - 2))
+
+    async def script(stage, kv):
+        await kv.put("k", "0")
+        break_links(stage, links)
+        stopped = 0
+        for node in [*rng.sample(nodes, len(nodes))]:
+            await asyncio.sleep(DETECTION_S)
+            view = view_of(await kv.status(timeout=1))
+            is_safe = check_stop(view, [node]).safe
+            assert is_safe or judge(view).tolerated_failures == 0
+            if is_safe:
+                stage.cluster.servers[node - 1].kill()
+                stopped += 1
+                await asyncio.sleep(DETECTION_S)
+                await kv.incr("k", timeout=30)
+        assert stopped == len(nodes) // 2
+
+    run(script, mode, len(nodes))
+
+
+def test_a_lost_shard_fails_the_cluster_probe_but_not_the_node_probe():
+    async def script(stage, kv):
+        # The shard of the system keys is the hardest one to lose.
+        lost = stage.cluster.servers[0].node.context.cluster_map.range_of(key_slot(USERS_KEY)).old[:2]
+        with stage.killed(*lost):
+            await asyncio.sleep(DETECTION_S)
+            for node in {1, 2, 3, 4, 5}.difference(lost):
+                assert await probe(stage, node, probes.check_cluster) == "no quorum: 3 of 5 nodes available"
+                assert await probe(stage, node, probes.check_node) is None
+
+    run(script, nodes=5, replicas=3)
+
+
+@MODES
+def test_only_the_isolated_node_fails_the_node_probe(mode):
+    async def script(stage, kv):
+        break_links(stage, [(1, 2), (1, 3)])
+        assert await probe(stage, 1, probes.check_node) is not None
+        await asyncio.sleep(DETECTION_S)
+        results = [await probe(stage, node, probes.check_node) for node in (1, 2, 3)]
+        assert results == ["no quorum: 1 of 3 nodes available", None, None]
+
+    run(script, mode)
