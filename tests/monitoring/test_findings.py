@@ -19,7 +19,11 @@ pytestmark = pytest.mark.extended
 
 
 def health(cluster, *arguments):
-    result = CliRunner().invoke(main, ["health", "--endpoints", cluster.endpoints[0], "--json", *map(str, arguments)])
+    variables = {
+        "PAXOSKV_ENDPOINTS": cluster.endpoints[0],
+        "PAXOSKV_TLS_CA": str(cluster.config.node(1).tls_dir / "ca.crt"),
+    }
+    result = CliRunner().invoke(main, ["health", "--json", *arguments], env=variables)
     return result.exit_code, json.loads(result.stdout)
 
 
@@ -35,7 +39,6 @@ def get(cluster, path, node=1):
 def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
     config = prepare(tmp_path, 1, free_base_port(1), None, secure=True)
     node, authority, log = config.node(1), Authority(tmp_path / "ca"), tmp_path / "node-1.log"
-    trust = ("--tls-ca", tmp_path / "ca/ca.crt")
 
     def issue(**lifetime):
         authority.issue(node.tls_dir, config.cluster, 1, node.peer, [], timedelta(**lifetime))
@@ -45,7 +48,7 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
     cluster.start_all()
     try:
         wait_until(lambda: get(cluster, "/readyz")[0] == 200)
-        code, verdict = health(cluster, *trust, "--strict")
+        code, verdict = health(cluster, "--strict")
         assert (code, verdict["state"], kinds(verdict)) == (1, "healthy", ["certificate-expiring"])
         assert verdict["members"][0]["release"] == paxoskv.__version__
         assert verdict["members"][0]["disk_available_bytes"] > 0
@@ -60,11 +63,11 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
             'paxoskv_finding{kind="certificate-expired",member="1",severity="critical"} 1'
             in get(cluster, "/metrics")[1]
         )
-        code, verdict = health(cluster, *trust)
+        code, verdict = health(cluster)
         assert (code, verdict["state"], kinds(verdict)) == (3, "unknown", ["tls-failed"])
 
         issue(days=31)
-        wait_until(lambda: not kinds(health(cluster, *trust)[1]))
+        wait_until(lambda: not kinds(health(cluster)[1]))
         assert get(cluster, "/readyz") == (200, "ok\n")
         assert log.read_text().count('event="certificate expired"') == 1
     finally:

@@ -178,6 +178,10 @@ def test_each_condition_has_one_finding(fields, kind, node, state):
     assert assess(reports).findings[0].remedy == KINDS[kind].remedy
 
 
+def test_a_node_with_an_expired_certificate_adds_no_margin():
+    assert assess([*linked([])[:2], report(3, [1, 2], certificate_expires_at=1.0)]).tolerated_failures == 0
+
+
 def test_ample_space_and_a_distant_expiry_are_no_findings():
     fields = {"certificate_expires_at": time.time() + 31 * DAY_S, "disk_size_bytes": 1 << 40}
     assert kinds(*linked([], disk_available_bytes=50 << 30, **fields)) == []

@@ -1,5 +1,6 @@
 """Turns a view of the cluster into a verdict: whether every slot has a quorum, with what margin, and what is wrong."""
 
+import math
 from collections.abc import Collection
 from typing import Final
 
@@ -124,7 +125,10 @@ def _voters_among(reports: list[Report]) -> set[int]:
 
 
 def _spare_with_links(view: View, working: Collection[int]) -> int:
-    return spare_connected_nodes(working, view.broken_links(), view.replica_sets, view.is_moving)
+    # A node whose certificate has expired keeps its links, but cannot open new ones or accept clients that fail over.
+    ends = {each.node: each.condition and each.condition.certificate_expires_at for each in view.reports}
+    lasting = [node for node in working if (ends[node] or math.inf) > view.now_s]
+    return spare_connected_nodes(lasting, view.broken_links(), view.replica_sets, view.is_moving)
 
 
 def _may_have_quorum(view: View, reached: list[Report]) -> bool:
