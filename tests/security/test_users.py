@@ -1,23 +1,19 @@
-"""The rules of the user table, password checks and the scan filter."""
+"""The rules of the user table and the scan filter."""
 
-import asyncio
 import itertools
 import random
-import threading
 
 import pytest
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded
+from paxoskv.core.errors import BadRequest
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.server.auth.login import FAILURES_MAX, Authenticator
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl
 from paxoskv.server.auth.user_store import may_serve_unconfirmed
-from paxoskv.wire.security import passwords
-from paxoskv.wire.security.passwords import NO_PASSWORD, PasswordHash
+from paxoskv.wire.security.passwords import NO_PASSWORD
 from paxoskv.wire.security.users import Rights, UserTable
 
 ADMIN = Rights(admin=True)
@@ -54,58 +50,6 @@ def test_an_unconfirmed_table_serves_only_if_it_has_users_and_other_shards_have_
     for table, reachable in ((None, survivors), (UserTable(), survivors), (TABLE, nodes), (TABLE, {1})):
         assert not may_serve_unconfirmed(table, sharded, reachable)
     assert not may_serve_unconfirmed(TABLE, ClusterMap.of(nodes), {1, 2, 3})
-
-
-@pytest.fixture
-def hashed_on(monkeypatch):
-    """Replaces scrypt with a cheap function, and lists the threads that called it."""
-    threads = []
-
-    def scrypt(password, salt, cost):
-        threads.append(threading.current_thread())
-        return salt + password
-
-    monkeypatch.setattr(passwords, "_scrypt", scrypt)
-    return threads
-
-
-@pytest.fixture
-def access(hashed_on):
-    control = AccessControl()
-    control.install(TABLE.set_password("app", PasswordHash.of(b"pw")))
-    hashed_on.clear()
-    return control
-
-
-async def test_a_connection_pool_costs_one_hash_off_the_event_loop(access, hashed_on):
-    authenticator, sessions = Authenticator(access), [access.open_session("a") for _ in range(100)]
-    await asyncio.gather(*[authenticator.log_in(session, "app", b"pw") for session in sessions])
-    assert {session.user for session in sessions} == {"app"}
-    assert len(hashed_on) == 1
-    assert threading.current_thread() not in hashed_on
-
-
-async def test_an_unknown_user_looks_like_a_wrong_password(access, hashed_on):
-    for name in ("app", "nobody"):
-        with pytest.raises(AuthenticationFailed, match="wrong user name or password"):
-            await Authenticator(access).log_in(access.open_session("a"), name, b"")
-    assert len(hashed_on) == 2
-
-
-async def test_failed_logins_are_throttled_per_address_even_if_abandoned(access):
-    now = 0.0
-    authenticator, session = Authenticator(access, lambda: now), access.open_session("a")
-    for _ in range(FAILURES_MAX):
-        attempt = asyncio.create_task(authenticator.log_in(session, "app", b"wrong"))
-        await asyncio.sleep(0)
-        attempt.cancel()
-        await asyncio.gather(attempt, return_exceptions=True)
-    await authenticator.log_in(access.open_session("b"), "app", b"pw")
-    with pytest.raises(Overloaded, match="too many failed logins"):
-        await authenticator.log_in(session, "app", b"pw")
-    now += 3
-    await authenticator.log_in(session, "app", b"pw")
-    assert session.user == "app"
 
 
 def test_a_filtered_scan_returns_exactly_the_readable_keys():

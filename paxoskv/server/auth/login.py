@@ -1,7 +1,9 @@
 """Verifies passwords, and limits what a client can do before it has logged in."""
 
 import asyncio
+import contextlib
 import hmac
+import math
 import secrets
 import time
 import weakref
@@ -18,22 +20,43 @@ KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 
 FAILURES_MAX: Final = 10
-"""Failed logins per address and user name before attempts are limited to one per `_FAILURE_S`."""
+"""Wrong passwords per address and user name before attempts are limited to one per `_FAILURE_S`."""
 _FAILURE_S: Final = 3.0
+WAITING_MAX: Final = 1024
+"""Logins in progress per address."""
+HASHES_MAX: Final = 64
+"""Passwords queued for hashing, each from another address. They take about 6 s, and clients wait for 10 s."""
+_BUSY: Final = "the node is busy checking passwords; try again in a few seconds"
 _ENTRIES_MAX: Final = 10_000
 LOGIN_S_MAX: Final = 30.0
 INPUT_BYTES_MAX: Final = 64 * 1024
 _RECHECK_S: Final = 0.05
 
 
+class _LoginQueue:
+    """The logins of one address."""
+
+    def __init__(self) -> None:
+        self.length = 0
+        self.turn = asyncio.Lock()
+        self.is_settled = asyncio.Event()
+        """Clear while a password is being hashed, even if its client has gone."""
+        self.is_settled.set()
+
+
 class Authenticator:
-    """Hashes on one thread. Each address queues one password at a time, so a flood from one cannot starve others."""
+    """Hashes on one thread. Each address queues one password at a time, so a flood from one cannot starve others.
+
+    A slow reply already shows that a guess is wrong, so a client need not wait for it. A check that has begun therefore
+    always runs to its end and is counted, and the address's next password is not looked at until then.
+    """
 
     def __init__(self, access: AccessControl, clock: Callable[[], float] = time.monotonic) -> None:
         self._access = access
         self._clock = clock
         self._thread = ThreadPoolExecutor(1, "scrypt")
-        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._queues: weakref.WeakValueDictionary[str, _LoginQueue] = weakref.WeakValueDictionary()
+        self._hashes = 0
         self._failures_expire_at: dict[tuple[str, str], float] = {}
         """By address and user name: when all failures will have expired."""
         self._secret = secrets.token_bytes(32)
@@ -50,34 +73,66 @@ class Authenticator:
         """Authenticate a session. On a PaxosKVError it keeps its previous identity."""
         if session.is_logging_in:
             raise BadRequest("a login is already in progress on this connection")
+        queue = self._queues.setdefault(session.address, _LoginQueue())
+        if queue.length >= WAITING_MAX:
+            raise Overloaded(_BUSY)
         session.is_logging_in = True
+        queue.length += 1
         try:
             is_current = await self._access.refresh()
-            async with self._locks.setdefault(session.address, asyncio.Lock()):
-                session.log_in(name, await self._verify(session.address, name, password, is_current))
+            async with queue.turn:
+                await queue.is_settled.wait()
+                session.log_in(name, await self._verify(queue, session.address, name, password, is_current))
         finally:
+            queue.length -= 1
             session.is_logging_in = False
 
-    async def _verify(self, address: str, name: str, password: bytes, is_current: bool) -> PasswordHash:
+    async def _verify(
+        self, queue: _LoginQueue, address: str, name: str, password: bytes, is_current: bool
+    ) -> PasswordHash:
         table = self._access.table
         if table is None or not (table.users or is_current):
             raise Unavailable("the node has not read the cluster's users yet; use another one")
         if not table.users:
             raise AuthenticationFailed("the cluster has no users; connect without credentials")
-        source, now = (address, name[:64]), self._clock()
-        expire_at = max(self._failures_expire_at.get(source, now), now)
-        if expire_at - now > (FAILURES_MAX - 1) * _FAILURE_S:
+        source = (address, name[:64])
+        if self._failures_expire_at.get(source, -math.inf) - self._clock() > (FAILURES_MAX - 1) * _FAILURE_S:
             raise Overloaded("too many failed logins for this user from this address; try again in a few seconds")
         expected = table.users[name].password if name in table.users else NO_PASSWORD
         digest = hmac.digest(self._secret, password, "sha256")
-        if not hmac.compare_digest(digest, self._verified.get(expected, b"")):
-            # Count the failure first: a slow reply already shows that a guess is wrong, and the client may not wait.
-            _remember(self._failures_expire_at, source, expire_at + _FAILURE_S)
-            if not await asyncio.wrap_future(self._thread.submit(expected.matches, password)):
-                raise AuthenticationFailed("wrong user name or password")
-            _remember(self._failures_expire_at, source, expire_at)
-            _remember(self._verified, expected, digest)
+        if hmac.compare_digest(digest, self._verified.get(expected, b"")):
+            return expected
+        if self._hashes >= HASHES_MAX:
+            if expected in self._verified:  # The right password would have passed, so this reply answers a guess.
+                self._count_failure(source)
+            raise Overloaded(_BUSY)
+
+        def settle() -> None:
+            self._hashes -= 1
+            queue.is_settled.set()
+            if hashing.exception() is not None:
+                return
+            if hashing.result():
+                _remember(self._verified, expected, digest)
+            else:
+                self._count_failure(source)
+
+        def settle_on_loop(_: object) -> None:
+            with contextlib.suppress(RuntimeError):  # The node has stopped.
+                loop.call_soon_threadsafe(settle)
+
+        loop, hashing = asyncio.get_running_loop(), self._thread.submit(expected.matches, password)
+        self._hashes += 1
+        queue.is_settled.clear()
+        hashing.add_done_callback(settle_on_loop)
+        await queue.is_settled.wait()
+        if not hashing.result():
+            raise AuthenticationFailed("wrong user name or password")
         return expected
+
+    def _count_failure(self, source: tuple[str, str]) -> None:
+        expire_at = max(self._failures_expire_at.get(source, -math.inf), self._clock())
+        _remember(self._failures_expire_at, source, expire_at + _FAILURE_S)
 
 
 def _remember(entries: dict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:

@@ -1,0 +1,145 @@
+"""Password checks: the limit on wrong passwords, and the bounds on hashing work."""
+
+import asyncio
+import threading
+
+import pytest
+import redis
+from harness.native import NativeConnection, node_in_thread
+
+from paxoskv.core.errors import AuthenticationFailed, Overloaded
+from paxoskv.server.auth import login
+from paxoskv.server.auth.login import FAILURES_MAX, HASHES_MAX, WAITING_MAX, Authenticator
+from paxoskv.server.auth.session import AccessControl
+from paxoskv.wire import users
+from paxoskv.wire.security import passwords
+from paxoskv.wire.security.passwords import PasswordHash
+from paxoskv.wire.security.users import Rights, UserTable
+
+
+class Logins:
+    """An authenticator with a stopped clock, and a cheap hash that waits while `may_hash` is clear."""
+
+    def __init__(self, monkeypatch):
+        self.now, self.hashed_on, self.may_hash = 0.0, [], threading.Event()
+        self.may_hash.set()
+        monkeypatch.setattr(passwords, "_scrypt", self._scrypt)
+        self.access = AccessControl()
+        self.access.install(UserTable().add("app", PasswordHash.of(b"pw"), Rights(admin=True)))
+        self.hashed_on.clear()
+        self.authenticator = Authenticator(self.access, lambda: self.now)
+
+    def _scrypt(self, password, salt, cost):
+        self.hashed_on.append(threading.current_thread())
+        self.may_hash.wait()
+        return salt + password
+
+    async def attempt(self, password, address="a", name="app"):
+        session = self.access.open_session(address)
+        await self.authenticator.log_in(session, name, password)
+        assert session.user == name
+
+    async def start(self, *arguments):
+        task = asyncio.create_task(self.attempt(*arguments))
+        await asyncio.sleep(0)
+        return task
+
+    async def abandon(self, *arguments):
+        """Disconnect unless the reply is immediate. Return whether it was."""
+        task = await self.start(*arguments)
+        is_answered = not task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        return is_answered
+
+
+@pytest.fixture
+def logins(monkeypatch):
+    logins = Logins(monkeypatch)
+    yield logins
+    logins.may_hash.set()
+
+
+async def test_a_connection_pool_costs_one_hash_off_the_event_loop(logins):
+    await asyncio.gather(*[logins.attempt(b"pw") for _ in range(100)])
+    assert len(logins.hashed_on) == 1
+    assert threading.current_thread() not in logins.hashed_on
+
+
+async def test_an_unknown_user_looks_like_a_wrong_password(logins):
+    for name in ("app", "nobody"):
+        with pytest.raises(AuthenticationFailed, match="wrong user name or password"):
+            await logins.attempt(b"", name=name)
+    assert len(logins.hashed_on) == 2
+
+
+async def test_clients_that_leave_with_the_right_password_cost_one_hash_and_no_lockout(logins):
+    logins.may_hash.clear()
+    for _ in range(3 * FAILURES_MAX):
+        await logins.abandon(b"pw")
+    logins.may_hash.set()
+    await logins.attempt(b"pw")
+    assert len(logins.hashed_on) == 1
+
+
+async def test_wrong_passwords_are_throttled_per_address_even_if_abandoned(logins):
+    for _ in range(FAILURES_MAX):
+        logins.may_hash.clear()
+        await logins.abandon(b"wrong")
+        logins.may_hash.set()
+        await logins.authenticator.hash_password(b"queued behind the guess")
+    await logins.attempt(b"pw", "b")
+    with pytest.raises(Overloaded, match="too many failed logins"):
+        await logins.attempt(b"pw")
+    logins.now += 3
+    await logins.attempt(b"pw")
+
+
+async def test_a_known_password_gets_no_quick_reply_while_an_abandoned_guess_is_hashed(logins):
+    await logins.attempt(b"pw")
+    assert await logins.abandon(b"pw")
+    logins.may_hash.clear()
+    assert not await logins.abandon(b"wrong")
+    assert not await logins.abandon(b"pw")
+
+
+async def test_parallel_guesses_get_no_more_answers_than_sequential_ones(logins):
+    errors = await asyncio.gather(*[logins.attempt(b"%d" % n) for n in range(100)], return_exceptions=True)
+    assert [type(error) for error in errors].count(AuthenticationFailed) == len(logins.hashed_on) == FAILURES_MAX
+
+
+@pytest.mark.parametrize("addresses", [["a"] * WAITING_MAX, list(map(str, range(HASHES_MAX)))], ids=["one", "many"])
+async def test_a_full_queue_is_reported_as_busy_and_locks_nobody_out(logins, addresses):
+    logins.may_hash.clear()
+    waiting = [await logins.start(b"pw", address) for address in addresses]
+    for _ in range(2 * FAILURES_MAX):
+        with pytest.raises(Overloaded, match="busy"):
+            await logins.attempt(b"pw")
+    logins.may_hash.set()
+    await asyncio.gather(*waiting)
+    await logins.attempt(b"pw")
+
+
+async def test_a_full_queue_admits_known_passwords_but_gives_no_free_guesses(logins):
+    await logins.attempt(b"pw")
+    logins.may_hash.clear()
+    for address in range(HASHES_MAX):
+        await logins.abandon(b"wrong", str(address))
+    await logins.attempt(b"pw")
+    for _ in range(FAILURES_MAX):
+        with pytest.raises(Overloaded, match="busy"):
+            await logins.attempt(b"wrong")
+    with pytest.raises(Overloaded, match="too many failed logins"):
+        await logins.attempt(b"pw")
+
+
+@pytest.mark.extended
+def test_a_busy_node_gives_native_and_redis_clients_a_retryable_error(tmp_path, monkeypatch):
+    with node_in_thread(tmp_path) as (_, address), NativeConnection(address) as native:
+        native.call(users.ADD, users.UserChange("root", "pw", Rights(admin=True)))
+        monkeypatch.setattr(login, "HASHES_MAX", 0)
+        assert native.try_call(users.LOGIN, ("root", "pw")).status == Overloaded.status
+        with redis.Redis(*address, username="root", password="pw") as client:
+            with pytest.raises(redis.RedisError, match="busy checking passwords"):
+                client.ping()
+            monkeypatch.undo()
+            assert client.ping()
