@@ -1,14 +1,14 @@
 """`paxoskv certs`: create a CA and node certificates."""
 
 import json
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import click
 
 from paxoskv.cli import json_option
 from paxoskv.cli.params import UserPath
-from paxoskv.cli.streams import say
+from paxoskv.cli.streams import say, warn
 from paxoskv.core.address import Address
 from paxoskv.server import config
 from paxoskv.wire.security import tls
@@ -52,7 +52,7 @@ def _parse_addresses(context: click.Context, parameter: click.Parameter, texts: 
 @click.option(
     "--days", type=click.IntRange(1, 3650), metavar="N", default=365, show_default=True, help="Validity period."
 )
-@json_option("Print the paths as JSON.")
+@json_option("Print the paths, host names and expiry times as JSON.")
 def certs(
     config_path: Path,
     directory: Path | None,
@@ -64,7 +64,9 @@ def certs(
 ) -> None:
     """Write one certificate directory per node, for `paxoskv serve --tls-dir`.
 
-    The first run creates the CA. Later runs keep it and renew the certificates, which running nodes reload.
+    The first run creates the CA. Later runs keep it and renew the certificates, which running nodes reload. They
+    also renew those issued with --peer, and keep each certificate's host names. To drop a node or a name, delete the
+    node's directory first.
 
     \b
     Examples:
@@ -72,23 +74,52 @@ def certs(
         paxoskv certs --config cluster.toml --node 2 --host kv.example.com
         paxoskv certs --config cluster.toml --peer 10.0.0.4:7501
     """
-    from paxoskv.wire.security.certificates import CA_KEY_FILE, Authority
+    from paxoskv.wire.security.certificates import CA_KEY_FILE, Authority, issued_peer
 
     cluster = config.load(config_path)
     nodes = [cluster.node(number) for number in (ids if ids or peers else cluster.nodes)]
     directory = directory or config_path.parent / "certs"
     authority, lifetime = Authority(directory), timedelta(days=days)
-    issued: list[Path] = []
-    for node in nodes:
-        issued.append(directory / f"node-{node.id}")
-        authority.issue(issued[-1], cluster.cluster, node.id, node.peer, [node.client.host, *hosts], lifetime)
-    for peer in peers:
-        issued.append(directory / f"peer-{peer.host}-{peer.port}")
-        authority.issue(issued[-1], cluster.cluster, 0, peer, hosts, lifetime)
+    joined = {directory / f"peer-{peer.host}-{peer.port}": peer for peer in peers}
+    for path in [] if ids or peers else sorted(directory.glob("peer-*/")):
+        if peer := issued_peer(path, cluster.cluster):
+            joined[path] = peer
+        else:
+            warn(f"{path} is not renewed: it has no readable certificate of this cluster; issue one with --peer")
+    issued = [
+        authority.issue(
+            directory / f"node-{node.id}", cluster.cluster, node.id, node.peer, [node.client.host, *hosts], lifetime
+        )
+        for node in nodes
+    ]
+    issued += [authority.issue(path, cluster.cluster, 0, peer, hosts, lifetime) for path, peer in joined.items()]
     ca = directory / tls.CA_FILE
+    if not authority.is_new and authority.expires_at < datetime.now(UTC) + lifetime:
+        warn(
+            f"the CA expires on {authority.expires_at:%Y-%m-%d}, and its certificates stop working then; replace it "
+            "before that, as described in docs/guides/secure.md"
+        )
     if as_json:
-        say(json.dumps({"ca": str(ca), "ca_created": authority.is_new, "issued": list(map(str, issued)), "days": days}))
+        details = [
+            {
+                "path": str(each.directory),
+                "hosts": each.hosts,
+                "expires_at": each.expires_at.isoformat(),
+                "renewed": each.is_renewal,
+            }
+            for each in issued
+        ]
+        summary = {
+            "ca": str(ca),
+            "ca_created": authority.is_new,
+            "ca_expires_at": authority.expires_at.isoformat(),
+            "issued": [str(each.directory) for each in issued],
+            "days": days,
+            "certificates": details,
+        }
+        say(json.dumps(summary))
         return
     say(f"created the CA {ca}; keep {directory / CA_KEY_FILE} secret" if authority.is_new else f"using the CA {ca}")
-    for path in issued:
-        say(f"issued {path}, valid for {days} days")
+    for each in issued:
+        verb = "renewed" if each.is_renewal else "issued"
+        say(f"{verb} {each.directory} for {', '.join(each.hosts)}, valid until {each.expires_at:%Y-%m-%d %H:%M} UTC")

@@ -1,13 +1,16 @@
 """A small certificate authority for one cluster."""
 
+import contextlib
 import ipaddress
 import os
 import secrets
 import tempfile
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -16,12 +19,23 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.wire.security import tls
+from paxoskv.wire.security import chain, tls
 
 CA_KEY_FILE: Final = "ca.key"
 CA_LIFETIME: Final = timedelta(days=3650)
 _CLOCK_SKEW: Final = timedelta(hours=1)
 _PEM: Final = serialization.Encoding.PEM
+
+
+@dataclass(frozen=True, slots=True)
+class Issued:
+    """A certificate that has been written."""
+
+    directory: Path
+    hosts: list[str]
+    expires_at: datetime
+    """The end of its own validity, or of the CA's if that is earlier."""
+    is_renewal: bool
 
 
 class Authority:
@@ -46,19 +60,33 @@ class Authority:
         if key.public_key() != self._certificate.public_key():
             raise ConfigurationError(f"{key_path} is not the key of {certificate_path}")
         self._key = key
+        self.expires_at = chain.valid_until(self._certificate, [], chain.parse(self._trusted))
+        if self.expires_at < datetime.now(UTC):
+            raise ConfigurationError(
+                f"the CA {certificate_path} expired on {self.expires_at:%Y-%m-%d}; create a new one in another "
+                "directory with --dir, and see docs/guides/secure.md"
+            )
 
     def issue(
         self, directory: Path, cluster: str, node: int, peer: Address, hosts: Sequence[str], lifetime: timedelta
-    ) -> None:
-        """Write a node's certificate directory. `node` is 0 for a node that gets its id when it joins."""
+    ) -> Issued:
+        """Write a node's certificate directory. `node` is 0 for a node that gets its id when it joins.
+
+        The host names of a certificate that is already there are kept, because clients may be using them.
+        """
+        previous = _read_certificate(directory)
+        kept = _hosts(previous) if previous else []
         uris = [tls.address_uri(cluster, str(peer)), *([tls.node_uri(cluster, node)] if node else [])]
-        names = [*map(_host_name, dict.fromkeys([*hosts, peer.host])), *map(x509.UniformResourceIdentifier, uris)]
+        names = [
+            *dict.fromkeys(map(_host_name, [*hosts, peer.host, *kept])),
+            *map(x509.UniformResourceIdentifier, uris),
+        ]
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = (
             _builder(_subject("paxoskv node"), key, lifetime, is_ca=False)
             .issuer_name(self._certificate.subject)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+            .add_extension(self._key_identifier(), critical=False)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .sign(self._key, hashes.SHA256())
@@ -66,6 +94,38 @@ class Authority:
         write_file(directory / tls.CA_FILE, self._trusted, 0o644)
         write_file(directory / tls.KEY_FILE, _encode_key(key), 0o600)
         write_file(directory / tls.CERTIFICATE_FILE, certificate.public_bytes(_PEM), 0o644)
+        expires_at = min(certificate.not_valid_after_utc, self.expires_at)
+        return Issued(directory, _hosts(certificate), expires_at, previous is not None)
+
+    def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
+        """OpenSSL finds the issuer by this identifier, and CAs derive theirs from their key in different ways."""
+        try:
+            own = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+        except x509.ExtensionNotFound:
+            return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
+
+
+def issued_peer(directory: Path, cluster: str) -> Address | None:
+    """Return the peer address that a directory's certificate names in this cluster, or None if there is none."""
+    certificate, prefix = _read_certificate(directory), tls.address_uri(cluster, "")
+    for uri in chain.uris(certificate) if certificate else []:
+        if uri.startswith(prefix):
+            with contextlib.suppress(ValueError):
+                return Address.parse(unquote(uri.removeprefix(prefix)))
+    return None
+
+
+def _read_certificate(directory: Path) -> x509.Certificate | None:
+    try:
+        return next(iter(chain.parse((directory / tls.CERTIFICATE_FILE).read_bytes())), None)
+    except OSError:
+        return None
+
+
+def _hosts(certificate: x509.Certificate) -> list[str]:
+    names = chain.alternative_names(certificate)
+    return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
 
 
 def write_file(path: Path, content: bytes, mode: int) -> None:
