@@ -1,4 +1,4 @@
-"""TLS on real sockets: named failures, peer identities, reloads and limits."""
+"""TLS on real sockets: named failures, peer identities and limits."""
 
 import asyncio
 import contextlib
@@ -12,8 +12,7 @@ from harness.redis_server import eventually
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
-from paxoskv.server.auth import tls as server_tls
-from paxoskv.server.auth.tls import NodeTls
+from paxoskv.server.auth.tls import HTTP_HANDSHAKES_MAX, NodeTls
 from paxoskv.wire.security import tls, tls_stream
 from paxoskv.wire.security.certificates import Authority
 
@@ -127,21 +126,6 @@ async def test_flow_control_and_half_close_work_through_tls(issue):
     assert client.received == data
 
 
-async def test_certificates_reload_and_damaged_ones_are_ignored(issue, monkeypatch):
-    monkeypatch.setattr(server_tls, "_RELOAD_INTERVAL_S", 0.01)
-    log, directory = Mock(), issue(lifetime=EXPIRED)
-    node = NodeTls(directory, log)
-    reloading = asyncio.create_task(node.reload_on_change())
-    issue()
-    await eventually(lambda: log.info.called)
-    (directory / tls.KEY_FILE).write_text("damaged")
-    await eventually(lambda: "not a matching pair" in str(log.warning.call_args))
-    assert await client_failure(node, directory) == ""
-    reloading.cancel()
-    with pytest.raises(ConfigurationError, match=r"tls\.key"):
-        NodeTls(directory, log)
-
-
 async def test_pending_handshakes_are_limited_in_number_and_time(issue, monkeypatch):
     node, loop = NodeTls(issue(), Mock()), asyncio.get_running_loop()
     monkeypatch.setattr(tls_stream, "HANDSHAKE_S_MAX", 3600)
@@ -180,3 +164,18 @@ def test_keys_are_private_and_a_ca_is_never_overwritten(issue, tmp_path):
     keys[1].unlink()
     with pytest.raises(ConfigurationError, match=r"cannot read .*ca\.key"):
         issue()
+
+
+async def test_the_http_port_follows_reloads_and_limits_handshakes(issue, monkeypatch):
+    with pytest.raises(ConfigurationError, match="give --tls-dir"):
+        NodeTls(None, Mock()).secure_http(asyncio.Protocol)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_S_MAX", 3600)
+    node, loop = NodeTls(issue(), Mock()), asyncio.get_running_loop()
+    async with listening(node.secure_http(asyncio.Protocol)) as port, asyncio.timeout(60):
+        context = tls.client_context(issue(ca="next") / tls.CA_FILE)
+        await node.reload()
+        idle = [(await loop.create_connection(Recorder, HOST, port))[1] for _ in range(HTTP_HANDSHAKES_MAX)]
+        idle.append((await loop.create_connection(Recorder, HOST, port, ssl=context))[1])
+        await idle[0].lost
+        for each in idle:
+            each.transport.abort()

@@ -1,4 +1,4 @@
-"""A node's use of TLS: both ports, outgoing peer connections, peer identities and certificate reloads."""
+"""A node's use of TLS: its ports, outgoing peer connections, peer identities and certificate reloads."""
 
 import asyncio
 import ipaddress
@@ -23,8 +23,12 @@ Factory = Callable[[], asyncio.Protocol]
 _RELOAD_INTERVAL_S: Final = 1.0
 _PROBE_S_MAX: Final = 2.0
 _LOG_INTERVAL_S: Final = 10.0
+_INVALID: Final = "running with a certificate that peers refuse"
+_NOT_RELOADED: Final = "certificates not reloaded"
 PEER_HANDSHAKES_MAX: Final = 32
 _CLIENT_HANDSHAKES_MAX: Final = 1024
+HTTP_HANDSHAKES_MAX: Final = 32
+HTTP_NEEDS_CERTIFICATE: Final = "--http-tls uses the node's certificate; give --tls-dir, or leave --http-tls out"
 
 
 class NodeTls:
@@ -37,13 +41,13 @@ class NodeTls:
         reported: the clock may be wrong at boot, and a node without peers can serve with it.
         """
         self._log = log
-        self._identify = identify or (lambda: None)
+        self._identify: Callable[[], PeerIdentity | None] = identify or (lambda: None)
         self._certificate = NodeCertificate(CertificateFiles.read(directory)) if directory else None
         self._flaws = self._certificate.find_flaws(self._identify()) if self._certificate else []
         """The flaws with which the certificate in use was accepted."""
         self.reload_error = ""
         """Why the files on disk would not work after a restart. Empty if they are valid and in use."""
-        self._report("certificates invalid", self._flaws)
+        self._report(self._log.error, _INVALID, self._flaws)
         self._dialed: weakref.WeakKeyDictionary[TlsStream, Address] = weakref.WeakKeyDictionary()
         self._client_handshakes = _Handshakes("client", log)
         self._peer_handshakes = _Handshakes("peer", log)
@@ -71,6 +75,19 @@ class NodeTls:
             return factory()
         stream = TlsStream(self._certificate.peer_port, factory, _reply_to_plain_peer)
         return self._peer_handshakes.add(stream, PEER_HANDSHAKES_MAX)
+
+    def secure_http(self, factory: Factory) -> Factory:
+        """Wrap the HTTP port's protocol factory in TLS. Raises ConfigurationError if the node has no certificate."""
+        if self._certificate is None:
+            raise ConfigurationError(HTTP_NEEDS_CERTIFICATE)
+        handshakes = _Handshakes("http client", self._log)
+
+        def accept() -> asyncio.Protocol:
+            assert self._certificate is not None
+            stream = TlsStream(self._certificate.client_port, factory, _reply_to_plain_http)
+            return handshakes.add(stream, HTTP_HANDSHAKES_MAX)
+
+        return accept
 
     async def dial(self, factory: Callable[[], ProtocolT], host: str, port: int) -> ProtocolT:
         """Connect to a peer port. Raises OSError, or ProtocolError if the TLS handshake fails."""
@@ -112,18 +129,18 @@ class NodeTls:
                 return
             candidate = current if files == current.files else await asyncio.to_thread(NodeCertificate, files)
         except ConfigurationError as error:
-            self._report("certificates not reloaded", [str(error)])
+            self._report(self._log.warning, _NOT_RELOADED, [str(error)])
             return
         flaws = await asyncio.to_thread(candidate.find_flaws, self._identify())
         if candidate is not current:
             # A flaw that the node already runs with must not prevent a renewal.
             new_flaws = [flaw for flaw in flaws if flaw not in self._flaws]
             if reasons := new_flaws or await self._find_distrusted_peers(current, candidate):
-                self._report("certificates not reloaded", reasons)
+                self._report(self._log.warning, _NOT_RELOADED, reasons)
                 return
             self._log.info("certificates reloaded", path=files.directory)
         self._certificate, self._flaws = candidate, flaws
-        self._report("certificates invalid", flaws)
+        self._report(self._log.error, _INVALID, flaws)
 
     async def _find_distrusted_peers(self, current: NodeCertificate, candidate: NodeCertificate) -> list[str]:
         """Explain which connected peers a new CA file would cut off.
@@ -145,10 +162,10 @@ class NodeTls:
         )
         return [reason] if distrusted else []
 
-    def _report(self, event: str, reasons: Sequence[str]) -> None:
+    def _report(self, log: Callable[..., None], event: str, reasons: Sequence[str]) -> None:
         previous, self.reload_error = self.reload_error, ". ".join(reasons)
         if reasons and self.reload_error != previous:
-            self._log.warning(event, reason=self.reload_error)
+            log(event, reason=self.reload_error)
 
     def warn_if_exposed(self, bound: Sequence[Address], has_users: bool) -> None:
         """Warn if the node listens beyond loopback without TLS or without users."""
@@ -219,6 +236,12 @@ def _reply_to_plain_client(data: bytes) -> bytes:
     if data[0] in client.REDIS_FIRST_BYTES:
         return f"-ERR {reason}; use rediss:// or --tls\r\n".encode()
     return framing.pack((client.GOODBYE, f"{reason}; set PAXOSKV_TLS_CA to the cluster's CA certificate"))
+
+
+def _reply_to_plain_http(_data: bytes) -> bytes:
+    body = b"this port requires TLS; use https://\n"
+    head = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n"
+    return head % len(body) + body
 
 
 def _reply_to_plain_peer(_data: bytes) -> bytes:

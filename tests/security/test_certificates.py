@@ -1,0 +1,255 @@
+"""Issuing, renewing, validating and reloading certificates."""
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import time
+from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
+
+import pytest
+from click.testing import CliRunner
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID
+from harness.redis_server import eventually
+
+from paxoskv.cli import main
+from paxoskv.core.errors import ConfigurationError
+from paxoskv.server import config
+from paxoskv.server.auth import tls as server_tls
+from paxoskv.server.auth.tls import NodeTls
+from paxoskv.wire.security import chain, tls
+from paxoskv.wire.security.node_certificate import CertificateFiles, NodeCertificate, PeerIdentity
+
+HOST = "127.0.0.1"
+NOW = datetime.now(UTC).replace(microsecond=0)
+NODE_1 = PeerIdentity("c", 1, f"{HOST}:7501")
+SERVER_ONLY = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+CLIENT_ONLY = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])
+
+
+def day(number):
+    return NOW + timedelta(days=number)
+
+
+class Certificate:
+    """A certificate as another tool would issue it: a CA, unless it has a `uri`."""
+
+    def __init__(self, issuer=None, uri=None, start=None, end=None, usage=None, key=None, name=None):
+        self.key = key or ec.generate_private_key(ec.SECP256R1())
+        self.name = name or x509.Name.from_rfc4514_string(f"CN={x509.random_serial_number()}")
+        issuer, start, end = issuer or self, start or day(-9), end or day(500)
+        builder = x509.CertificateBuilder(issuer.name, self.name, self.key.public_key(), 1, start, end)
+        if uri:
+            extensions = [
+                x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]),
+                *([usage] if usage else []),
+            ]
+        else:
+            extensions = [x509.BasicConstraints(True, None), x509.SubjectKeyIdentifier(b"not the key's SHA-1")]
+        for extension in extensions:
+            builder = builder.add_extension(extension, critical=False)
+        self.pem = builder.sign(issuer.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+        self.key_pem = self.key.private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+
+
+CA, OTHER_CA = Certificate(), Certificate()
+
+
+def leaf(issuer=CA, uri=NODE_1.uris[0], **options):
+    return Certificate(issuer, uri, **{"end": day(100), **options})
+
+
+def install(directory, certificate, trusted=(CA,), intermediates=()):
+    directory.mkdir(exist_ok=True)
+    (directory / "ca.crt").write_bytes(b"".join(each.pem for each in trusted))
+    (directory / "tls.crt").write_bytes(b"".join(each.pem for each in (certificate, *intermediates)))
+    (directory / "tls.key").write_bytes(certificate.key_pem)
+    return directory
+
+
+def start(directory, log=None):
+    return NodeTls(directory, log or Mock(), lambda: NODE_1)
+
+
+def test_expiry_is_the_earliest_in_the_chain_in_use(tmp_path):
+    def expiry(*files):
+        node = start(install(tmp_path, *files))
+        assert node.reload_error == ""
+        return datetime.fromtimestamp(node.expires_at, UTC)
+
+    root, intermediate = Certificate(end=day(20)), Certificate(CA, end=day(30))
+    renewed_root, below_root = Certificate(key=root.key, name=root.name, end=day(40)), Certificate(root)
+    assert expiry(leaf(), [Certificate(end=day(-1)), CA]) == day(100)
+    assert expiry(leaf(root), [CA, root]) == day(20)
+    assert expiry(leaf(root), [root, renewed_root]) == day(40)
+    assert expiry(leaf(intermediate), [CA], [intermediate]) == day(30)
+    assert expiry(leaf(below_root), [below_root, root]) == day(20)
+    assert NodeTls(None, Mock()).expires_at is None
+
+
+FLAWS = {
+    "another node": ({"uri": tls.node_uri("c", 2)}, "another cluster or node"),
+    "another address": ({"uri": tls.address_uri("c", f"{HOST}:7502")}, "another cluster or node"),
+    "another cluster": ({"uri": tls.node_uri("d", 1)}, "another cluster or node"),
+    "another CA": ({"issuer": OTHER_CA}, "not signed by a CA in ca.crt"),
+    "expired": ({"end": day(-1)}, "has expired"),
+    "future": ({"start": day(1)}, "not valid yet"),
+    "server only": ({"usage": SERVER_ONLY}, "both server and client"),
+    "client only": ({"usage": CLIENT_ONLY}, "both server and client"),
+}
+
+
+@pytest.mark.parametrize(("flaw", "reason"), FLAWS.values(), ids=FLAWS)
+async def test_a_flawed_certificate_is_reported_once_and_not_reloaded(tmp_path, flaw, reason):
+    log, good = Mock(), leaf()
+    node = start(install(tmp_path, good), log)
+    context = node.dial_context
+    install(tmp_path, leaf(**flaw))
+    await node.reload()
+    await node.reload()
+    assert reason in node.reload_error
+    log.warning.assert_called_once_with("certificates not reloaded", reason=node.reload_error)
+    install(tmp_path, good)
+    await node.reload()
+    assert node.reload_error == ""
+    assert node.dial_context is context
+
+
+@pytest.mark.parametrize(("flaw", "reason"), FLAWS.values(), ids=FLAWS)
+async def test_a_node_starts_with_a_flawed_certificate_and_can_renew_it(tmp_path, flaw, reason):
+    log = Mock()
+    node = start(install(tmp_path, leaf(**flaw)), log)
+    assert reason in log.error.call_args.kwargs["reason"]
+    context = node.dial_context
+    install(tmp_path, leaf(**flaw))
+    await node.reload()
+    assert node.dial_context is not context
+    assert reason in node.reload_error
+    install(tmp_path, leaf(uri=NODE_1.uris[1]))
+    await node.reload()
+    assert node.reload_error == ""
+
+
+@pytest.mark.parametrize("name", ["ca.crt", "tls.crt", "tls.key"])
+@pytest.mark.parametrize("damage", [os.unlink, lambda path: path.write_text("damaged")], ids=["missing", "damaged"])
+async def test_an_unloadable_file_stops_a_start_but_not_a_running_node(tmp_path, name, damage):
+    node = start(install(tmp_path, leaf()))
+    context = node.dial_context
+    damage(tmp_path / name)
+    await node.reload()
+    assert node.dial_context is context
+    with pytest.raises(ConfigurationError, match=f"{name}.*paxoskv certs") as raised:
+        start(tmp_path)
+    assert node.reload_error == str(raised.value)
+
+
+async def test_files_may_be_copied_one_at_a_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(server_tls, "_RELOAD_INTERVAL_S", 0.01)
+    node, renewed = start(install(tmp_path, leaf())), leaf(end=day(200))
+    reloading = asyncio.create_task(node.reload_on_change())
+    (tmp_path / "tls.crt").write_bytes(renewed.pem)
+    await eventually(lambda: "not a matching pair" in node.reload_error)
+    (tmp_path / "tls.key").write_bytes(renewed.key_pem)
+    await eventually(lambda: not node.reload_error)
+    assert node.expires_at == day(200).timestamp()
+    reloading.cancel()
+
+
+@pytest.mark.extended
+async def test_a_certificate_is_accepted_once_it_becomes_valid(tmp_path):
+    running, valid_from = start(install(tmp_path, leaf())), datetime.now(UTC) + timedelta(seconds=2)
+    booted = start(install(tmp_path, leaf(start=valid_from, end=day(200))))
+    await running.reload()
+    await eventually(lambda: time.time() > valid_from.timestamp() + 0.1)
+    for node in (running, booted):
+        await node.reload()
+        assert (node.reload_error, node.expires_at) == ("", day(200).timestamp())
+
+
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="needs in-memory files")
+def test_contexts_are_built_from_the_bytes_that_were_read(tmp_path):
+    files = CertificateFiles.read(install(tmp_path / "node", leaf()))
+    shutil.rmtree(files.directory)
+    assert NodeCertificate(files).find_flaws(NODE_1) == []
+
+
+def test_certificates_load_without_in_memory_files(tmp_path, monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    assert start(install(tmp_path, leaf())).reload_error == ""
+
+
+async def test_the_old_ca_is_dropped_only_after_connected_peers_have_left_it(tmp_path):
+    own, both = leaf(OTHER_CA), (CA, OTHER_CA)
+    node = start(install(tmp_path / "1", leaf()))
+    peer = NodeTls(install(tmp_path / "2", leaf(), both), Mock())
+    server = await asyncio.get_running_loop().create_server(lambda: peer.accept_peer(asyncio.Protocol), HOST, 0)
+    port, link = server.sockets[0].getsockname()[1], Mock()
+    await node.dial(lambda: link, HOST, port)
+    with contextlib.closing(server), contextlib.closing(link.connection_made.call_args.args[0]):
+        for trusted, is_accepted in (([OTHER_CA], False), (both, True), ([OTHER_CA], False)):
+            context = node.dial_context
+            install(tmp_path / "1", own, trusted)
+            await node.reload()
+            assert (node.dial_context is not context) == is_accepted
+            assert (f"does not trust the peers at {HOST}:{port}" in node.reload_error) != is_accepted
+        install(tmp_path / "2", leaf(OTHER_CA), both)
+        await peer.reload()
+        await node.reload()  # The open connection still has the peer's old certificate.
+        assert node.reload_error == ""
+        assert len(node.dial_context.get_ca_certs()) == 1
+    await asyncio.sleep(0.01)  # Let the accepted connections close.
+
+
+@pytest.fixture
+def certs(tmp_path):
+    def certs(*words, ca=None):
+        if ca:
+            (tmp_path / "certs").mkdir()
+            (tmp_path / "certs/ca.crt").write_bytes(ca.pem)
+            (tmp_path / "certs/ca.key").write_bytes(ca.key_pem)
+        return CliRunner().invoke(main, ["certs", "--config", str(tmp_path / "cluster.toml"), *words])
+
+    (tmp_path / "cluster.toml").write_text(config.render("c", "paxos", [(1, f"{HOST}:7401", f"{HOST}:7501", "data")]))
+    return certs
+
+
+def test_renewal_covers_joined_nodes_and_keeps_host_names(certs, tmp_path):
+    certs("--days", "1", "--host", "first.test")
+    certs("--days", "1", "--peer", "[::1]:7504", "--host", "joined.test")
+    install(tmp_path / "certs/peer-foreign-1", leaf(uri=tls.address_uri("d", "foreign:1")))
+    result = certs("--json")
+    assert "peer-foreign-1 is not renewed" in result.stderr
+    first, joined = json.loads(result.stdout)["certificates"]
+    assert (first["hosts"], joined["hosts"]) == ([HOST, "first.test"], ["::1", "joined.test"])
+    assert first["renewed"]
+    [renewed] = chain.parse((tmp_path / "certs/peer-::1-7504/tls.crt").read_bytes())
+    assert renewed.not_valid_after_utc == datetime.fromisoformat(joined["expires_at"]) >= day(365)
+    assert chain.uris(renewed) == [tls.address_uri("c", "[::1]:7504")]
+    assert len(json.loads(certs("--node", "1", "--json").stdout)["issued"]) == 1
+    shutil.rmtree(tmp_path / "certs/node-1")
+    assert f"issued {tmp_path}/certs/node-1 for {HOST}, valid until" in certs().stdout
+
+
+def test_a_certificate_verifies_under_a_ca_with_its_own_key_identifier(certs, tmp_path):
+    assert certs(ca=CA).stderr == ""
+    assert start(tmp_path / "certs/node-1").reload_error == ""
+
+
+def test_a_ca_that_expires_first_sets_the_reported_end(certs):
+    result = certs(ca=Certificate(end=day(10)))
+    assert f"valid until {day(10):%Y-%m-%d}" in result.stdout
+    assert f"the CA expires on {day(10):%Y-%m-%d}" in result.stderr
+
+
+def test_an_expired_ca_issues_nothing(certs, tmp_path):
+    result = certs(ca=Certificate(end=day(-1)))
+    assert result.exit_code != 0
+    assert "expired on" in result.stderr
+    assert not (tmp_path / "certs/node-1").exists()
