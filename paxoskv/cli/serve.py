@@ -13,6 +13,7 @@ from paxoskv.cli import check_asserts, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import warn
 from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.core.errors import ConfigurationError
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.lifecycle.signals import shutdown_signals
@@ -82,6 +83,12 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     envvar="PAXOSKV_LISTEN_HTTP",
     metavar="HOST:PORT",
     help="Serve metrics, probes and the dashboard on this address, without authentication.",
+)
+@click.option(
+    "--http-tls",
+    is_flag=True,
+    envvar="PAXOSKV_HTTP_TLS",
+    help="Serve HTTPS on the --listen-http address, with the certificate in --tls-dir.",
 )
 @click.option(
     "--advertise-client",
@@ -185,6 +192,7 @@ def serve(
     listen_client: str | None,
     listen_peer: str | None,
     listen_http: str | None,
+    http_tls: bool,
     advertise_client: str | None,
     advertise_peer: str | None,
     tls_dir: Path | None,
@@ -225,6 +233,7 @@ def serve(
     check_asserts()
     # This import is slow, so it follows the signal handlers.
     from paxoskv.client.members import ask_to_join
+    from paxoskv.server.auth.tls import HTTP_NEEDS_CERTIFICATE
     from paxoskv.server.lifecycle import process, resources
     from paxoskv.server.lifecycle.startup import Startup, find_node
 
@@ -238,6 +247,8 @@ def serve(
         raise click.UsageError("give only one of --replace, --standby and --rejoin")
     if rejoin and not (config_path or join):
         raise click.UsageError("--rejoin needs --config or --join to find the cluster")
+    if http_tls and not listen_http:
+        raise click.UsageError("--http-tls needs --listen-http")
     file = config.load(config_path) if config_path else None
     try:
         number = int(node or 0)
@@ -266,12 +277,16 @@ def serve(
         trace_bytes,
         redis_serial,
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
+        http_tls=http_tls,
         rejoin=rejoin,
         peer_routes=dict(peer_route),
     )
     overrides = {name: value for name, value in given.items() if value is not None}
     endpoints = [str(address) for address in parse_endpoints(join)] if join else []
     startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin)
+    # An admitted node that cannot start would cost the cluster a vote.
+    if http_tls and startup.must_join() and startup.joining_node().tls_dir is None:
+        raise ConfigurationError(HTTP_NEEDS_CERTIFICATE)
     if join and not startup.must_join():
         warn(f"--join is ignored, because {startup.data} already holds a node")
     if warning := startup.data_setting.expand().warning:

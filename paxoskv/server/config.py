@@ -114,6 +114,8 @@ class Options:
     redis_serial: bool = False
     """Run the commands of each Redis connection one at a time."""
     listen_http: Address | None = None
+    http_tls: bool = False
+    """Serve the HTTP port over TLS, with the node's certificate."""
     rejoin: bool = False
     """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
     peer_routes: dict[str, str] = field(default_factory=dict)

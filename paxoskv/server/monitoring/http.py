@@ -33,7 +33,10 @@ async def start_http(node: Node, storage: SqliteStorage, address: Address) -> No
     source = NodeSource(node, storage)
     server = HttpServer(source)
     await server.start()
-    listener = await listen(address, server.accept, "http")
+    is_secure = node.context.options.http_tls
+    listener = await listen(
+        address, node.context.tls.secure_http(server.accept) if is_secure else server.accept, "http"
+    )
 
     async def run() -> None:
         try:
@@ -43,7 +46,7 @@ async def start_http(node: Node, storage: SqliteStorage, address: Address) -> No
             await server.close()
 
     node.context.spawn(run())
-    node.context.log.info("serving http", url=f"http://{address}/")
+    node.context.log.info("serving http", url=f"{'https' if is_secure else 'http'}://{address}/")
 
 
 class NodeSource:

@@ -53,6 +53,7 @@ _ONE_NODE_VARIABLES: Final = frozenset(
         "LISTEN_CLIENT",
         "LISTEN_PEER",
         "LISTEN_HTTP",
+        "HTTP_TLS",
         "ADVERTISE_CLIENT",
         "ADVERTISE_PEER",
         "TRACE",
