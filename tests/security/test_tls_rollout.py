@@ -1,0 +1,84 @@
+"""The guide's steps for enabling TLS and HTTPS on a running cluster of real processes."""
+
+import contextlib
+import http.client
+import shutil
+import subprocess
+import sys
+
+import pytest
+from click.testing import CliRunner
+from harness.native import wait_until
+from harness.processes import running_cluster
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.cli import main
+from paxoskv.tools.local.launcher import http_address
+from paxoskv.wire.security.tls import client_context
+
+
+def fetch(address, path, ca=None):
+    if ca:
+        connection = http.client.HTTPSConnection(*address, timeout=30, context=client_context(ca))
+    else:
+        connection = http.client.HTTPConnection(*address, timeout=30)
+    with contextlib.closing(connection):
+        connection.request("GET", path)
+        reply = connection.getresponse()
+        return reply.status, reply.read().decode()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
+    def convert(number, *options):
+        assert cluster.stop(number) == 0
+        cluster.start(number, [*file, "--node", str(number), "--tls-dir", str(certs / f"node-{number}"), *options])
+        wait_until(lambda: "event=ready" in log(number).rpartition("event=stopped")[2])
+
+    def log(number):
+        return (tmp_path / f"node-{number}.log").read_text()
+
+    def increment(tls, endpoints=None):
+        with paxoskv.sync.connect(endpoints or cluster.endpoints, tls=tls, timeout=30, discover=False) as kv:
+            kv.incr("count")
+            return int(kv.get("count").value)
+
+    def assert_refused(tls):
+        with (
+            pytest.raises((paxoskv.Unavailable, paxoskv.NotReached)),
+            paxoskv.sync.connect(cluster.endpoints, tls=tls, timeout=1) as kv,
+        ):
+            kv.get("count")
+
+    file, certs = ["--config", str(tmp_path / "cluster.toml")], tmp_path / "certs"
+    ca = certs / "ca.crt"
+    with running_cluster(tmp_path, mode=mode, http=True) as cluster:
+        assert CliRunner().invoke(main, ["certs", *file]).exit_code == 0
+        convert(1)
+        assert increment(False) == 1
+        assert_refused(ca)
+        convert(2)
+        assert increment(ca) == 2
+        assert_refused(False)
+        convert(3, "--http-tls")
+        assert increment(ca, cluster.endpoints[2]) == 3
+
+        plain, secure = (http_address(cluster.config.node(number)) for number in (2, 3))
+        assert fetch(plain, "/livez") == fetch(secure, "/livez", ca) == (200, "ok\n")
+        assert "paxoskv_" in fetch(secure, "/metrics", ca)[1]
+        assert fetch(secure, "/livez") == (400, "this port requires TLS; use https://\n")
+
+        shutil.copytree(certs / "node-2", certs / "node-1", dirs_exist_ok=True)
+        wait_until(lambda: "tls.crt belongs to another cluster or node" in log(1))
+        assert "certificates reloaded" not in log(1)
+
+
+@pytest.mark.extended
+def test_https_without_a_certificate_is_refused_before_joining(tmp_path):
+    command = [sys.executable, "-m", "paxoskv", "serve", "--join", "127.0.0.1:1", "--data", str(tmp_path / "data")]
+    command += ["--listen-client", "127.0.0.1:2", "--listen-peer", "127.0.0.1:3", "--listen-http", "127.0.0.1:4"]
+    result = subprocess.run([*command, "--http-tls"], capture_output=True, text=True, check=False, timeout=60)
+    assert "give --tls-dir" in result.stderr
+    assert not (tmp_path / "data").exists()
