@@ -10,6 +10,7 @@ import msgspec
 from paxoskv.cli import ABSENT_OR_CONFLICT, DEFINITE_ERROR, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.status import print_findings, survey
+from paxoskv.core.errors import AuthenticationFailed
 from paxoskv.server.monitoring.findings import name_nodes
 from paxoskv.server.monitoring.health import check_stop, judge
 from paxoskv.server.monitoring.survey import view_of
@@ -43,7 +44,12 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         paxoskv health --without 3        # before you stop node 3
         paxoskv health --json | jq '.findings[].message'
     """
-    given, discovered = asyncio.run(survey(endpoints, timeout))
+    extra: dict[str, object] = {}
+    try:
+        given, discovered = asyncio.run(survey(endpoints, timeout))
+    except AuthenticationFailed as error:
+        given, discovered = [{"up": False, "error": f"{error.code}: {error}", "cause": "login"}], []
+        extra = {"error": error.code, "definite": error.definite, "message": str(error)}  # As for any command.
     view = view_of(given + discovered)
     verdict = judge(view)
     stop = None
@@ -51,9 +57,9 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         stop = check_stop(view, {_find_member(view.reports, name) for name in without})
     if as_json:
         print_findings(given + discovered, ())
-        click.echo(
-            json.dumps(msgspec.to_builtins(verdict) | ({"without": msgspec.to_builtins(stop)} if without else {}))
-        )
+        if without:
+            extra["without"] = msgspec.to_builtins(stop)
+        click.echo(json.dumps(msgspec.to_builtins(verdict) | extra))
     else:
         for member in verdict.members:
             problems = [each for each in (member.problem, member.clock_problem) if each]

@@ -17,6 +17,8 @@ class Condition(Struct):
     certificate_rejected: bool = False
     """The files in the TLS directory have failed validation."""
     restore_unfinished: bool = False
+    lagging_followers: tuple[int, ...] = ()
+    """Reported by the Raft leader."""
 
 
 class Vitals(Condition):

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from paxoskv.cli import main
-from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.server.monitoring.findings import DAY_S, KINDS
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.monitoring.load import LoadWindow
@@ -166,6 +166,8 @@ def test_a_failed_login_or_handshake_is_not_a_lost_quorum(cause, kind):
         ({"disk_size_bytes": 100 << 30, "disk_available_bytes": 9 << 30}, "disk-low", 3, "healthy"),
         ({"disk": "behind"}, "disk-behind", 3, "healthy"),
         ({"disk": "full", "disk_size_bytes": 100, "disk_available_bytes": 0}, "disk-full", 3, "degraded"),
+        ({"disk_size_bytes": 100 << 30, "disk_available_bytes": 0}, "disk-full", 3, "degraded"),
+        ({"lagging_followers": [2]}, "node-lagging", 2, "degraded"),
         ({"release": "9.0"}, "mixed-releases", None, "healthy"),
         ({"restore_unfinished": True}, "restore-unfinished", None, "degraded"),
         ({"state": "refused", "refusal": "why"}, "node-refused", 3, "degraded"),
@@ -178,8 +180,17 @@ def test_each_condition_has_one_finding(fields, kind, node, state):
     assert assess(reports).findings[0].remedy == KINDS[kind].remedy
 
 
-def test_a_node_with_an_expired_certificate_adds_no_margin():
-    assert assess([*linked([])[:2], report(3, [1, 2], certificate_expires_at=1.0)]).tolerated_failures == 0
+@pytest.mark.parametrize("fields", [{"certificate_expires_at": 1.0}, {"disk_available_bytes": 0}])
+def test_a_node_that_is_about_to_fail_adds_no_margin(fields):
+    reports = [*linked([])[:2], report(3, [1, 2], **fields)]
+    assert assess(reports).tolerated_failures == 0
+    assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [False, False, True]
+
+
+def test_no_stop_is_safe_if_an_endpoint_belongs_to_another_cluster():
+    reports = [*linked([]), failed(9, "refused")]
+    assert kinds(*reports) == [("check-rejected", None)]
+    assert not check_stop(view_of(reports), [3]).safe
 
 
 def test_ample_space_and_a_distant_expiry_are_no_findings():
@@ -211,6 +222,8 @@ def test_text_from_a_node_cannot_control_the_terminal():
 def health_of(monkeypatch):
     def run(reports, *arguments):
         async def survey(endpoints, timeout):
+            if isinstance(reports, Exception):
+                raise reports
             return reports, []
 
         monkeypatch.setattr("paxoskv.cli.health.survey", survey)
@@ -229,6 +242,13 @@ def test_strict_and_without_fail_with_1_and_only_a_lost_quorum_with_3(health_of)
     assert codes([report(1, [])]) == codes([failed(1, "unreachable")]) == codes([failed(1, "tls")]) == [3, 3, 3]
     both = json.loads(health_of(linked([]), "--without", "1", "--without", "2", "--json").stdout)
     assert (both["tolerated_failures"], both["without"]["nodes"], both["without"]["safe"]) == (1, [1, 2], False)
+
+
+def test_a_wrong_password_gives_an_unknown_state_beside_the_usual_error(health_of):
+    result = health_of(AuthenticationFailed("wrong"), "--json")
+    verdict = json.loads(result.stdout)
+    assert (result.exit_code, verdict["state"], verdict["error"]) == (3, "unknown", "authentication-failed")
+    assert "authentication-failed: wrong" in result.stderr
 
 
 def test_without_takes_an_id_a_host_name_or_an_address(health_of):

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, REFUSED, TLS_FAILED, Report, View
+from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, REFUSED, REJECTED, TLS_FAILED, Report, View
 from paxoskv.wire.vitals import Condition
 
 CRITICAL: Final = "critical"
@@ -65,12 +65,19 @@ KINDS: Final = {
         "The command's TLS handshake failed, so the node's state is unknown",
         "Check PAXOSKV_TLS_CA, and the names and dates in the node's certificate.",
     ),
+    "check-rejected": Kind(
+        CRITICAL,
+        "A node rejected the command for another reason, so its state is unknown",
+        "Check that all endpoints belong to one cluster, and that the node is below its connection limit.",
+    ),
     "node-refused": Kind(
         CRITICAL,
         "The node's peers refuse it",
         "Follow the advice in the node's log. If it has lost its data, replace it.",
     ),
-    "disk-full": Kind(CRITICAL, "The node does not vote, because its disk is full", "Free space or grow the volume."),
+    "disk-full": Kind(
+        CRITICAL, "The disk is full, so the node does not vote, or soon will not", "Free space or grow the volume."
+    ),
     "disk-hangs": Kind(
         CRITICAL, "The node does not vote, because its disk hangs", "Repair the device, or replace the node."
     ),
@@ -86,6 +93,11 @@ KINDS: Final = {
         "Start the node. If its data is lost, replace it.",
     ),
     "node-joining": Kind(WARNING, "The node adds no fault tolerance yet", "Wait; see `paxoskv member list`."),
+    "node-lagging": Kind(
+        WARNING,
+        "A Raft follower is more than about 2 s behind, so it adds no fault tolerance",
+        "Wait before you stop another node. If this lasts, check the node's disk and links.",
+    ),
     "link-broken": Kind(
         WARNING,
         "Running nodes cannot reach each other",
@@ -96,7 +108,7 @@ KINDS: Final = {
     ),
     "certificate-rejected": Kind(
         WARNING,
-        "The files in the TLS directory are unusable, so the node would fail after a restart",
+        "The files in the TLS directory are not valid, so a restart would leave the node unable to connect",
         "Correct the files before you restart the node. Its log gives the reason.",
         is_notice=True,
     ),
@@ -127,7 +139,7 @@ KINDS: Final = {
     "mixed-releases": Kind(WARNING, "The nodes run different releases", "Finish the upgrade.", is_notice=True),
 }
 _ORDER: Final = {name: position for position, name in enumerate(KINDS)}
-_UNCHECKED_KINDS: Final = {LOGIN_FAILED: "login-failed", TLS_FAILED: "tls-failed"}
+UNCHECKED_KINDS: Final = {LOGIN_FAILED: "login-failed", TLS_FAILED: "tls-failed", REJECTED: "check-rejected"}
 
 
 class Finding(Struct, frozen=True):
@@ -156,11 +168,12 @@ def printable(text: str) -> str:
 def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> list[Finding]:
     """Return all findings, the most serious first. `working` are the members that count towards quorums."""
     found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view)]
+    found += [finding("node-lagging", node, f"node {node} is catching up") for node in view.lagging()]
     for report in view.reports:
         found += _check_state(report)
         found += _check_clock(report)
         if report.condition is not None:
-            found += _check_disk(report.node, report.condition)
+            found += _check_disk(report.node, report.condition, report.is_out_of_space)
             found += _check_certificate(report.node, report.condition, view.now_s)
     return sorted(found, key=lambda each: (_ORDER[each.kind], each.node or 0))
 
@@ -175,7 +188,7 @@ def name_nodes(nodes: Iterable[int]) -> str:
 
 def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> Iterator[Finding]:
     for state, error in view.unchecked:
-        yield finding(_UNCHECKED_KINDS[state], None, "an endpoint could not be checked", error)
+        yield finding(UNCHECKED_KINDS[state], None, "an endpoint could not be checked", error)
     if lacks_quorum and not view.reports:
         yield finding("no-answer", None, "no node answered")
     elif lacks_quorum:
@@ -224,8 +237,8 @@ def _check_state(report: Report) -> Iterator[Finding]:
         yield finding("node-joining", node, f"node {node} is joining")
     elif state == REFUSED:
         yield finding("node-refused", node, f"node {node} is refused by its peers", report.reason)
-    elif state in _UNCHECKED_KINDS:
-        yield finding(_UNCHECKED_KINDS[state], node, f"node {node} could not be checked", report.reason)
+    elif state in UNCHECKED_KINDS:
+        yield finding(UNCHECKED_KINDS[state], node, f"node {node} could not be checked", report.reason)
 
 
 def _check_clock(report: Report) -> Iterator[Finding]:
@@ -234,23 +247,21 @@ def _check_clock(report: Report) -> Iterator[Finding]:
         yield finding(kind, report.node, f"{problem} on node {report.node}")
 
 
-def _check_disk(node: int, condition: Condition) -> Iterator[Finding]:
-    states = {"full": "is full", "hangs": "hangs", "behind": "is behind with checkpoints"}
-    if condition.disk in states:
-        yield finding(f"disk-{condition.disk}", node, f"the disk of node {node} {states[condition.disk]}")
-    size, free = condition.disk_size_bytes, condition.disk_available_bytes
-    if (
-        size
-        and free is not None
-        and free < min(size * _LOW_DISK_FRACTION, _LOW_DISK_BYTES)
-        and condition.disk != "full"
-    ):
-        yield finding("disk-low", node, f"the disk of node {node} has {free >> 20:,} MiB free ({free / size:.1%})")
+def _check_disk(node: int, condition: Condition, is_full: bool) -> Iterator[Finding]:
+    disk, size, free = f"the disk of node {node}", condition.disk_size_bytes, condition.disk_available_bytes
+    if is_full:
+        yield finding("disk-full", node, f"{disk} is full")
+    elif size and free is not None and free < min(size * _LOW_DISK_FRACTION, _LOW_DISK_BYTES):
+        yield finding("disk-low", node, f"{disk} has {free >> 20:,} MiB free ({free / size:.1%})")
+    if condition.disk == "hangs":
+        yield finding("disk-hangs", node, f"{disk} hangs")
+    elif condition.disk == "behind":
+        yield finding("disk-behind", node, f"{disk} is behind with checkpoints")
 
 
 def _check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
     if condition.certificate_rejected:
-        yield finding("certificate-rejected", node, f"node {node} has rejected its certificate files")
+        yield finding("certificate-rejected", node, f"the certificate files of node {node} are not valid")
     yield from check_expiry(node, condition.certificate_expires_at, now_s)
 
 

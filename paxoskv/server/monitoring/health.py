@@ -1,6 +1,5 @@
 """Turns a view of the cluster into a verdict: whether every slot has a quorum, with what margin, and what is wrong."""
 
-import math
 from collections.abc import Collection
 from typing import Final
 
@@ -8,9 +7,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.map import Range
-from paxoskv.server.monitoring.findings import KINDS, Finding, list_findings, name_nodes
+from paxoskv.server.monitoring.findings import KINDS, UNCHECKED_KINDS, Finding, list_findings, name_nodes
 from paxoskv.server.monitoring.tolerance import spare_connected_nodes, spare_nodes
-from paxoskv.server.monitoring.view import DOWN, PARTITIONED, UNCHECKED, Report, View
+from paxoskv.server.monitoring.view import DOWN, PARTITIONED, REJECTED, UNCHECKED, Report, View
 from paxoskv.wire.vitals import Condition
 
 # States of the cluster.
@@ -20,7 +19,7 @@ NO_QUORUM: Final = "no quorum"
 UNKNOWN: Final = "unknown"
 
 # The count of available nodes in the summary already reflects these.
-_COUNTED: Final = ("node-down", "node-joining", "node-refused", "disk-full", "disk-hangs", "login-failed", "tls-failed")
+_COUNTED: Final = ("node-down", "node-joining", "node-refused", "disk-full", "disk-hangs", *UNCHECKED_KINDS.values())
 _SUMMARIZED_MAX: Final = 3
 
 
@@ -93,14 +92,17 @@ def judge(view: View) -> Health:
 def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     """Decide whether it is safe to stop these members now."""
     after = replace(view, reports=[replace(each, state=DOWN) if each.node in nodes else each for each in view.reports])
-    working = {each.node for each in after.reports if each.problem is None}
+    working = {each.node for each in after.reports if each.problem is None} - view.unreliable()
     spare, stopped = _spare_with_links(after, working), name_nodes(nodes)
-    if spare >= 0:
+    if any(state == REJECTED for state, _ in view.unchecked):
+        # The node may be one of another cluster than the one that happened to answer first.
+        spare, summary = -1, f"not safe to stop {stopped}: the endpoints may belong to different clusters"
+    elif spare >= 0:
         summary = f"safe to stop {stopped}: the cluster then {_describe_margin(spare)}"
     elif spare_nodes(working, view.replica_sets) >= 0:
         summary = f"not safe to stop {stopped}: the remaining nodes do not all reach each other"
     else:
-        summary = f"not safe to stop {stopped}: too few nodes are known to work"
+        summary = f"not safe to stop {stopped}: too few nodes are known to be fit to take over"
     return StopCheck(sorted(nodes), spare >= 0, spare, summary)
 
 
@@ -125,10 +127,9 @@ def _voters_among(reports: list[Report]) -> set[int]:
 
 
 def _spare_with_links(view: View, working: Collection[int]) -> int:
-    # A node whose certificate has expired keeps its links, but cannot open new ones or accept clients that fail over.
-    ends = {each.node: each.condition and each.condition.certificate_expires_at for each in view.reports}
-    lasting = [node for node in working if (ends[node] or math.inf) > view.now_s]
-    return spare_connected_nodes(lasting, view.broken_links(), view.replica_sets, view.is_moving)
+    return spare_connected_nodes(
+        set(working) - view.unreliable(), view.broken_links(), view.replica_sets, view.is_moving
+    )
 
 
 def _may_have_quorum(view: View, reached: list[Report]) -> bool:

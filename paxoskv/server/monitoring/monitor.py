@@ -10,6 +10,7 @@ from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.monitoring.findings import CRITICAL, DAY_S, check_expiry
+from paxoskv.server.monitoring.follower_lag import FollowerLag
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
@@ -44,6 +45,7 @@ class Monitor:
         self._driver = driver
         self._peers = peers
         self._restore = restore
+        self._follower_lag = FollowerLag()
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
@@ -61,6 +63,8 @@ class Monitor:
             # After a process pause, finished commits may not have been collected yet.
             if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
                 self._check_disk()
+            if raft := self._raft_status():
+                self._follower_lag.sample(raft)
             self._update_vitals()
             self._warn_of_expiry()
             self._driver.checkpointer.start_if_needed()
@@ -102,6 +106,11 @@ class Monitor:
         vitals, tls = self._context.vitals, self._context.tls
         vitals.certificate_expires_at, vitals.certificate_rejected = tls.expires_at, bool(tls.reload_error)
         vitals.restore_unfinished = self._restore.unfinished is not None
+        if raft := self._raft_status():
+            vitals.lagging_followers = self._follower_lag.find_lagging(raft)
+
+    def _raft_status(self) -> dict[str, Any] | None:
+        return self._driver.engine.status()["raft"] if self._context.config.mode == "raft" else None
 
     def _warn_of_expiry(self) -> None:
         """Log once a day while the certificate is about to expire, and again as soon as it has."""

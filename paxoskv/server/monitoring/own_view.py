@@ -21,10 +21,14 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
     links = {node: {node, *each.reaches} for node, each in vitals.items() if each.reaches is not None}
     links[context.id] = reachable
     running = set().union(*links.values())
+    # A Raft follower serves through its leader, so it is the leader's links that make a quorum.
+    leader = driver.engine.leader_hint
+    observer = leader if leader in links else context.id
+    voters |= (links[observer] - reachable).intersection(peers.registry.voters)
     added = current.move.joining if current.move else ()
 
     def state_of(node: int) -> str:
-        if node not in reachable:
+        if node not in reachable and node not in links[observer]:
             return PARTITIONED if node in running else DOWN
         if node == context.id and peers.refusal():
             return REFUSED
@@ -45,9 +49,9 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
     ]
     return View(
         reports,
-        [context.id],
+        [observer],
         driver.engine.required_majorities(),
         context.machine.wall_ms() / 1000,
         is_moving=current.move is not None,
-        lacks_leader=context.config.mode == "raft" and not driver.engine.leader_hint,
+        lacks_leader=context.config.mode == "raft" and not leader,
     )

@@ -34,13 +34,15 @@ async def check_cluster(dispatcher: Dispatcher, health: Health) -> str | None:
 
 
 async def check_node(dispatcher: Dispatcher, health: Health) -> str | None:
-    """Check that the node works, and that some slot has a quorum. A restore must be able to reach the node."""
-    if problem := _find_own_problem(dispatcher, health):
+    """Check that the node works, and that it can read some slot. A restore must be able to reach the node."""
+    problem = _find_own_problem(dispatcher, health)
+    # Replicas tend to fill their disks together. They still serve reads, and no other node would do better.
+    if problem and (health.quorum or problem != "disk full"):
         return problem
     current = dispatcher.cluster_map
     served = {each.start for each in current.ranges if health.serves(each)}
     if not served:
-        return health.summary
+        return await _read(dispatcher, _PROBE_KEY) and health.summary
     # All system keys share one slot. If that is lost, read an ordinary key, and discard any value.
     keys = itertools.chain([_PROBE_KEY], (b"\xff\xffready/%d" % number for number in itertools.count()))
     return await _read(dispatcher, next(key for key in keys if current.range_of(key_slot(key)).start in served))

@@ -9,7 +9,7 @@ import msgspec
 
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, PermissionDenied
 from paxoskv.server.monitoring.health import Health, judge
-from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, READY, TLS_FAILED, Report, View
+from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, READY, REJECTED, TLS_FAILED, Report, View
 from paxoskv.wire.vitals import Condition
 
 Status = dict[str, Any]
@@ -17,7 +17,7 @@ Status = dict[str, Any]
 Ask = Callable[[str], Awaitable[list[Status]]]
 """Returns the status of each of some comma-separated addresses, within a timeout."""
 
-STATE_BY_CAUSE: Final = {"login": LOGIN_FAILED, "tls": TLS_FAILED}
+STATE_BY_CAUSE: Final = {"login": LOGIN_FAILED, "tls": TLS_FAILED, "refused": REJECTED}
 
 
 async def ask_other_members(known: list[Status], ask: Ask) -> list[Status]:

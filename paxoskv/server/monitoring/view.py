@@ -19,12 +19,15 @@ DOWN: Final = "down"
 PARTITIONED: Final = "partitioned"
 LOGIN_FAILED: Final = "login failed"
 TLS_FAILED: Final = "TLS error"
-UNCHECKED: Final = (LOGIN_FAILED, TLS_FAILED)
+REJECTED: Final = "rejected"
+UNCHECKED: Final = (LOGIN_FAILED, TLS_FAILED, REJECTED)
 """Something answers at the member's address, but did not give its status. The member may well be working."""
 
 CLOCK_OFFSET_S_MAX: Final = 2.0
 # A disk that is only behind with checkpoints catches up by itself.
 _DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
+# A node notices a full disk only when a write fails. Less than this is too little for a checkpoint.
+_FULL_BELOW_BYTES: Final = 4 << 20
 
 
 def is_wrong_clock(offset_s: float) -> bool:
@@ -65,6 +68,14 @@ class Report(Struct, frozen=True):
         return _DISK_PROBLEMS.get(self.condition.disk) if self.condition else None
 
     @property
+    def is_out_of_space(self) -> bool:
+        """Whether the member's disk is full, even if no write has failed yet."""
+        if self.condition is None:
+            return False
+        free = self.condition.disk_available_bytes
+        return self.condition.disk == "full" or (free is not None and free < _FULL_BELOW_BYTES)
+
+    @property
     def clock_problem(self) -> str | None:
         """What is wrong with the member's clock, or None."""
         if self.is_time_unknown:
@@ -80,7 +91,7 @@ class View(Struct, frozen=True):
     reports: Sequence[Report]
     """One for each member. Empty if no node has said who the members are."""
     observers: Collection[int]
-    """The members whose links may prove a quorum: all that answered, or the one node that builds the view."""
+    """The members whose links may prove a quorum: all that answered, or the one through which a node serves."""
     replica_sets: Sequence[Sequence[int]]
     now_s: float
     """Seconds since the Unix epoch."""
@@ -89,6 +100,20 @@ class View(Struct, frozen=True):
     """In Raft mode, whether no observer knows a leader."""
     unchecked: Sequence[tuple[str, str]] = ()
     """The state and error of each endpoint that gave no status and cannot be matched with a member."""
+
+    def lagging(self) -> set[int]:
+        """Return the working members that a Raft leader reports as catching up."""
+        named = {node for each in self.reports if each.condition for node in each.condition.lagging_followers}
+        return {each.node for each in self.reports if each.node in named and each.problem is None}
+
+    def unreliable(self) -> set[int]:
+        """Return the members that may vote now, but that the cluster cannot fall back on.
+
+        One whose certificate has expired keeps its links, but can neither open new ones nor accept clients.
+        """
+        ends = {each.node: each.condition.certificate_expires_at for each in self.reports if each.condition}
+        expired = {node for node, end in ends.items() if end is not None and end <= self.now_s}
+        return expired | self.lagging() | {each.node for each in self.reports if each.is_out_of_space}
 
     def broken_links(self) -> dict[tuple[int, int], str]:
         """Return each pair of running members of which either does not reach the other, with the reason."""

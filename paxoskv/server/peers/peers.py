@@ -307,6 +307,9 @@ class Peers:
         """Tell the engine that a peer is down."""
         self._driver.engine.peer_lost(node, self._context.now())
         self._driver.wake()
+        # Until they hear of it, the other nodes would report a broken link instead of a stopped node.
+        if not self._context.stopped:
+            self.send_heartbeats()
 
     def on_data(self, node: int) -> None:
         """Reset a peer's failure detector."""

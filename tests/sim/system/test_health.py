@@ -1,11 +1,13 @@
 """Health reports and probes against what the cluster then does, in virtual time."""
 
 import asyncio
+import contextlib
 import itertools
 import random
 
 import pytest
 
+from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.server.monitoring import probes
@@ -104,3 +106,64 @@ def test_only_the_isolated_node_fails_the_node_probe(mode):
         assert results == ["no quorum: 1 of 3 nodes available", None, None]
 
     run(script, mode)
+
+
+def leader_of(stage):
+    return next(server.node for server in stage.cluster.servers if server.node).driver.engine.leader_hint
+
+
+def test_no_stop_is_safe_while_a_raft_follower_catches_up():
+    async def script(stage, kv):
+        leader = leader_of(stage)
+        behind, other = {1, 2, 3} - {leader}
+        drive = stage.cluster.servers[behind - 1].drive
+        with stage.killed(behind):
+            for number in range(20):
+                await kv.put(f"k{number}", bytes(500_000))
+            await asyncio.sleep(DETECTION_S)
+            drive._latencies_s = dict.fromkeys(drive._latencies_s, 0.4)
+        seen = set()
+        while not check_stop(view_of(statuses := await kv.status(timeout=1)), [other]).safe:
+            seen |= {each.kind for health in (assess(statuses), seen_by(stage, other)) for each in health.findings}
+            assert not check_stop(view_of(statuses), [leader]).safe
+            await asyncio.sleep(0.2)
+        assert "node-lagging" in seen
+        raft = statuses[leader - 1]["raft"]
+        assert raft["followers"][str(behind)]["match"] == raft["commit_index"]
+
+    run(script, "raft")
+
+
+def test_a_raft_follower_that_reaches_only_its_leader_has_a_quorum():
+    async def script(stage, kv):
+        lonely, *others = {1, 2, 3, 4, 5} - {leader_of(stage)}
+        break_links(stage, [(lonely, other) for other in others])
+        await asyncio.sleep(DETECTION_S)
+        assert seen_by(stage, lonely).summary == assess(await kv.status()).summary
+        assert await probe(stage, lonely, probes.check_node) is None
+
+    run(script, "raft", 5)
+
+
+@MODES
+def test_a_full_disk_fails_the_node_probe_unless_all_are_full(mode):
+    async def script(stage, kv):
+        for full, expected in [((1,), ["disk full", None, None]), ((2, 3), [None, None, None])]:
+            for node in full:
+                stage.cluster.servers[node - 1].drive.fill(True)
+            with contextlib.suppress(PaxosKVError):
+                await kv.put("k", "v")
+            await asyncio.sleep(DETECTION_S)
+            assert [await probe(stage, node, probes.check_node) for node in (1, 2, 3)] == expected
+
+    run(script, mode)
+
+
+def test_a_stopped_node_is_not_mistaken_for_a_broken_link():
+    async def script(stage, kv):
+        stage.cluster.servers[2].request_stop()
+        assert await stage.world.wait_until(lambda: seen_by(stage, 1).findings, 10, poll_s=0.005)
+        await asyncio.sleep(0.02)
+        assert [each.kind for each in seen_by(stage, 1).findings] == ["node-down"]
+
+    run(script)
