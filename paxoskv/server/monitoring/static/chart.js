@@ -2,7 +2,7 @@
 
 const WINDOW_MS = 120_000;
 const GAP_MS = 4000;
-const MARGIN = { left: 42, right: 4, top: 12, bottom: 22 };
+const MARGIN = { left: 38, right: 4, top: 15, bottom: 18 };
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 function shape(name, attributes, text = "") {
@@ -27,10 +27,10 @@ export class Chart {
     new ResizeObserver(() => this.#draw()).observe(svg);
   }
 
-  /** Add one value for each series. A null leaves a gap. */
-  add(...values) {
+  /** Add one value for each series. A null leaves a gap. The time of a sample that `includesFailures` is shaded. */
+  add(values, includesFailures = false) {
     const time = Date.now();
-    this.#samples = [...this.#samples.filter((sample) => sample.time > time - WINDOW_MS), { time, values }];
+    this.#samples = [...this.#samples.filter((sample) => sample.time > time - WINDOW_MS), { time, values, includesFailures }];
     this.#draw();
   }
 
@@ -42,7 +42,10 @@ export class Chart {
     const limit = roundUp(Math.max(1, ...this.#samples.flatMap((sample) => sample.values)));
     const x = (time) => right - ((right - left) * (latest.time - time)) / WINDOW_MS;
     const y = (value) => bottom - ((bottom - MARGIN.top) * value) / limit;
+    const shading = this.#shading(x, bottom);
     this.#svg.replaceChildren(
+      shape("path", { class: "shading", d: shading }),
+      shape("text", { class: "key", x: left, y: MARGIN.top - 4 }, shading && "Shaded: failures"),
       ...[0, limit / 2, limit].flatMap((value) => [
         shape("line", { x1: left, x2: right, y1: y(value), y2: y(value) }),
         shape("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, compact.format(value)),
@@ -51,6 +54,15 @@ export class Chart {
       shape("text", { x: right, y: height - 4, "text-anchor": "end" }, "now"),
       ...latest.values.map((_, series) => shape("path", { class: `series-${series}`, d: this.#path(series, x, y) })),
     );
+  }
+
+  #shading(x, bottom) {
+    const boxes = this.#samples.map(({ time, includesFailures }, index) => {
+      if (!includesFailures) return "";
+      const start = Math.max(this.#samples[index - 1]?.time ?? time, time - GAP_MS);
+      return `M${x(start)},${MARGIN.top}H${x(time)}V${bottom}H${x(start)}z`;
+    });
+    return boxes.join("");
   }
 
   #path(series, x, y) {
