@@ -15,11 +15,11 @@ from paxoskv.server.monitoring import metrics
 CONNECTIONS_MAX: Final = 32
 """Keeps HTTP clients from using up the file descriptors that storage and peers need."""
 
+_SCRIPTS: Final = ("dashboard", "chart", "dom", "format", "health", "load", "nodes", "slots")
 _ASSETS: Final = {
     "/": ("index.html", "text/html"),
     "/dashboard.css": ("dashboard.css", "text/css"),
-    "/dashboard.js": ("dashboard.js", "text/javascript"),
-    "/chart.js": ("chart.js", "text/javascript"),
+    **{f"/{name}.js": (f"{name}.js", "text/javascript") for name in _SCRIPTS},
 }
 _HEADERS: Final = {
     "Cache-Control": "no-store",
