@@ -1,3 +1,5 @@
+# The rules expect the job name `paxoskv`. If one Prometheus scrapes several clusters, give the targets of each a `cluster`
+# label. Every node reports the findings about all members, so rules on findings aggregate to one alert per fault.
 groups:
   - name: paxoskv
     rules:
@@ -8,11 +10,30 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped.'
       - alert: PaxoskvClusterDown
-        expr: max by (job) (up{job="paxoskv"}) == 0
+        expr: max by (job, cluster) (up{job="paxoskv"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: 'No node can be scraped.'
+      # A target that leaves service discovery has no `up` series, so the rules above cannot see it. Among several
+      # clusters, one counts as missing for a day after its last scrape. Silence the alert when you retire a cluster.
+      - alert: PaxoskvAllTargetsMissing
+        expr: >
+          absent(up{job="paxoskv"})
+          or (
+            (group by (job, cluster) (last_over_time(up{job="paxoskv", cluster!=""}[1d])) unless on (job, cluster) up)
+            and on (job) up
+          )
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Service discovery finds no node, so the other alerts cannot fire.'
+      - alert: PaxoskvTargetsMissing
+        expr: max by (job, cluster) (paxoskv_members) - count by (job, cluster) (up{job="paxoskv"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Service discovery lacks {{ $value }} of the members.'
       - alert: PaxoskvNoQuorum
         expr: paxoskv_tolerated_failures < 0
         for: 30s
@@ -37,12 +58,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} does not vote because its disk state is "{{ $labels.state }}".'
+      # The same condition as the finding `disk-low`.
       - alert: PaxoskvDiskAlmostFull
-        expr: paxoskv_disk_available_bytes / paxoskv_disk_size_bytes < 0.1
+        expr: >
+          paxoskv_disk_available_bytes / paxoskv_disk_size_bytes < 0.1
+          and paxoskv_disk_available_bytes < 20 * 2^30
+          unless ignoring (state) paxoskv_disk_state{state="full"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has less than 10% free disk space.'
+          summary: '{{ $labels.instance }} has less than 10% and less than 20 GiB of its disk free.'
       - alert: PaxoskvSlowCommits
         expr: histogram_quantile(0.99, rate(paxoskv_commit_duration_seconds_bucket[5m])) > 0.25
         for: 10m
@@ -87,3 +112,41 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has seen more than four Raft elections in 15 minutes.'
+      - alert: PaxoskvCertificateExpiring
+        expr: 0 < paxoskv_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The certificate of {{ $labels.instance }} or its CA expires in {{ $value | humanizeDuration }}.'
+      # A scrape over TLS fails once the certificate has expired, so the last known date counts while the target is down.
+      - alert: PaxoskvCertificateExpired
+        expr: >
+          paxoskv_certificate_expiry_timestamp_seconds <= time()
+          or (last_over_time(paxoskv_certificate_expiry_timestamp_seconds[1d]) <= time() and up == 0)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The certificate of {{ $labels.instance }} or its CA has expired, so new connections fail.'
+      - alert: PaxoskvCertificateRejected
+        expr: group by (job, cluster, member) (paxoskv_finding{kind="certificate-rejected"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.member }} has rejected its certificate files, and would fail after a restart.'
+      # The metric is also 1 while a restore runs. Raise `for` if yours take longer.
+      - alert: PaxoskvRestoreUnfinished
+        expr: max by (job, cluster) (paxoskv_restore_unfinished) == 1
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A restore has been unfinished for 30 minutes, so keys are missing.'
+      # Leaves out the kinds that have a rule of their own above.
+      - alert: PaxoskvCriticalFinding
+        expr: >
+          group by (job, cluster, kind, member) (paxoskv_finding{
+            severity="critical", kind!~"no-quorum|disk-full|disk-hangs|time-unknown|certificate-expired|restore-unfinished"
+          })
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Critical finding {{ $labels.kind }}{{ with $labels.member }} on node {{ . }}{{ end }}. Run `paxoskv health` for the remedy.'

@@ -1,4 +1,5 @@
 # For `promtool test rules`. An alert about one node must fire for instance a and not for instance b.
+# test_alerts.py runs this, and also checks which alerts fire together for a whole cluster.
 rule_files: [../../deploy/prometheus/alerts.yml]
 tests:
   - interval: 1m
@@ -76,7 +77,7 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: {job: paxoskv, instance: a, severity: warning}
-            exp_annotations: {summary: 'a has less than 10% free disk space.'}
+            exp_annotations: {summary: 'a has less than 10% and less than 20 GiB of its disk free.'}
   - interval: 1m
     input_series:
       - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="a",le="0.25"}', values: '0+1x40'}
@@ -154,3 +155,121 @@ tests:
         exp_alerts:
           - exp_labels: {job: paxoskv, instance: a, severity: warning}
             exp_annotations: {summary: 'a has seen more than four Raft elections in 15 minutes.'}
+  # Targets that vanish.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="other",instance="a"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvAllTargetsMissing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, severity: critical}
+            exp_annotations: {summary: 'Service discovery finds no node, so the other alerts cannot fire.'}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv",cluster="x",instance="a"}', values: '1+0x9 stale'}
+      - {series: 'up{job="paxoskv",cluster="y",instance="b"}', values: '1+0x49 stale'}
+      - {series: 'up{job="paxoskv",instance="unlabelled"}', values: '1 stale'}
+    alert_rule_test:
+      - alertname: PaxoskvAllTargetsMissing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, cluster: x, severity: critical}
+            exp_annotations: {summary: 'Service discovery finds no node, so the other alerts cannot fire.'}
+      - alertname: PaxoskvAllTargetsMissing
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, severity: critical}
+            exp_annotations: {summary: 'Service discovery finds no node, so the other alerts cannot fire.'}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv",cluster="x",instance="a"}', values: '1+0x40'}
+      - {series: 'paxoskv_members{job="paxoskv",cluster="x",instance="a"}', values: '3+0x40'}
+      - {series: 'up{job="paxoskv",cluster="y",instance="b"}', values: '1+0x40'}
+      - {series: 'paxoskv_members{job="paxoskv",cluster="y",instance="b"}', values: '2+0x40'}
+      - {series: 'up{job="paxoskv",cluster="y",instance="c"}', values: '1+0x40'}
+      - {series: 'paxoskv_members{job="paxoskv",cluster="y",instance="c"}', values: '2+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvTargetsMissing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, cluster: x, severity: warning}
+            exp_annotations: {summary: 'Service discovery lacks 2 of the members.'}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv",cluster="x",instance="a"}', values: '0+0x40'}
+      - {series: 'up{job="paxoskv",cluster="y",instance="b"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvClusterDown
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, cluster: x, severity: critical}
+            exp_annotations: {summary: 'No node can be scraped.'}
+  # Certificates. Time starts at 0. Instance b renews its certificate, and c cannot be scraped once its own has expired.
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv",instance="a"}', values: '866400+0x40'}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv",instance="b"}', values: '866400+0x30 31536000+0x9'}
+    alert_rule_test:
+      - alertname: PaxoskvCertificateExpiring
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'The certificate of a or its CA expires in 10d 0h 0m 0s.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv",instance="a"}', values: '1200+0x40'}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv",instance="b"}', values: '1200+0x30 31536000+0x9'}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv",instance="c"}', values: '1200+0x19 stale'}
+      - {series: 'up{job="paxoskv",instance="c"}', values: '1+0x19 0+0x20'}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv",instance="removed"}', values: '1200+0x19 stale'}
+    alert_rule_test:
+      - alertname: PaxoskvCertificateExpired
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: critical}
+            exp_annotations: {summary: 'The certificate of a or its CA has expired, so new connections fail.'}
+          - exp_labels: {job: paxoskv, instance: c, severity: critical}
+            exp_annotations: {summary: 'The certificate of c or its CA has expired, so new connections fail.'}
+      - alertname: PaxoskvCertificateExpiring
+        eval_time: 40m
+        exp_alerts: []
+  # Both instances report each of these faults, which must give one alert.
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="certificate-rejected",severity="warning",member="2"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="certificate-rejected",severity="warning",member="2"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="certificate-rejected",severity="warning",member="1"}', values: '_x38 1 1 1'}
+    alert_rule_test:
+      - alertname: PaxoskvCertificateRejected
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, member: "2", severity: warning}
+            exp_annotations: {summary: 'Node 2 has rejected its certificate files, and would fail after a restart.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_restore_unfinished{job="paxoskv",instance="a"}', values: '1+0x40'}
+      - {series: 'paxoskv_restore_unfinished{job="paxoskv",instance="b"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvRestoreUnfinished
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: PaxoskvRestoreUnfinished
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, severity: critical}
+            exp_annotations: {summary: 'A restore has been unfinished for 30 minutes, so keys are missing.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="no-leader",severity="critical"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="no-leader",severity="critical"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="node-refused",severity="critical",member="3"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="node-refused",severity="critical",member="3"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvCriticalFinding
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, kind: no-leader, severity: critical}
+            exp_annotations: {summary: 'Critical finding no-leader. Run `paxoskv health` for the remedy.'}
+          - exp_labels: {job: paxoskv, kind: node-refused, member: "3", severity: critical}
+            exp_annotations: {summary: 'Critical finding node-refused on node 3. Run `paxoskv health` for the remedy.'}
