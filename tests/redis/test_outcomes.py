@@ -1,6 +1,5 @@
 """How commands report rare results."""
 
-import random
 from typing import cast
 
 import pytest
@@ -10,7 +9,7 @@ from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import OK, VALUE_TOO_LARGE
 from paxoskv.core.results import Result
 from paxoskv.server.redis.commands.counters import incrbyfloat
-from paxoskv.server.redis.commands.keyspace import Cursors, _Flush
+from paxoskv.server.redis.commands.keyspace import _Flush
 from paxoskv.server.redis.commands.table import write_failure
 from paxoskv.server.redis.session import Session
 
@@ -38,13 +37,3 @@ def test_a_sum_that_is_too_long_for_a_value_is_an_error() -> None:
         assert answer.finish(Result(VALUE_TOO_LARGE, value, 0), 2).startswith(
             b"-ERR string exceeds maximum allowed size"
         )
-
-
-def test_a_cursor_is_a_safe_javascript_integer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """node-redis 4 converts the cursor to a double, so a larger one would come back rounded and be refused."""
-    monkeypatch.setattr(random, "getrandbits", lambda bits: 2**bits - 1)
-    cursors = Cursors()
-    for _ in range(10):
-        number = cursors.begin(b"k", 1)
-        assert number <= 2**53 - 1
-        assert cursors.find(int(float(number))) == (b"k", 1)

@@ -119,3 +119,10 @@ def test_scripts_that_wait_for_one_key_keep_their_own_rights(address, root):
     with ThreadPoolExecutor(6) as pool:
         assert list(pool.map(increment, ["root", "reader", "default"] * 2)) == [0, 20, 20] * 2
     assert root.get("k") == b"47"
+
+
+def test_another_users_cursor_shows_only_readable_keys(address, root):
+    root.mset({"a1": 1, "a2": 1, "z": 1})
+    cursor, _ = root.scan(0, count=1)
+    with redis.Redis(*address, username="reader", password="pw") as reader:
+        assert reader.scan(cursor, count=10) == (0, [b"k"])

@@ -10,5 +10,5 @@ A command passes through these modules:
     atomic       executes scripts and transactions as a read and a conditional write
     replies      results to bytes
 
-`session` holds the per-connection settings that commands can read and change.
+`session` holds the per-connection settings that commands can read and change. `cursors` holds the positions of scans.
 """

@@ -9,6 +9,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.server.auth.session import Session
+from paxoskv.server.redis.cursors import Cursors
 from paxoskv.wire.net.output_backlog import OutputBacklog
 from paxoskv.wire.net.partial_requests import PartialRequests
 
@@ -45,6 +46,10 @@ class Host(Protocol):
     @property
     def partial_requests(self) -> PartialRequests:
         """Memory accounting for partially received requests."""
+
+    @property
+    def cursors(self) -> Cursors:
+        """The SCAN cursors, which the node shares with its peers."""
 
     @property
     def cluster_map(self) -> ClusterMap:

@@ -35,6 +35,7 @@ from paxoskv.server.redis.commands.table import (
     failure,
 )
 from paxoskv.server.redis.commands.transactions import NOT_QUEUED, abort, enqueue
+from paxoskv.server.redis.cursors import CursorLookup
 from paxoskv.server.redis.host import TIME_POLL_S
 from paxoskv.server.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
 from paxoskv.server.redis.parser import DISCARDED
@@ -361,6 +362,8 @@ class Pipeline:
             operation.reply = (self._driver, (call, index))
             if isinstance(operation, ScanOperation):
                 self._ready_scans.append(operation)
+            elif isinstance(operation, CursorLookup):
+                self._host.cursors.look_up(operation)
             else:
                 self._order.ready.append(operation)
         step.operations = []  # Breaks a reference cycle.

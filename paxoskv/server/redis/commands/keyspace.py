@@ -2,9 +2,9 @@
 
 import random
 import re
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from paxoskv.core.operations import DELETE, OK
 from paxoskv.core.results import Result
@@ -27,37 +27,12 @@ from paxoskv.server.redis.commands.table import (
     integer,
     write_failure,
 )
+from paxoskv.server.redis.cursors import CursorLookup, Cursors, Position
 from paxoskv.server.redis.session import Session
 
-_CURSORS_MAX: Final = 10_000
 _PAGES_MAX: Final = 64
 _CURSOR: Final = re.compile(rb"(?:([+-]?)0*([0-9]{1,20}))?")
 _CURSOR_MAX: Final = 2**64 - 1
-
-
-class Cursors:
-    """Maps SCAN cursors to resume positions. A cursor has 64 bits, too few to hold a key."""
-
-    def __init__(self) -> None:
-        self._scans: OrderedDict[int, tuple[bytes, int]] = OrderedDict()
-        # A random start makes it unlikely that a cursor from another node or process is accepted. Cursors stay below
-        # 2^53, so JavaScript clients represent them exactly.
-        self._next = random.getrandbits(52)
-
-    def begin(self, key: bytes, count: int) -> int:
-        """Return a new cursor for a start key and page size, evicting the oldest cursor if the table is full."""
-        self._next += 1
-        self._scans[self._next] = key, count
-        if len(self._scans) > _CURSORS_MAX:
-            self._scans.popitem(last=False)
-        return self._next
-
-    def find(self, number: int) -> tuple[bytes, int] | None:
-        """Return a cursor's start key and page size, or None if it is unknown or was evicted."""
-        return self._scans.get(number)
-
-
-_CURSORS: Final = Cursors()
 
 
 def _every_page(start: bytes, end: bytes | None, take: "PageConsumer") -> Plan:
@@ -198,20 +173,27 @@ def scan(session: Session, arguments: Arguments) -> bytes | Plan:
             if count < 1:
                 raise CommandError(SYNTAX_ERROR)
     start, end = prefix_of(pattern)
-    if number:
-        known = _CURSORS.find(number)
-        if known is None:
-            raise CommandError("ERR invalid cursor: it has expired or belongs to another node; scan again from 0")
-        start = max(start, known[0])
-        count = max(count, known[1])
-    matches = matcher(pattern, session.host.key_bytes_max)
-    return _Scan(end, count, matches if wanted == b"string" else None).page(start, min(count, PAGE_KEYS_MAX))
+    cursors, matches = session.host.cursors, matcher(pattern, session.host.key_bytes_max)
+
+    def resume(position: Position) -> Plan:
+        size = max(count, position[1])
+        call = _Scan(cursors, end, size, matches if wanted == b"string" else None)
+        return call.page(max(start, position[0]), min(size, PAGE_KEYS_MAX))
+
+    known = cursors.find(number) if number else (start, count)
+    if known is not None:
+        return resume(known)
+    lookup = CursorLookup(number)
+    return Plan([lookup], lambda results, _: failure(results[0]) or resume(cast(Position, lookup.position)))
 
 
 class _Scan:
     """One SCAN call: examines `count` keys and returns those that match. If `matches` is None, none do."""
 
-    def __init__(self, end: bytes | None, count: int, matches: Callable[[bytes], object] | None) -> None:
+    def __init__(
+        self, cursors: Cursors, end: bytes | None, count: int, matches: Callable[[bytes], object] | None
+    ) -> None:
+        self._cursors = cursors
         self._end = end
         self._count = self._left = count
         self._matches = matches
@@ -237,7 +219,7 @@ class _Scan:
             self._pages_left -= 1
             return self.page(following, next_limit(limit, len(keys), left))
         # A page costs a quorum round trip whatever its size, and COUNT is advisory, so the size doubles on each call.
-        cursor = _CURSORS.begin(following, min(2 * self._count, PAGE_KEYS_MAX)) if following is not None else 0
+        cursor = 0 if following is None else self._cursors.issue((following, min(2 * self._count, PAGE_KEYS_MAX)))
         return replies.array([replies.bulk(b"%d" % cursor), replies.bulks(self._shown)])
 
 
