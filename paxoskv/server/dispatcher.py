@@ -20,13 +20,13 @@ from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.clients.calls import Access, Call, Caller, CallTable
 from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of
-from paxoskv.server.clients.reservations import Reservations
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.future_target import FutureTarget
 from paxoskv.server.lifecycle.resources import clients_max
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.requests import RequestStats
+from paxoskv.server.peers.peers import Peers
 from paxoskv.wire import client as wire
 from paxoskv.wire.lock_queue import LOCK_QUEUES
 from paxoskv.wire.net.partial_requests import PartialRequests
@@ -64,15 +64,14 @@ class Admin(Protocol):
 class Dispatcher:
     """The node as client connections see it. Implements `server.redis.host.Host`."""
 
-    def __init__(
-        self, context: NodeContext, driver: Driver, cluster: ClusterState, reservations: Reservations, admin: Admin
-    ) -> None:
+    def __init__(self, context: NodeContext, driver: Driver, cluster: ClusterState, peers: Peers, admin: Admin) -> None:
         self.id = context.id
         self.admin = admin
         self.key_bytes_max = context.config.limits.key_bytes_max
         self.value_bytes_max = context.config.limits.value_bytes_max
         self.clients_max = clients_max()
         self.backlogs = driver.backlogs
+        self.cursors = peers.cursor_exchange.cursors
         self.access = AccessControl()
         self.authenticator = Authenticator(self.access)
         self.policy = RequestPolicy(context, driver, cluster, self.access)
@@ -81,7 +80,7 @@ class Dispatcher:
         self._context = context
         self._driver = driver
         self._cluster = cluster
-        self._reservations = reservations
+        self._reservations = peers.reservations
         self._futures = FutureTarget()
         self._scans: dict[Operation, ScanFilter] = {}
         self._blind_retries: set[Operation] = set()

@@ -67,7 +67,7 @@ class Node:
         self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
         self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
-        self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers.reservations, self)
+        self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers, self)
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
         self.watches = Watches(context, self.driver, self.dispatcher)

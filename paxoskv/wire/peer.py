@@ -2,7 +2,7 @@
 
 A connection carries messages in one direction. The dialing node sends ``[PEER_HELLO, newest_version, oldest_version,
 *PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``. Every later frame is a `Frame`, a
-`Heartbeat` or a message of `lock_queue`. Versions before 10 had no negotiation and are refused.
+`Heartbeat` or a message of `lock_queue` or `scan_cursor`. Versions before 10 had no negotiation and are refused.
 """
 
 from collections.abc import Callable
@@ -19,6 +19,7 @@ from paxoskv.wire import framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.lock_queue import Ask, Place
+from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 from paxoskv.wire.vitals import Vitals
 
 MessageT = TypeVar("MessageT")
@@ -31,7 +32,7 @@ PEER_HELLO: Final = 16
 FRAME: Final = 17
 HEARTBEAT: Final = 18
 PROBE: Final = 19
-# 20 and 21 are in `lock_queue`.
+# 20 and 21 are in `lock_queue`, 22 and 23 in `scan_cursor`.
 GOODBYE: Final = 5
 
 _HEADER_BYTES: Final = 128
@@ -154,7 +155,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     clock: ClockReport | None = None
 
 
-Body = Frame | Heartbeat | Ask | Place
+Body = Frame | Heartbeat | Ask | Place | CursorQuery | CursorPosition
 _DECODER: Final[msgspec.msgpack.Decoder[Body]] = msgspec.msgpack.Decoder(Body)
 
 

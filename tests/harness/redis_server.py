@@ -12,11 +12,23 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.redis.connection import RedisConnection
+from paxoskv.server.redis.cursors import Cursors
 from paxoskv.server.redis.session import Sessions
 from paxoskv.wire.net.output_backlog import OutputBacklog
 from paxoskv.wire.net.partial_requests import PartialRequests
 
 Judge = Callable[[Operation], Result | None]
+
+
+class NoPeers:
+    def is_member(self, node):
+        return False
+
+    def announce(self, cursor, position):
+        pass
+
+    def query(self, cursor):
+        return []
 
 
 class Host:
@@ -34,6 +46,7 @@ class Host:
         self.partial_requests = PartialRequests(lambda reason: None)
         self.open_session = AccessControl().open_session
         self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
+        self.cursors = Cursors(self.id, 1, 0, NoPeers())
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
         self.submitted = 0

@@ -4,6 +4,7 @@ from typing import Any, Protocol
 
 from paxoskv.wire import peer
 from paxoskv.wire.lock_queue import Ask, Place
+from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 
 
 class PeerHost(Protocol):
@@ -47,6 +48,9 @@ class PeerHost(Protocol):
 
     def on_queue_message(self, node: int, message: Ask | Place) -> None:
         """A message about a lock's queue arrived."""
+
+    def on_cursor_message(self, node: int, message: CursorQuery | CursorPosition) -> None:
+        """A message about a Redis SCAN cursor arrived."""
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Engine messages arrived."""

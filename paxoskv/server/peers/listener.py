@@ -8,6 +8,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.wire import framing, peer
 from paxoskv.wire.net.sockets import keep_alive
+from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 
 _HANDSHAKE_S_MAX: Final = 5.0
 _NO_HANDSHAKE: Final = f"no handshake arrived within {_HANDSHAKE_S_MAX:g} s"
@@ -154,6 +155,8 @@ class PeerConnection(asyncio.Protocol):
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
                 self._host.on_heartbeat(hello, frame)
+            elif isinstance(frame, CursorQuery | CursorPosition):
+                self._host.on_cursor_message(hello.node, frame)
             else:
                 self._host.on_queue_message(hello.node, frame)
             return

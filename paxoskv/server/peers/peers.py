@@ -19,6 +19,7 @@ from paxoskv.server.lifecycle.exits import Superseded
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.first_map import layout_digest
 from paxoskv.server.membership.map_exchange import MapExchange
+from paxoskv.server.peers.cursor_exchange import CursorExchange
 from paxoskv.server.peers.link import PeerLink
 from paxoskv.server.peers.links import PeerLinks
 from paxoskv.server.peers.listener import PeerListener
@@ -26,6 +27,7 @@ from paxoskv.server.peers.registry import PeerRegistry
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 from paxoskv.wire.lock_queue import LOCK_QUEUES, Ask, Place
+from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery
 
 _COMMITS: Final = "peer_commits"
 _STORE_COMMITS_S: Final = 10.0
@@ -71,7 +73,7 @@ class Peers:
             nodes=storage.membership.nodes,
             key_bytes_max=config.limits.key_bytes_max,
             value_bytes_max=config.limits.value_bytes_max,
-            capabilities=(*cluster.capabilities, LOCK_QUEUES),
+            capabilities=(*cluster.capabilities, LOCK_QUEUES, SCAN_CURSORS),
             address=str(config.node(context.id).peer),
             layout=layout_digest(context.cluster_map),
         )
@@ -79,6 +81,7 @@ class Peers:
         self.registry.restore_commits(storage.metadata.get(_COMMITS, "[]"))
         self.listener = PeerListener(context, self)
         self._links = PeerLinks(context, self)
+        self.cursor_exchange = CursorExchange(context, self._links, self._hello)
         self._apply_map()
 
     @property
@@ -340,6 +343,10 @@ class Peers:
     def on_queue_message(self, node: int, message: Ask | Place) -> None:
         """Pass on a message about a lock's queue."""
         self.queue_listener(node, message)
+
+    def on_cursor_message(self, node: int, message: CursorQuery | CursorPosition) -> None:
+        """Pass on a message about a Redis SCAN cursor."""
+        self.cursor_exchange.receive(node, message)
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Queue a peer's messages for the engine."""
