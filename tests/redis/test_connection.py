@@ -483,6 +483,7 @@ async def test_client_list_does_not_show_a_queued_command(server: Server) -> Non
     await sync_with_server(server)
     session = server.connections[0]._session
     assert " cmd=get " in session.describe()
+    assert " oll=1 " in session.describe()
     host.release()
     await reader.readexactly(14)
     assert " cmd=mget " in session.describe()

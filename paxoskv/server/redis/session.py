@@ -17,7 +17,7 @@ ON: Final = "on"
 OFF: Final = "off"
 SKIP_NEXT: Final = "skip next"
 SKIP: Final = "skip"
-# Buffer statistics in CLIENT LIST. They are always 0, but client libraries expect the fields.
+# Buffer statistics in CLIENT LIST. Client libraries expect the fields, but only `oll` is measured.
 _MEMORY: Final = ("qbuf", "qbuf-free", "argv-mem", "multi-mem", "rbs", "rbp", "obl", "oll", "omem", "tot-mem")
 
 
@@ -72,7 +72,7 @@ class Session:
         self.in_transaction = False
 
     def describe(self) -> str:
-        """One line of CLIENT LIST."""
+        """One line of CLIENT LIST. It has only Redis' fields, because go-redis rejects any other."""
         now = self.host.now()
         parts = {
             "id": self.id,
@@ -89,12 +89,12 @@ class Session:
             "ssub": 0,
             "multi": len(self.transaction.commands) if self.in_transaction else -1,
             **dict.fromkeys(_MEMORY, 0),
+            "oll": self.pending(),
             "events": "r",
             "cmd": self.last_command,
             "user": self.access.user or "default",
             "redir": -1,
             "resp": self.protocol,
-            "pending": self.pending(),
             "lib-name": self.library["lib-name"].decode(),
             "lib-ver": self.library["lib-ver"].decode(),
         }
