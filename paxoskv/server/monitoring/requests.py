@@ -40,6 +40,12 @@ class RequestStats:
                 self.counts[name, status] += count
                 self.latency[name].observe(now - started_at, count)
 
+    def record(self, name: str, status: int, seconds: float | None = None) -> None:
+        """Count a request that is not one operation. A refusal has no duration, which would flatter the latency."""
+        self.counts[name, status] += 1
+        if seconds is not None:
+            self.latency[name].observe(seconds)
+
     def bucket_totals(self) -> list[int]:
         """Return the latency buckets, summed over all operations."""
         return [sum(column) for column in zip(*[each.counts for each in self.latency.values()], strict=True)]

@@ -59,6 +59,10 @@ class Host(Protocol):
     def requires_login(self) -> bool:
         """Whether the cluster has users."""
 
+    @property
+    def knows_users(self) -> bool:
+        """Whether the node has read the cluster's users, or knows that there are none."""
+
     def reachable_nodes(self) -> set[int]:
         """Return this node and the peers to which it has a live link."""
 
@@ -93,8 +97,11 @@ class Host(Protocol):
     def reserve(self, key: bytes) -> AbstractContextManager[None]:
         """Make `submit` delay a key's operations briefly, on all nodes."""
 
-    def submit_now(self, operations: Sequence[Operation], session: Session) -> None:
-        """Like `submit`, but ignore reservations."""
+    def submit_now(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
+        """Like `submit`, but ignore reservations. The steps of a larger request are not counted."""
+
+    def count_request(self, name: str, status: int, seconds: float | None = None) -> None:
+        """Count a request that `submit` and `scan` do not see. A refusal has no duration."""
 
     def scan(self, operation: ScanOperation, session: Session) -> None:
         """Queue a scan. Its result is delivered as for `submit`."""

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from paxoskv.core import errors
 from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -33,6 +34,7 @@ from paxoskv.server.redis.commands.table import (
     SingleCall,
     arity_error,
     failure,
+    status_of,
 )
 from paxoskv.server.redis.commands.transactions import NOT_QUEUED, abort, enqueue
 from paxoskv.server.redis.cursors import CursorLookup
@@ -235,6 +237,11 @@ class Pipeline:
 
     def _refuse(self, command: list[bytes], reason: str) -> None:
         """Reply with an error. Some commands change the session when they fail, even before their handler runs."""
+        status = status_of(reason)
+        if status == errors.Overloaded.status and self._host.stopping:  # Both are TRYAGAIN.
+            status = errors.ShuttingDown.status
+        if status != errors.BadRequest.status:  # Clients probe for unknown commands as a matter of course.
+            self._host.count_request("command", status)
         name = command[0].lower() if command else b""
         if self._session.in_transaction:
             self._session.transaction.failed = True

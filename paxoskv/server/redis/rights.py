@@ -19,6 +19,8 @@ def check_command(session: Session, spec: Command) -> None:
     """Raise CommandError if the command needs a login or the admin right that the session lacks."""
     access = session.access
     if not access.is_authenticated and "no_auth" not in spec.flags:
+        if not session.host.knows_users:
+            raise CommandError("CLUSTERDOWN the node has not read the cluster's users yet; use another one")
         raise CommandError("NOAUTH Authentication required.")
     if not access.is_admin and ("admin" in spec.flags or spec.name in _ADMIN_ONLY):
         raise CommandError(f"NOPERM the '{spec.name}' command needs the admin right")

@@ -18,8 +18,7 @@ from paxoskv.core import errors
 from paxoskv.core.operations import CAS, CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.server.auth.session import Session as Access
-from paxoskv.server.redis import replies
-from paxoskv.server.redis.atomic.messages import KeyState, Program, Request, Response
+from paxoskv.server.redis.atomic.messages import KeyState, Program, Refusal, Request, Response
 from paxoskv.server.redis.atomic.process import WorkerFailed
 from paxoskv.server.redis.host import TIME_POLL_S, Host
 
@@ -42,7 +41,7 @@ _STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; us
 class Job(Operation):
     """A program, which a pipeline orders like a conditional write. Its result's value is the encoded reply."""
 
-    __slots__ = ("access", "program", "size")
+    __slots__ = ("access", "program", "size", "submitted_at")
 
     def __init__(self, key: bytes, program: Program, size: int, access: Access) -> None:
         super().__init__(CAS, key, condition=b"")
@@ -50,6 +49,7 @@ class Job(Operation):
         self.program = program
         self.size = size
         """Approximate bytes of the program."""
+        self.submitted_at = 0.0
 
     def rights(self) -> tuple[bool, bool]:
         """Return whether the client may read and write the key now."""
@@ -77,9 +77,10 @@ class Executor:
 
     def submit(self, host: Host, job: Job) -> None:
         """Queue a job. Its result is delivered as for `Host.submit`."""
+        job.submitted_at = job.submitted_at or host.now()
         self._queued_bytes += job.size
         if self._queued_bytes > _QUEUED_BYTES_MAX:
-            asyncio.get_running_loop().call_soon(self._finish, job, _FULL)
+            asyncio.get_running_loop().call_soon(self._finish, host, job, _FULL)
         elif job.key in self._queues:
             self._queues[job.key].append(job)
         else:
@@ -95,7 +96,10 @@ class Executor:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._worker.close()
 
-    def _finish(self, job: Job, result: Result) -> None:
+    def _finish(self, host: Host, job: Job, result: Result) -> None:
+        if result is not DEFERRED:
+            name = "transaction" if job.program.is_transaction else "script"
+            host.count_request(name, result.status, host.now() - job.submitted_at)
         self._queued_bytes -= job.size
         connection, waiter = cast("tuple[Any, object]", job.reply)
         job.reply = None
@@ -111,7 +115,7 @@ class Executor:
                 batch = _Batch(host, self._worker, _next_batch(queue))
                 results = await batch.commit()
                 for result in results:
-                    self._finish(queue.popleft(), result)
+                    self._finish(host, queue.popleft(), result)
                 pause_s = batch.yield_s
                 if key and started_at - busy_since > _YIELD_INTERVAL_S:
                     pause_s = 2 * (host.now() - started_at)
@@ -136,6 +140,12 @@ def _next_batch(queue: deque[Job]) -> list[Job]:
         if len(jobs) == _BATCH_MAX or size > _BATCH_BYTES:
             break
     return jobs
+
+
+def _result_of(reply: bytes | Refusal | None) -> Result:
+    if isinstance(reply, Refusal):
+        return Result(reply.status, f"{reply.reason}; nothing was changed".encode(), 0)
+    return DEFERRED if reply is None else Result(OK, reply, 0)
 
 
 class _Batch:
@@ -172,10 +182,10 @@ class _Batch:
                 break
             except WorkerFailed as error:
                 if len(self._jobs) == 1:
-                    return [Result(OK, replies.error(f"{error}; nothing was changed"), 0)]
+                    return [_result_of(error.refusal)]
                 del self._jobs[1:]  # Any of them may be the cause.
                 continue
-            results = [DEFERRED if reply is None else Result(OK, reply, 0) for reply in response.replies]
+            results = [_result_of(reply) for reply in response.replies]
             if response.written is None:
                 return results
             current = await self._execute(self._write(response.written, current), self._deadline + _GRACE_S)
@@ -209,7 +219,7 @@ class _Batch:
         operation.deadline = deadline
         result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         operation.reply = (self, result)
-        self._host.submit_now([operation], self._jobs[0].access)
+        self._host.submit_now([operation], self._jobs[0].access, is_counted=False)
         return await result
 
     def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:

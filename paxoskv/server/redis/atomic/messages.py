@@ -12,6 +12,7 @@ ONE_KEY_ONLY: Final = (
     "ERR a transaction or script over several keys is not supported: use one for each key, "
     "or send the commands without MULTI (in redis-py, pipeline(transaction=False))"
 )
+_ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class Script(Struct, frozen=True):
@@ -60,15 +61,24 @@ class Request(Struct, frozen=True):
     knows_time: bool = True
 
 
+class Refusal(Struct, frozen=True):
+    """A program that was stopped without effect."""
+
+    status: int
+    reason: str
+
+
 class Response(Struct, frozen=True):
     """The outcome of the first programs of a request, at least one."""
 
-    replies: list[bytes | None]
+    replies: list[bytes | Refusal | None]
     """None for a program that had no effect because it may not delete the key yet."""
     written: KeyState | None
 
 
-def frame(message: Request | Response) -> bytes:
+def frame(message: Request | Response) -> bytearray:
     """Encode a message with its length."""
-    body = msgspec.msgpack.encode(message)
-    return len(body).to_bytes(HEADER_BYTES, "big") + body
+    data = bytearray(HEADER_BYTES)
+    _ENCODER.encode_into(message, data, HEADER_BYTES)
+    data[:HEADER_BYTES] = (len(data) - HEADER_BYTES).to_bytes(HEADER_BYTES, "big")
+    return data

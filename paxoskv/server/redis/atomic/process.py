@@ -12,14 +12,19 @@ from typing import Final
 
 import msgspec
 
-from paxoskv.server.redis.atomic.messages import CPU_S_MAX, HEADER_BYTES, Request, Response, frame
+from paxoskv.core.errors import BadRequest, Overloaded
+from paxoskv.server.redis.atomic.messages import CPU_S_MAX, HEADER_BYTES, Refusal, Request, Response, frame
 
 _MAIN: Final = "import sys; sys.path[:] = sys.argv[1:]; from paxoskv.server.redis.atomic.worker import main; main()"
 _IN_FLIGHT_MAX: Final = 32
 
 
 class WorkerFailed(Exception):
-    """The worker did not finish a request. The message is an error reply."""
+    """The worker did not finish a request."""
+
+    def __init__(self, refusal: Refusal) -> None:
+        super().__init__(refusal.reason)
+        self.refusal = refusal
 
 
 class WorkerProcess:
@@ -57,14 +62,14 @@ class WorkerProcess:
     async def _supervise(self) -> None:
         while self._unsent:
             try:
-                reason = _explain_exit(await self._run_worker())
+                refusal = _explain_exit(await self._run_worker())
             except OSError as error:
-                reason = f"TRYAGAIN cannot start the script worker: {error}"
+                refusal = Refusal(Overloaded.status, f"cannot start the script worker: {error}")
                 self._sent, self._unsent = self._sent + self._unsent, deque()
             if self._sent:
                 future = self._sent.popleft()[1]
                 if not future.done():
-                    future.set_exception(WorkerFailed(reason))
+                    future.set_exception(WorkerFailed(refusal))
             self._sent, self._unsent = deque(), self._sent + self._unsent
 
     async def _run_worker(self) -> int:
@@ -101,7 +106,7 @@ def _spawn(channel: socket.socket) -> "subprocess.Popen[bytes]":
     )
 
 
-def _explain_exit(status: int) -> str:
+def _explain_exit(status: int) -> Refusal:
     if status == -signal.SIGPROF:
-        return f"ERR the script or transaction exceeded its CPU time limit of {CPU_S_MAX:g} s"
-    return f"ERR the script worker exited with status {status}, possibly at its memory limit"
+        return Refusal(BadRequest.status, f"the script or transaction exceeded its CPU time limit of {CPU_S_MAX:g} s")
+    return Refusal(Overloaded.status, f"the script worker exited with status {status}, possibly for lack of memory")

@@ -20,6 +20,7 @@ from paxoskv.server.redis.atomic.messages import (
     ONE_KEY_ONLY,
     KeyState,
     Program,
+    Refusal,
     Request,
     Response,
     Script,
@@ -36,6 +37,7 @@ from paxoskv.server.redis.commands.table import (
     find,
     look_up,
     printable,
+    status_of,
 )
 from paxoskv.server.redis.commands.transactions import VERSIONED
 from paxoskv.server.redis.host import Host
@@ -79,7 +81,7 @@ class Draft:
         self._session = Session(self._host, Sessions(), address="", local_address="")
         self._validator = Validator(self._host)
 
-    def run(self, program: Program) -> bytes | None:
+    def run(self, program: Program) -> bytes | Refusal | None:
         """Apply a program and return its reply, or None if it must wait before it deletes the key."""
         before = self.state
         if program.watched_version is not None and program.watched_version != before.version:
@@ -88,7 +90,7 @@ class Draft:
             reply = self._run_steps(program)
         except Aborted as error:
             self.state = before
-            return replies.error(f"{error}; nothing was changed")
+            return Refusal(status_of(str(error)), str(error).partition(" ")[2])
         if before.value is not None and self.state.value is None and not program.may_delete:
             self.state = before
             return None
@@ -173,7 +175,7 @@ class Draft:
 def respond(request: Request, cpu_time: Callable[[], float] = time.process_time) -> Response:
     """Evaluate the request's programs in order, each on the state that the previous one left."""
     draft = Draft(request)
-    finished: list[bytes | None] = []
+    finished: list[bytes | Refusal | None] = []
     stop_at = cpu_time() + _BATCH_CPU_S
     for program in request.programs:
         finished.append(draft.run(program))

@@ -184,7 +184,15 @@ def scan(session: Session, arguments: Arguments) -> bytes | Plan:
     if known is not None:
         return resume(known)
     lookup = CursorLookup(number)
-    return Plan([lookup], lambda results, _: failure(results[0]) or resume(cast(Position, lookup.position)))
+
+    def finish(results: list[Result], protocol: int) -> bytes | Plan:
+        failed = failure(results[0])
+        if failed is None:
+            return resume(cast(Position, lookup.position))
+        session.host.count_request("scan", results[0].status)
+        return failed
+
+    return Plan([lookup], finish)
 
 
 class _Scan:

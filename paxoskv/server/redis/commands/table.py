@@ -337,6 +337,12 @@ def failure(result: Result) -> bytes | None:
     return replies.error(f"{_CODES.get(result.status, 'ERR')} {_reason(result)}")
 
 
+def status_of(text: str) -> int:
+    """Return the status that corresponds to the code of an error message."""
+    code = text.partition(" ")[0]
+    return next((status for status, each in _CODES.items() if each == code), errors.BadRequest.status)
+
+
 def error_reply(error: errors.PaxosKVError) -> bytes:
     """Return the reply for an error that the host raised."""
     return replies.error(f"{_CODES.get(error.status, 'ERR')} {error}")
