@@ -154,6 +154,11 @@ class Dispatcher:
         """Whether the cluster has users."""
         return self.access.has_users
 
+    @property
+    def knows_users(self) -> bool:
+        """Whether the node has read the cluster's users, or knows that there are none."""
+        return self.access.table is not None
+
     def open_session(self, address: str) -> Session:
         """Create an anonymous session for a client at this IP address."""
         return self.access.open_session(address)
@@ -164,6 +169,9 @@ class Dispatcher:
             await self.authenticator.log_in(session, user, password)
         except errors.AuthenticationFailed:
             self.log_refusal(f"failed login from {session.address}")  # The name could be a mistyped password.
+            raise
+        except errors.Unavailable as error:
+            self.count_request("login", error.status)
             raise
 
     # Client requests.
@@ -196,9 +204,9 @@ class Dispatcher:
         """Make `submit` delay a key's operations briefly, on all nodes."""
         return self._reservations.reserve(key)
 
-    def submit_now(self, operations: Sequence[Operation], session: Session) -> None:
-        """Like `submit`, but ignore reservations."""
-        if self.stats is not None:
+    def submit_now(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
+        """Like `submit`, but ignore reservations. The steps of a larger request are not counted."""
+        if self.stats is not None and is_counted:
             self.stats.record_start(operations)
         if refused := self._refused(operations, session):
             self._context.loop.call_soon(self.deliver, refused)
@@ -227,8 +235,14 @@ class Dispatcher:
         if call is None:
             raise errors.BadRequest(f"unknown call {name!r}; the node may run an older release")
         if (error := self.policy.check_session(session, call.access_for(payload))) is not None:
+            self.count_request("call", error.status)
             raise error_of(error)
         return call
+
+    def count_request(self, name: str, status: int, seconds: float | None = None) -> None:
+        """Count a request that `submit`, `refuse` and `scan` do not see. A refusal has no duration."""
+        if self.stats is not None:
+            self.stats.record(name, status, seconds)
 
     # The node's own requests.
 

@@ -40,6 +40,7 @@ class Host:
     clients_max = 1000
     stopping = False
     is_time_known = True
+    knows_users = True
 
     def __init__(self) -> None:
         self.backlogs: set[OutputBacklog] = set()
@@ -74,7 +75,12 @@ class Host:
         self.held += held
         self.answer([operation for operation in operations if operation.key not in self.held_keys])
 
-    submit_now = submit
+    def submit_now(self, operations, session, is_counted):
+        self.submit(operations, session)
+
+    def count_request(self, name, status, seconds=None):
+        pass
+
     reserve = contextlib.nullcontext
 
     def answer(self, operations: Sequence[Operation]) -> None:

@@ -41,6 +41,7 @@ class CallRunner:
         if request.id in self._tasks:
             raise errors.ProtocolError(f"call id {request.id} is already in use")
         if len(self._tasks) >= CALLS_MAX or self._request_bytes > _REQUEST_BYTES_MAX:
+            self._dispatcher.count_request("call", errors.Overloaded.status)
             self._fail(request.id, errors.Overloaded("this connection has too many calls in flight; try again"))
             return
         self._request_bytes += len(request.payload)

@@ -125,6 +125,7 @@ class ClientConnection(asyncio.Protocol):
         self._is_counted = self._dispatcher.partial_requests.record(self._on_partial_frame_evicted, 0)
 
     def _on_partial_frame_evicted(self) -> None:
+        self._dispatcher.count_request("connection", errors.Overloaded.status)
         self._goodbye(self._dispatcher.partial_requests.reason)
 
     def _schedule_stall_check(self) -> None:
@@ -249,10 +250,12 @@ class ClientConnection(asyncio.Protocol):
         try:
             start = self._page_start(request)
         except ValueError as error:
+            self._dispatcher.count_request("scan", _BAD)
             self._write_page(request.id, _BAD, str(error).encode())
             return
         if self._scans >= _SCANS_MAX:
             text = f"{_SCANS_MAX} scans are in flight on this connection; try again"
+            self._dispatcher.count_request("scan", errors.Overloaded.status)
             self._write_page(request.id, errors.Overloaded.status, text.encode())
             return
         deadline = self._dispatcher.now() + request.timeout_ms / 1000

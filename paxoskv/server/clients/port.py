@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from typing import Final, cast
 
+from paxoskv.core.errors import Overloaded
 from paxoskv.server.auth.login import LOGIN_S_MAX
 from paxoskv.server.clients.connection import ClientConnection
 from paxoskv.server.context import NodeContext
@@ -160,6 +161,7 @@ class ProtocolDetector(asyncio.Protocol):
             return
         reason = f"this node accepts at most {self._dispatcher.clients_max} connections; {wire.FULL}"
         transport.write(wire.TOO_MANY if is_redis else framing.pack((wire.GOODBYE, reason)))
+        self._dispatcher.count_request("connection", Overloaded.status)
         self._dispatcher.log_refusal(reason)
         transport.close()
 
