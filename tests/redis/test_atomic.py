@@ -67,7 +67,7 @@ async def test_scripts_have_no_python_files_bytecode_or_shared_state(client):
         await client.eval(b"\x1bLuaQ\0\1\4\10\4\10\0", 0)
     types = "return {type(('').dump), type(redis.pcall), type(select(2, pcall(cjson.decode, '{')))}"
     assert await client.eval(types, 0) == [b"nil", b"function", b"string"]
-    await client.eval("string.kept = 1 rawset(_G, 'kept', 1)", 0)
+    await client.eval("getmetatable('').__index.kept = 1 select(2, pairs(_G)).kept = 1", 0)
     assert await client.eval("return string.kept or rawget(_G, 'kept')", 0) is None
     draw_then_seed = "local drawn = math.random(2^30) math.randomseed(1) return drawn"
     assert len({await client.eval(draw_then_seed, 0) for _ in range(3)}) == 3

@@ -56,7 +56,7 @@ def array(replies: Sequence[bytes]) -> bytes:
 
 def joined(count: int, parts: Sequence[bytes]) -> bytes:
     """An array of `count` replies. Each part may hold several."""
-    return b"*%d\r\n%b" % (count, b"".join(parts))
+    return b"".join([b"*%d\r\n" % count, *parts])
 
 
 def bulks(values: Iterable[bytes]) -> bytes:

@@ -17,6 +17,8 @@ from paxoskv.server.redis.atomic.messages import CPU_S_MAX, HEADER_BYTES, Refusa
 
 _MAIN: Final = "import sys; sys.path[:] = sys.argv[1:]; from paxoskv.server.redis.atomic.worker import main; main()"
 _IN_FLIGHT_MAX: Final = 32
+_ALLOCATOR: Final = {"MALLOC_MMAP_THRESHOLD_": str(512 * 1024), "MALLOC_TRIM_THRESHOLD_": str(4 * 1024 * 1024)}
+"""Makes glibc return large blocks at once. By default, a large script's memory would add to the next one's."""
 
 
 class WorkerFailed(Exception):
@@ -99,7 +101,7 @@ class WorkerProcess:
 
 def _spawn(channel: socket.socket) -> "subprocess.Popen[bytes]":
     # The node's settings may include credentials. In its own session, the worker does not get a terminal's Ctrl-C.
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOSKV_")}
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOSKV_")} | _ALLOCATOR
     command = [sys.executable, "-c", _MAIN, *sys.path]
     return subprocess.Popen(
         command, stdin=channel.fileno(), stdout=subprocess.DEVNULL, env=environment, start_new_session=True

@@ -41,7 +41,7 @@ from paxoskv.server.redis.commands.table import (
 )
 from paxoskv.server.redis.commands.transactions import VERSIONED
 from paxoskv.server.redis.host import Host
-from paxoskv.server.redis.script_cache import digest_of
+from paxoskv.server.redis.scripting.resp import ReplyBuffer, ReplyTooLarge
 from paxoskv.server.redis.scripting.sandbox import Aborted, check_syntax, run_script
 from paxoskv.server.redis.session import Session, Sessions
 from paxoskv.server.redis.validation import Validator
@@ -49,6 +49,8 @@ from paxoskv.server.redis.validation import Validator
 _ADDRESS_SPACE_BYTES: Final = 768 * 1024 * 1024
 _BATCH_CPU_S: Final = 0.02
 """After this much CPU time, a request's remaining programs are left for the next request."""
+_BATCH_REPLY_BYTES: Final = 1024 * 1024
+"""Likewise after this many bytes of replies."""
 _KEYLESS_IN_SCRIPTS: Final = frozenset(("ping", "echo", "time"))
 
 
@@ -80,6 +82,8 @@ class Draft:
         self._host = cast(Host, _FrozenHost(request))
         self._session = Session(self._host, Sessions(), address="", local_address="")
         self._validator = Validator(self._host)
+        self._room = 0
+        """How many more bytes of values the current command may return."""
 
     def run(self, program: Program) -> bytes | Refusal | None:
         """Apply a program and return its reply, or None if it must wait before it deletes the key."""
@@ -97,27 +101,28 @@ class Draft:
         return reply
 
     def _run_steps(self, program: Program) -> bytes:
-        parts: list[bytes] = []
-        size = 0
-        for step in program.steps:
-            parts.append(self._run_step(step, program))
-            size += len(parts[-1])
-            if size > REPLY_BYTES_MAX:
-                raise Aborted(f"ERR the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
-        return replies.array(parts) if program.is_transaction else parts[0]
+        out = ReplyBuffer(REPLY_BYTES_MAX)
+        try:
+            if program.is_transaction:
+                out.write(b"*%d\r\n" % len(program.steps))
+            for step in program.steps:
+                self._run_step(step, program, out)
+        except ReplyTooLarge:
+            raise Aborted(f"ERR the reply exceeds the limit of {REPLY_BYTES_MAX} bytes") from None
+        return out.data.getvalue()
 
-    def _run_step(self, step: Step, program: Program) -> bytes:
+    def _run_step(self, step: Step, program: Program, out: ReplyBuffer) -> None:
         if isinstance(step, bytes):
-            return step
-        if isinstance(step, list):
-            return self._run_command(find(step), step, program, program.protocol)
-        script: Script = step
-        if script.compile_only:
-            return check_syntax(script.source) or replies.bulk(digest_of(script.source))
-        call = partial(self._call_from_script, script, program)
-        return run_script(script.source, script.keys, script.arguments, call, program.protocol)
+            out.write(step)
+        elif isinstance(step, list):
+            out.write(self._run_command(find(step), step, program, program.protocol, out.room))
+        elif step.compile_only:
+            check_syntax(step.source, out)
+        else:
+            call = partial(self._call_from_script, step, program)
+            run_script(step.source, step.keys, step.arguments, call, program.protocol, out)
 
-    def _call_from_script(self, script: Script, program: Program, command: list[bytes]) -> bytes:
+    def _call_from_script(self, script: Script, program: Program, command: list[bytes], room: int) -> bytes:
         try:
             spec = look_up(command)
         except CommandError:
@@ -132,9 +137,10 @@ class Draft:
             return replies.error("ERR This Redis command is not allowed from script")
         if script.read_only and "write" in spec.flags:
             return replies.error("ERR Write commands are not allowed from read-only scripts.")
-        return self._run_command(spec, command, program, 2)
+        return self._run_command(spec, command, program, 2, room)
 
-    def _run_command(self, spec: Command, command: list[bytes], program: Program, protocol: int) -> bytes:
+    def _run_command(self, spec: Command, command: list[bytes], program: Program, protocol: int, room: int) -> bytes:
+        self._room = room
         arguments = command[spec.words :]
         for key in spec.keys(arguments):
             if not self._key:
@@ -166,6 +172,11 @@ class Draft:
         # Without the VERSIONED commands, a version only tells whether the key exists.
         version = 0 if state.value is None else 1
         done = evaluate(operation, state.value, version, state.expires_at, self._host.value_bytes_max)
+        if type(done.result) is bytes:
+            # MGET can name the key many times, and its reply copies the value for each.
+            self._room -= len(done.result)
+            if self._room < 0:
+                raise ReplyTooLarge
         if done.effect:
             has_expired = 0 < done.expires_at <= self._host.wall_ms()
             self.state = KeyState(None, 0, None) if has_expired else KeyState(done.value, done.expires_at, None)
@@ -177,9 +188,12 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
     draft = Draft(request)
     finished: list[bytes | Refusal | None] = []
     stop_at = cpu_time() + _BATCH_CPU_S
+    size = 0
     for program in request.programs:
-        finished.append(draft.run(program))
-        if cpu_time() > stop_at:
+        reply = draft.run(program)
+        finished.append(reply)
+        size += len(reply) if isinstance(reply, bytes) else 0
+        if cpu_time() > stop_at or size > _BATCH_REPLY_BYTES:
             break
     return Response(finished, draft.state if draft.state.version is None else None)
 
@@ -192,10 +206,13 @@ def main() -> None:
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     with contextlib.suppress(ConnectionError), socket.socket(fileno=0) as node, node.makefile("rb") as requests:
         while size := int.from_bytes(requests.read(HEADER_BYTES), "big"):
-            body = requests.read(size)
-            if len(body) < size:
-                break
+            try:
+                request = msgspec.msgpack.decode(requests.read(size), type=Request)
+            except msgspec.DecodeError:
+                break  # The node has exited in the middle of a request.
             signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
-            response = respond(msgspec.msgpack.decode(body, type=Request))
+            response = respond(request)
             signal.setitimer(signal.ITIMER_PROF, 0)
+            del request  # Either message can be 64 MiB.
             node.sendall(frame(response))
+            del response

@@ -1,52 +1,50 @@
--- Builds a script's environment and runs the script in it. The Lua state is discarded afterwards.
--- Returns a status (ok, syntax, error or abort), the result or message, and the line of an error.
-local source, keys, arguments, host, null, instructions_max = ...
+-- Builds a script's environment and runs the script in it. The Lua state is discarded afterwards. Returns one of:
+--
+--   "ok", the result, reply.lua's `unwrap`   "error", the message, its line   "syntax", the message
+--   "integer": the result is the last integer reply          "abort", the reason or nil for the memory limit
+local source, keys, arguments, host, instructions_max, bytes_max = ...
+local format, getinfo, select, type = string.format, debug.getinfo, select, type
 
-local aborted -- Why the script must stop without effect. pcall cannot catch this.
+local is_aborted, abort_reason -- The script must stop without effect. pcall cannot catch this.
 local api_line = 0 -- The last line that used `redis` or `cjson`. A tail call removes that line from the stack.
 
 local function abort(reason)
-    aborted = aborted or reason
-    error(aborted, 0)
+    if not is_aborted then is_aborted, abort_reason = true, reason end
+    error("aborted", 0)
 end
 
 local function check_limits(ok, ...)
-    if aborted or (not ok and ... == "not enough memory") then
-        abort("ERR the script exceeded its memory limit")
-    end
+    if is_aborted or (not ok and ... == "not enough memory") then abort() end
     return ok, ...
 end
 
 -- Python functions and exceptions are Python objects, so neither may reach the script.
-local function call_host(...)
-    local ok, status, result = check_limits(pcall(host, ...))
-    if not ok then
-        abort("ERR the script exceeded its memory limit")
-    elseif status == "abort" then
-        abort(result)
-    elseif status == "error" then
-        error("user_script:" .. api_line .. ": " .. result, 0)
+local function call_host(name, values)
+    local ok, succeeded = check_limits(pcall(host, name, values))
+    if not ok then abort() elseif not succeeded then abort(values[0]) end
+    return values[0]
+end
+
+-- Loading code takes most of a short script's time, so the other files are loaded on first use.
+local function load_file(name, ...)
+    return (loadstring(call_host("load", { name })) or abort())(...)
+end
+
+local null, contents_of, functions = newproxy(true), {}, nil
+
+local function pass(...)
+    return ...
+end
+
+-- Returns a stand-in for a function of library.lua. It makes no tail call, so that errors can find the caller's line.
+local function deferred(name)
+    return function(...)
+        functions = functions or load_file("library", {
+            call_host = call_host, check_limits = check_limits, load_file = load_file, bytes_max = bytes_max,
+            null = null, contents_of = contents_of, api_line = function() return api_line end,
+        })
+        return pass(functions[name](...))
     end
-    return result
-end
-
-local function host_function(name)
-    return function(...) return call_host(name, ...) end
-end
-
-local function read_only(index)
-    return setmetatable({}, {
-        __index = index,
-        __newindex = function() error("Attempt to modify a readonly table", 2) end,
-        __metatable = false,
-    })
-end
-
-local function library(members)
-    return read_only(function(_, name)
-        api_line = debug.getinfo(2, "l").currentline
-        return members[name]
-    end)
 end
 
 local function error_text(value)
@@ -54,46 +52,104 @@ local function error_text(value)
     return type(text) == "string" and text
 end
 
+-- Read-only tables. Stock Lua has none, so they are empty proxies, and the raw functions look through them.
+
+local READ_ONLY = "Attempt to modify a readonly table"
+
+local function read_only(contents, index)
+    local proxy = setmetatable({}, {
+        __index = index or contents,
+        __newindex = function() error(READ_ONLY, 2) end,
+        __metatable = false,
+    })
+    contents_of[proxy] = contents
+    return proxy
+end
+
+local function library(members)
+    return read_only(members, function(_, name)
+        api_line = getinfo(2, "l").currentline
+        return members[name]
+    end)
+end
+
+local function contents(name, ...)
+    if type((...)) ~= "table" then deferred("bad_type")(1, name, "table", ...) end
+    return contents_of[...] or ...
+end
+
+-- The redis library.
+
 local redis = {
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REDIS_VERSION = "7.0.15", REDIS_VERSION_NUM = 0x07000f,
-    pcall = host_function("call"),
-    sha1hex = host_function("sha1hex"),
-    log = function() end,
+    sha1hex = deferred("sha1hex"), log = deferred("log"),
+    status_reply = deferred("status_reply"), error_reply = deferred("error_reply"),
     replicate_commands = function() return true end,
 }
+local returns_integer_reply = false
+
+local function run_command(...)
+    local command, count = { ... }, select("#", ...)
+    if count == 0 then return { err = "ERR Please specify at least one argument for this redis lib call" } end
+    for index = 1, count do
+        local kind = type(command[index])
+        if kind == "number" then
+            command[index] = format("%.17g", command[index])
+        elseif kind ~= "string" then
+            return { err = "ERR Lua redis lib command arguments must be strings or integers" }
+        end
+    end
+    local reply = call_host("call", command)
+    if type(reply) == "number" and (reply >= 2 ^ 53 or reply <= -2 ^ 53) then
+        -- The double may be rounded. If only tail calls led here, the exact reply is the script's result.
+        local level = 3
+        while getinfo(level, "S").what == "tail" do level = level + 1 end
+        returns_integer_reply = getinfo(level, "f").func == xpcall
+    end
+    return reply
+end
+
+function redis.pcall(...)
+    return (run_command(...))
+end
 
 function redis.call(...)
-    local reply = call_host("call", ...)
+    local reply = run_command(...)
     if error_text(reply) then error(reply) end
     return reply
 end
 
-function redis.status_reply(text)
-    if type(text) ~= "string" then return { err = "ERR wrong number or type of arguments" } end
-    return { ok = text }
-end
+-- The globals.
 
-function redis.error_reply(text)
-    if type(text) ~= "string" then return { err = "ERR wrong number or type of arguments" } end
-    text = text:gsub("^-", "")
-    return { err = text:find(" ") and text or "ERR " .. text }
-end
-
-string.dump = nil
-local globals = {
-    KEYS = keys, ARGV = arguments,
-    redis = library(redis),
-    cjson = library({ encode = host_function("encode"), decode = host_function("decode"), null = null }),
-    _VERSION = _VERSION, math = math, string = string, table = table,
-    assert = assert, collectgarbage = collectgarbage, error = error, getmetatable = getmetatable, ipairs = ipairs,
-    next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
-    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+local cjson = {
+    encode = deferred("encode"), decode = deferred("decode"), null = null, _NAME = "cjson", _VERSION = "2.1.0",
 }
+getmetatable(null).__tostring = function() return "userdata: (nil)" end
+getmetatable(null).__metatable = false
+math.random, math.randomseed, string.dump = deferred("random"), deferred("randomseed"), nil
+
+local globals = {
+    KEYS = keys, ARGV = arguments, redis = library(redis), cjson = library(cjson),
+    math = read_only(math), string = read_only(string), table = read_only(table), _VERSION = _VERSION,
+    assert = assert, collectgarbage = collectgarbage, error = error, getmetatable = getmetatable, ipairs = ipairs,
+    rawequal = rawequal, select = select, setmetatable = setmetatable, tonumber = tonumber, tostring = tostring,
+    gcinfo = gcinfo, type = type, unpack = unpack,
+    next = function(...) return next(contents("next", ...), (select(2, ...))) end,
+    pairs = function(...) return next, contents("pairs", ...), nil end,
+    rawget = function(...) return rawget(contents("rawget", ...), select(2, ...)) end,
+}
+
+function globals.rawset(...)
+    if contents("rawset", ...) ~= ... then error(READ_ONLY, 0) end
+    return rawset(...)
+end
 
 local function handle(handler, ok, ...)
     if ok then return ok, ... end
-    return ok, (handler((...)))
+    local is_handled, result = check_limits(pcall(handler, (...)))
+    if not is_handled then result = "error in error handling" end
+    return false, result
 end
 
 function globals.xpcall(body, handler)
@@ -104,19 +160,20 @@ function globals.pcall(...)
     return handle(function(raised) return error_text(raised) or raised end, check_limits(pcall(...)))
 end
 
-globals._G = read_only(function(_, name)
-    return globals[name] or error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
+globals._G = read_only(globals, function(_, name)
+    if globals[name] then return globals[name] end
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end)
 
 -- The leading space keeps loadstring from accepting bytecode.
 local script, problem = loadstring(" " .. source, "@user_script")
-if not script then return "syntax", problem, 0 end
-if not keys then return "ok", nil, 0 end
+if not script then return "syntax", problem, nil end
+if not keys then return "ok", nil, nil end
 
 local error_line
 local function locate(raised)
-    for level = 2, 8 do
-        local frame = debug.getinfo(level, "Sl")
+    for level = 2, 12 do
+        local frame = getinfo(level, "Sl")
         if frame and frame.source == "@user_script" then
             error_line = frame.currentline
             break
@@ -128,5 +185,7 @@ end
 debug.sethook(function() abort("ERR the script exceeded its instruction limit") end, "", instructions_max)
 local ok, result = xpcall(setfenv(script, globals._G), locate)
 debug.sethook()
-if not pcall(check_limits, ok, result) then return "abort", aborted, 0 end
-return ok and "ok" or "error", result, error_line or api_line
+if not pcall(check_limits, ok, result) then return "abort", abort_reason, nil end
+if not ok then return "error", result, error_line or api_line end
+if returns_integer_reply then return "integer", nil, nil end
+return "ok", result, type(result) == "table" and load_file("reply", contents_of)

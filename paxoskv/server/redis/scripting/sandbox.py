@@ -13,47 +13,63 @@ from typing import Any, Final, NoReturn
 
 from lupa.lua51 import LuaError, LuaRuntime
 
-from paxoskv.server.redis.scripting import cjson, resp
+from paxoskv.server.redis.scripting import resp
 
 INSTRUCTIONS_MAX: Final = 20_000_000
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Covers the Lua state, and the arguments and reply of the command that it is calling."""
+OUT_OF_MEMORY: Final = f"ERR the script exceeded its memory limit of {MEMORY_BYTES_MAX >> 20} MiB"
+_UNLIMITED: Final = 0
 
-RunCommand = Callable[[list[bytes]], bytes]
-"""Executes a command and returns its RESP2 reply. May raise Aborted."""
+RunCommand = Callable[[list[bytes], int], bytes]
+"""Executes a command and returns its RESP2 reply. May raise Aborted, or ReplyTooLarge beyond the given size."""
 
 
 class Aborted(Exception):
     """All effects of the script must be discarded. The message is an error reply."""
 
 
-def check_syntax(source: bytes) -> bytes | None:
-    """Return an error reply if the script does not compile."""
-    status, result, _ = _new_state().execute(_prelude(), source)
-    return _syntax_error(result) if status == b"syntax" else None
+def check_syntax(source: bytes, out: resp.ReplyBuffer) -> None:
+    """Write the script's digest, or an error if it does not compile. Raises ReplyTooLarge."""
+    status, result, _ = _new_state().execute(_bytecode(b"sandbox"), source)
+    if status == b"syntax":
+        _write_syntax_error(result, out)
+    else:
+        out.write_bulk(_sha1hex(source))
 
 
-def run_script(source: bytes, keys: list[bytes], arguments: list[bytes], run: RunCommand, protocol: int) -> bytes:
-    """Return the script's encoded reply, which may be an error. Raises Aborted."""
+def run_script(
+    source: bytes, keys: list[bytes], arguments: list[bytes], run: RunCommand, protocol: int, out: resp.ReplyBuffer
+) -> None:
+    """Write the script's reply, which may be an error. Raises Aborted or ReplyTooLarge."""
     lua = _new_state()
-    # The generator belongs to the C library, so an earlier script's seed would outlive its Lua state.
-    lua.globals()[b"math"][b"randomseed"](random.getrandbits(31))
     api = _Api(lua, run)
     try:
-        status, result, line = lua.execute(
-            _prelude(), source, lua.table_from(keys), lua.table_from(arguments), api, api.null, INSTRUCTIONS_MAX
+        lua.set_max_memory(_UNLIMITED)  # See `_Api`.
+        tables = lua.table_from(keys), lua.table_from(arguments)
+        if lua.get_memory_used() > MEMORY_BYTES_MAX - len(source):
+            raise Aborted(OUT_OF_MEMORY)
+        lua.set_max_memory(MEMORY_BYTES_MAX)
+        status, result, detail = lua.execute(
+            _bytecode(b"sandbox"), source, *tables, api, INSTRUCTIONS_MAX, MEMORY_BYTES_MAX
         )
         if status == b"ok":
-            return resp.encode(api.restore_precision(result), protocol)
-    except (LuaError, MemoryError, RecursionError) as error:
-        raise Aborted("ERR the script exceeded its memory limit, or its reply is nested too deeply") from error
+            resp.Encoder(out, protocol, detail).write(result)
+        elif status == b"integer":
+            out.write(api.last_integer)
+        elif status == b"error":
+            out.write_line(b"-", result, b" script: %b, on @user_script:%d." % (_sha1hex(source), detail))
+        elif status == b"syntax":
+            _write_syntax_error(result, out)
+        else:
+            raise Aborted(result.decode("latin-1") if result else OUT_OF_MEMORY)
+    except (LuaError, MemoryError):
+        raise Aborted(OUT_OF_MEMORY) from None
+    except RecursionError:
+        raise Aborted("ERR the script's reply is nested too deeply") from None
     finally:
         # This cycle passes through Lua, where Python's garbage collector cannot see it.
-        api.lua = api.null = None
-    if status == b"abort":
-        raise Aborted(result.decode("latin-1"))
-    if status == b"syntax":
-        return _syntax_error(result)
-    return resp.line(b"-", b"%b script: %b, on @user_script:%d." % (result, _sha1hex(source), line))
+        api.lua = None
 
 
 def _new_state() -> Any:
@@ -72,14 +88,14 @@ def _deny_attribute(_target: object, _name: object, _is_setting: bool) -> NoRetu
 
 
 @cache
-def _prelude() -> bytes:
-    """Return sandbox.lua as bytecode, which loads faster than its source."""
-    source = files("paxoskv.server.redis.scripting").joinpath("sandbox.lua").read_bytes()
+def _bytecode(name: bytes) -> bytes:
+    """Return one of this package's Lua files as bytecode, which loads faster than its source."""
+    source = files("paxoskv.server.redis.scripting").joinpath(f"{name.decode()}.lua").read_bytes()
     return bytes(_new_state().execute(b"return string.dump(assert(loadstring(..., '@sandbox')))", source))
 
 
-def _syntax_error(message: bytes) -> bytes:
-    return resp.line(b"-", b"ERR Error compiling script (new function): " + message)
+def _write_syntax_error(message: bytes, out: resp.ReplyBuffer) -> None:
+    out.write_line(b"-", b"ERR Error compiling script (new function): ", message)
 
 
 def _sha1hex(text: bytes) -> bytes:
@@ -87,45 +103,50 @@ def _sha1hex(text: bytes) -> bytes:
 
 
 class _Api:
-    """The functions that sandbox.lua reaches through `call_host`."""
+    """The functions that sandbox.lua reaches through `call_host`.
+
+    Arguments come in a table, because Python would copy all of them before it could count them. The result goes back
+    in that table with the memory limit lifted, because a failed allocation in Lua would jump over Python's frames.
+    """
 
     def __init__(self, lua: Any, run: RunCommand) -> None:
         self.lua = lua
-        self.null = lua.eval(b"newproxy()")
+        self.last_integer = b""
+        """The latest integer reply, before Lua rounded it to a double."""
         self._run = run
-        self._last_integer = 0
 
-    def __call__(self, name: bytes, *arguments: Any) -> tuple[bytes, object]:
+    def __call__(self, name: bytes, arguments: Any) -> bool:
+        """Return False if the script must be aborted. The result is then the reason."""
+        self.lua.set_max_memory(_UNLIMITED)
         try:
-            return b"ok", self._call(arguments) if name == b"call" else self._convert(name, arguments)
-        except Aborted as error:
-            return b"abort", str(error).encode("latin-1")
-        except ValueError as error:
-            return b"error", str(error).encode()
+            arguments[0] = self._dispatch(name, arguments)
+        except (Aborted, resp.ReplyTooLarge) as error:
+            arguments[0] = (str(error) or OUT_OF_MEMORY).encode("latin-1")
+            return False
+        finally:
+            self.lua.set_max_memory(MEMORY_BYTES_MAX)
+        return True
 
-    def restore_precision(self, result: object) -> object:
-        """Undo Lua's rounding of a 64-bit counter that the script returns unchanged."""
-        return self._last_integer if type(result) in (int, float) and result == float(self._last_integer) else result
+    def _dispatch(self, name: bytes, arguments: Any) -> object:
+        if name == b"call":
+            return self._call(arguments)
+        if name == b"sha1hex":
+            return _sha1hex(arguments[1])
+        if name == b"seed":
+            return random.getrandbits(32)
+        return _bytecode(arguments[1])
 
-    def _call(self, arguments: tuple[Any, ...]) -> object:
-        if not arguments:
-            reply = b"-ERR Please specify at least one argument for this redis lib call\r\n"
-        elif any(type(each) not in (bytes, int, float) for each in arguments):
-            reply = b"-ERR Lua redis lib command arguments must be strings or integers\r\n"
-        else:
-            reply = self._run([each if type(each) is bytes else b"%.17g" % each for each in arguments])
+    def _call(self, arguments: Any) -> object:
+        room = MEMORY_BYTES_MAX - self.lua.get_memory_used()
+        command: list[bytes] = []
+        for index in range(1, len(arguments) + 1):
+            command.append(arguments[index])
+            room -= len(command[-1])
+            if room < 0:
+                raise Aborted(OUT_OF_MEMORY)
+        reply = self._run(command, room)
+        if len(reply) > room:
+            raise Aborted(OUT_OF_MEMORY)
         if reply.startswith(b":"):
-            self._last_integer = int(reply[1:])
+            self.last_integer = reply
         return resp.decode(self.lua, BytesIO(reply))
-
-    def _convert(self, name: bytes, arguments: tuple[Any, ...]) -> object:
-        if len(arguments) != 1:
-            raise ValueError("wrong number of arguments")
-        value = arguments[0]
-        if name == b"encode":
-            return cjson.encode(value)
-        if type(value) in (int, float):
-            value = b"%.14g" % value
-        if type(value) is not bytes:
-            raise ValueError(f"bad argument #1 to '{name.decode()}' (string expected)")
-        return cjson.decode(self.lua, value, self.null) if name == b"decode" else _sha1hex(value)

@@ -1,0 +1,120 @@
+-- The functions of `redis`, `cjson` and `math` that sandbox.lua loads on first use.
+local sandbox = ...
+local call_host, check_limits, load_file = sandbox.call_host, sandbox.check_limits, sandbox.load_file
+local floor, format, getinfo, select, type = math.floor, string.format, debug.getinfo, select, type
+local library = {}
+
+-- Errors, worded and located as those of Redis' C functions.
+
+local function caller_line()
+    for level = 3, 12 do
+        local frame = getinfo(level, "Sl")
+        if frame.what == "C" then return nil end
+        if frame.source == "@user_script" then return frame.currentline end
+        if frame.what == "tail" then return sandbox.api_line() end
+    end
+end
+
+local function raise(message)
+    local line = caller_line()
+    error(line and format("user_script:%d: ", line) .. message or message, 0)
+end
+
+local function bad_argument(index, name, problem)
+    raise(format("bad argument #%d to '%s' (%s)", index, caller_line() and name or "?", problem))
+end
+
+local function bad_type(index, name, wanted, ...)
+    local found = select("#", ...) < index and "no value" or type((select(index, ...)))
+    bad_argument(index, name, wanted .. " expected, got " .. found)
+end
+
+-- The redis library.
+
+function library.sha1hex(...)
+    if select("#", ...) ~= 1 then error({ err = "ERR wrong number of arguments" }) end
+    local kind = type((...))
+    return call_host("sha1hex", { (kind == "string" or kind == "number") and ... .. "" or "" })
+end
+
+function library.log(...)
+    local level = tonumber((...))
+    if select("#", ...) < 2 then error({ err = "ERR redis.log() requires two arguments or more." }) end
+    if not level then error({ err = "ERR First argument must be a number (log level)." }) end
+    if not (level > -1 and level < 4) then error({ err = "ERR Invalid debug level." }) end
+end
+
+local function is_one_string(...)
+    return select("#", ...) == 1 and type((...)) == "string"
+end
+
+function library.status_reply(...)
+    return is_one_string(...) and { ok = ... } or { err = "ERR wrong number or type of arguments" }
+end
+
+function library.error_reply(...)
+    if not is_one_string(...) then return { err = "ERR wrong number or type of arguments" } end
+    local text = (...):match("^%-?(%Z*)")
+    local code, rest = text:match("^([^ ]*) (.*)")
+    return { err = (code or "ERR") .. " " .. (rest or text):gsub("^[\r\n]+", ""):gsub("[\r\n]+$", "") }
+end
+
+-- The cjson library.
+
+local codec
+
+local function convert(name, ...)
+    if select("#", ...) ~= 1 then bad_argument(1, name, "expected 1 argument") end
+    local value = ...
+    if name == "decode" then
+        if type(value) ~= "string" and type(value) ~= "number" then bad_type(1, name, "string", ...) end
+        value = value .. ""
+    end
+    codec = codec or load_file("cjson", sandbox.null, sandbox.contents_of, sandbox.bytes_max)
+    -- A coroutine has its own instruction count, so a conversion costs the script as little as in Redis.
+    local ok, result = check_limits(coroutine.resume(coroutine.create(codec[name]), value))
+    if not ok then raise(result) end
+    return result
+end
+
+function library.encode(...)
+    return (convert("encode", ...))
+end
+
+function library.decode(...)
+    return (convert("decode", ...))
+end
+
+-- Random numbers.
+
+local generator
+
+local function random_generator()
+    generator = generator or load_file("random", call_host("seed", {}))
+    return generator
+end
+
+-- Converts an argument as C does from double to int.
+local function integer_argument(index, name, ...)
+    local number = tonumber((select(index, ...)) or "") or bad_type(index, name, "number", ...)
+    if not (number > -2 ^ 63 and number < 2 ^ 63) then return 0 end
+    number = (number < 0 and -floor(-number) or floor(number)) % 2 ^ 32
+    return number < 2 ^ 31 and number or number - 2 ^ 32
+end
+
+function library.randomseed(...)
+    random_generator().seed(integer_argument(1, "randomseed", ...))
+end
+
+function library.random(...)
+    local fraction, count = random_generator().draw(), select("#", ...)
+    if count == 0 then return fraction end
+    if count > 2 then raise("wrong number of arguments") end
+    local low = count == 2 and integer_argument(1, "random", ...) or 1
+    local high = integer_argument(count, "random", ...)
+    if low > high then bad_argument(count, "random", "interval is empty") end
+    return floor(fraction * (high - low + 1)) + low
+end
+
+library.bad_type = bad_type
+return library

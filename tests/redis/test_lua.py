@@ -1,0 +1,140 @@
+"""The worker's answers to scripts, compared byte for byte with those of a real Redis, and the worker's memory."""
+
+import asyncio
+import json
+import re
+import socket
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from paxoskv.server.redis import replies
+from paxoskv.server.redis.atomic import process
+from paxoskv.server.redis.atomic.messages import KeyState, Program, Refusal, Request, Script
+from paxoskv.server.redis.atomic.worker import respond
+
+MIB = 1024 * 1024
+_, *SECTIONS = re.split(r"^\[(\w+)]$", Path(__file__).with_name("scripts.txt").read_text(), flags=re.MULTILINE)
+GROUPS = {name: text.strip().splitlines() for name, text in zip(SECTIONS[::2], SECTIONS[1::2], strict=True)}
+
+
+def script(source, *arguments):
+    return Script(source.encode(), [b"k"], list(arguments))
+
+
+def request(*steps, protocol=2, value=None):
+    return Request(b"k", KeyState(value, 0, 0), [Program(list(steps), protocol, len(steps) > 1)], 1, MIB)
+
+
+def assert_same_answer(port, step, protocol=2):
+    commands = [[b"HELLO", b"%d" % protocol], [b"FLUSHALL"], [b"EVAL", step.source, b"1", b"k", *step.arguments]]
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection, connection.makefile("rb") as stream:
+        connection.sendall(b"".join(map(replies.bulks, [*commands, [b"QUIT"]])))
+        expected = stream.read().partition(replies.OK)[2].removesuffix(replies.OK)
+    assert respond(request(step, protocol=protocol)).replies == [expected], step
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("group", GROUPS)
+def test_scripts_are_answered_as_by_redis(port_of_7_0, group, protocol):
+    for source in GROUPS[group]:
+        assert_same_answer(port_of_7_0, script(source), protocol)
+
+
+DOCUMENTS = st.recursive(
+    st.none() | st.booleans() | st.floats() | st.integers() | st.text(max_size=5),
+    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=3), inner, max_size=4),
+    max_leaves=8,
+)
+FRAGMENTS = st.sampled_from([*'{}[],:"\\ \0-+.01exXpu', "true", "null", "inf", "nan", "\\ud83d", "\\ude00", '"a"'])
+
+
+@pytest.mark.extended
+@settings(deadline=None)
+@given(text=DOCUMENTS.map(json.dumps) | st.lists(FRAGMENTS, max_size=8).map("".join))
+def test_any_json_is_decoded_and_encoded_as_by_redis(port_of_7_0, text):
+    assert_same_answer(port_of_7_0, script("return cjson.encode(cjson.decode(ARGV[1]))", text.encode()))
+
+
+@pytest.mark.parametrize("function", ["call", "pcall"])
+def test_an_integer_reply_that_is_returned_directly_keeps_64_bits(function):
+    step = script(f"return redis.{function}('incr', KEYS[1])")
+    assert respond(request(step, value=b"%d" % 2**60)).replies == [b":%d\r\n" % (2**60 + 1)]
+
+
+def test_large_replies_end_a_batch():
+    programs = [Program([[b"GET", b"k"]], 2)] * 64
+    assert len(respond(Request(b"k", KeyState(bytes(MIB), 0, 0), programs, 1, MIB), lambda: 0).replies) == 1
+
+
+def shared(count):
+    return f"local s, t = ('x'):rep(1e6), {{}} for i = 1, {count} do t[i] = s end "
+
+
+def doubled(leaf):
+    return f"local t = {leaf} for i = 1, 60 do t = {{t, t}} end "
+
+
+TOO_LARGE, NO_MEMORY = "reply exceeds the limit", "memory limit of 64 MiB"
+BALLAST = "local ballast = {} for i = 1, 55 do ballast[i] = redis.call('get', KEYS[1]) .. i collectgarbage() end "
+HUGE = "local s = ('\\n'):rep(5e6) collectgarbage() s = s .. s .. s .. s .. s collectgarbage() "
+REFUSED = [
+    ([script(shared(900) + "return t")], TOO_LARGE),
+    ([script(shared(900) + "return {map=t}")], TOO_LARGE),
+    ([script(shared(900) + "for i = 1, #t do t[i] = {err=s} end return t")], TOO_LARGE),
+    ([script(doubled("{}") + "return t")], TOO_LARGE),
+    ([script(shared(1) + "t[2] = t return t")], TOO_LARGE),
+    ([script(shared(40) + "return t")] * 9, TOO_LARGE),
+    ([[b"PING"], [b"MGET", *[b"k"] * 900]], TOO_LARGE),
+    ([script(shared(900) + "pcall(redis.call, 'mset', unpack(t))")], NO_MEMORY),
+    ([script("local t = {} for i = 1, 900 do t[i] = 'k' end redis.pcall('mget', unpack(t))")], NO_MEMORY),
+    ([script("local t = {} for i = 1, 900 do t[i] = redis.call('getrange', 'k', i, -1) end")], NO_MEMORY),
+    ([script(HUGE + "redis.call('echo', s)")], NO_MEMORY),
+    ([script(shared(900) + "pcall(cjson.encode, t)")], NO_MEMORY),
+    ([script(doubled("('x'):rep(1e4)") + "cjson.encode(t)")], NO_MEMORY),
+    ([script(BALLAST + "pcall(cjson.decode, '[' .. ('[],'):rep(3e5) .. '1]')")], NO_MEMORY),
+]
+ANSWERED = [
+    [script(BALLAST + shared(66) + "return t")],
+    [script(shared(900) + "redis.log(redis.LOG_DEBUG, unpack(t)) return {hidden=t}")],
+    [script(shared(900) + "return redis.sha1hex(unpack(t))")],
+    [script(shared(900) + "return unpack(t)")],
+    [script(HUGE + "error({err=s})")],
+    [script(HUGE + "return {{ok=s}, {ok=s}}")],
+    [
+        script(shared(60) + "return t"),
+        script("local t = {} for i = 1, 30 do t[i] = 'k' end redis.call('mget', unpack(t))"),
+    ],
+    [script("return ARGV", *[b"%02d" % number + bytes(MIB) for number in range(62)])],
+    [script("return ARGV[1]", bytes(63 * MIB))],
+]
+LARGEST = [([script("return 1", bytes(64 * MIB))], NO_MEMORY), *[(steps, None) for steps in ANSWERED]]
+
+
+@pytest.mark.parametrize(
+    ("cases", "mib_max"),
+    [
+        pytest.param(REFUSED, 160, id="refused", marks=pytest.mark.extended),
+        pytest.param(REFUSED + LARGEST, 300, id="as in the sizing rule", marks=pytest.mark.slow),
+    ],
+)
+@pytest.mark.interpreted
+@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="reads the peak memory from /proc")
+async def test_the_worker_stays_within_its_documented_memory(monkeypatch, cases, mib_max):
+    started, spawn = [], process._spawn
+    monkeypatch.setattr(process, "_spawn", lambda channel: started.append(spawn(channel)) or started[-1])
+    patient = "from paxoskv.server.redis.atomic import worker; worker.CPU_S_MAX = 60; main()"
+    monkeypatch.setattr(process, "_MAIN", process._MAIN.replace("main()", patient))
+    worker = process.WorkerProcess()
+    try:
+        for steps, reason in cases:
+            [reply] = (await worker.evaluate(request(*steps, value=bytes(MIB)))).replies
+            assert reason in reply.reason if reason else not isinstance(reply, Refusal)
+        status = await asyncio.to_thread(Path(f"/proc/{started[0].pid}/status").read_text)
+    finally:
+        await worker.close()
+    peak_mib = int(re.search(r"VmHWM:\s*(\d+)", status)[1]) // 1024
+    print(f"peak: {peak_mib} MiB")
+    assert peak_mib <= mib_max
