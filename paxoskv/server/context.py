@@ -7,6 +7,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.lifecycle.exits import Exit
+from paxoskv.server.membership.client_addresses import ClientAddresses
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.peers.clocks import Clocks
 from paxoskv.wire import peer
@@ -34,6 +35,8 @@ class NodeContext:
         self.config = config
         self.cluster_map = cluster_map
         """The newest map that this node knows to be chosen. It, not `config.nodes`, lists the members."""
+        self.client_addresses = ClientAddresses()
+        self.client_addresses.record(cluster_map, number, str(config.node(number).client))
         self.options = options
         self.codec = codec
         self.vitals = Vitals()

@@ -97,7 +97,7 @@ class Dispatcher:
         return self._context.cluster_map
 
     async def _encoded_map(self, _caller: Caller, _request: None) -> bytes:
-        return self.cluster_map.encode()
+        return self._context.client_addresses.apply(self.cluster_map).encode()
 
     def reachable_nodes(self) -> set[int]:
         """Return this node and the peers to which it has a live link."""
@@ -145,6 +145,7 @@ class Dispatcher:
             self._cluster.id,
             common,
             self.cluster_map.epoch,
+            address_digest=wire.address_digest(self._context.client_addresses.apply(self.cluster_map).members),
         )
 
     # Sessions.

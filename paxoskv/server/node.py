@@ -80,6 +80,7 @@ class Node:
         RestoreCalls(self.dispatcher, self.restore, self.members.raise_version_floor).register()
         context.clocks.on_heartbeat_due = self._schedule_heartbeats
         context.clocks.on_step = self.clients.announce_time
+        self.peers.address_listener = self.clients.announce_cluster_state
 
     # Lifecycle.
 

@@ -21,6 +21,7 @@ A node reports an empty cluster id until it has one. A client may repeat HELLO t
 """
 
 import hashlib
+import zlib
 from collections.abc import Sequence
 from typing import Annotated, Any, Final
 
@@ -29,6 +30,7 @@ from msgspec.msgpack import Decoder
 from msgspec.structs import astuple
 
 from paxoskv.core import features, operations
+from paxoskv.core.cluster.map import Member
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.core.operations import Argument, Condition, Expiry
@@ -199,6 +201,13 @@ class NodeHello(Extensible, frozen=True):
     """The epoch of the cluster map that the call "map" returns."""
     wall_ms: int = 0
     """The node's wall clock when it sent this message."""
+    address_digest: int = 0
+    """Identifies the client addresses in that map, which can change within an epoch. Older nodes do not send it."""
+
+
+def address_digest(members: Sequence[Member]) -> int:
+    """Return a checksum of the members' client addresses. It is never 0."""
+    return 1 + zlib.crc32(framing.encode([(member.id, member.client) for member in members]))
 
 
 def make_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:

@@ -118,6 +118,8 @@ class PeerHello(Extensible, frozen=True):
     """The node's current map, from epoch 1 on."""
     ticket: _Name = ""
     """The disk name under which `serve --join` admitted the node. The next move replaces it with the storage UUID."""
+    client_address: Annotated[str, Meta(max_length=300)] = ""
+    """The node's client address, which may be newer than the one in the map."""
 
     def header_for(self, recipient_incarnation: int) -> Header:
         """Return the header of this node's frames."""

@@ -60,7 +60,7 @@ class Members:
 
     def describe(self) -> MemberList:
         """Return every member's state."""
-        current = self._context.cluster_map
+        current = self._context.client_addresses.apply(self._context.cluster_map)
         return MemberList(
             current.epoch,
             current.replicas,

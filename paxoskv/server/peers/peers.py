@@ -54,6 +54,8 @@ class Peers:
         self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
         self.reservations = Reservations(context.id, self.send_heartbeats)
         self.queue_listener: Callable[[int, Ask | Place], None] = lambda node, message: None
+        self.address_listener: Callable[[], None] = lambda: None
+        """Called when a peer has announced a new client address."""
         self.heartbeats: dict[int, peer.Heartbeat] = {}
         """Each peer's latest heartbeat."""
         self.newest_file_epoch = config.epoch
@@ -76,6 +78,7 @@ class Peers:
             capabilities=(*cluster.capabilities, LOCK_QUEUES, SCAN_CURSORS),
             address=str(config.node(context.id).peer),
             layout=layout_digest(context.cluster_map),
+            client_address=str(config.node(context.id).client),
         )
         self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters)
         self.registry.restore_commits(storage.metadata.get(_COMMITS, "[]"))
@@ -290,6 +293,8 @@ class Peers:
         self.maps.pin()
         is_new_disk, is_new_incarnation = self.registry.record_hello(hello)
         self.newest_file_epoch = max(self.newest_file_epoch, hello.epoch)
+        if self._context.client_addresses.record(self._context.cluster_map, hello.node, hello.client_address):
+            self.address_listener()
         if is_new_disk:
             self._context.spawn(self._storage.remember_peer(hello.node, hello.storage_uuid))
         link = self.links[hello.node]
