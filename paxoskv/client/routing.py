@@ -69,8 +69,8 @@ class Router:
         """Writes waiting for an unresponsive node to respond."""
         self._backing_off = WaitQueue()
         """Calls that every node has refused. Only a new connection ends their wait early."""
-        hooks = Hooks(self._on_handshake, self._on_heard, self._update_leader, self._changed.set)
-        pin = ClusterPin()
+        hooks = Hooks(self._on_handshake, self._on_heard, self._on_route, self._changed.set)
+        pin = self._pin = ClusterPin()
         group: list[Health] = []
         login = credentials or Credentials.resolve()
 
@@ -80,13 +80,24 @@ class Router:
             return link
 
         given = [Link(address, hooks, group, pin, login) for address in parse_endpoints(endpoints)]
-        self._topology = Topology(given, start_link if discover else None, lambda: self.on_reroute())
+        self._topology = Topology(given, start_link if discover else None, self._reroute)
         self.links = self._topology.links
         """The endpoints, then the discovered nodes. The topology changes this list in place."""
-        self._preferred = _find_preferred(self.links, prefer)
+        self._preferred = self._preferred_endpoint = _find_preferred(self.links, prefer)
+        """`_preferred` follows the endpoint's node to a new address."""
         self._leader: Link | None = None
         self._conflict = ""
         """Set permanently if the endpoints turn out to span clusters before the first request."""
+
+    def inherit(self, parent: "Router") -> None:
+        """In a forked child, before `start`: take over the parent's addresses if it depends on them.
+
+        The endpoints may all be out of date by now. The addresses are valid only for the parent's cluster.
+        """
+        links = list(parent.links)
+        if any(link.is_discovered and link.usable for link in links) and not all(link.connection for link in links):
+            self._pin.inherit(parent._pin)
+            self._topology.inherit(parent._topology)
 
     def start(self) -> None:
         """Start connecting to every node. From now on the router belongs to this process."""
@@ -95,6 +106,7 @@ class Router:
         if not self.closed:
             for link in self.links:
                 link.start()
+            self._topology.update()
 
     def _new_write_ids(self) -> WriteIds:
         """Draw the first serial in the process that uses it (R1).
@@ -178,10 +190,11 @@ class Router:
         return self._topology.by_node.get(node)
 
     async def status(self, timeout: float) -> list[dict[str, Any]]:
-        """Return each node's status, in endpoint order."""
+        """Return each node's status, in endpoint order. A node that has moved keeps its place."""
         if self.closed:
             raise ClientClosed(CLOSED)
-        statuses = await asyncio.gather(*[link.status(timeout) for link in self._topology.endpoints])
+        links = map(self._topology.follow, self._topology.endpoints)
+        statuses = await asyncio.gather(*[link.status(timeout) for link in links])
         self._check_login()
         return statuses
 
@@ -276,8 +289,7 @@ class Router:
     def _on_handshake(self, link: Link, connection: Connection) -> None:
         self._changed.set()
         if connection.verified and not self.closed:
-            self._topology.update()
-            self._update_leader()
+            self._on_route()
             self._backing_off.release()
             self._stalled.release()
         elif link.mismatch and not (link.was_verified or link.is_discovered or self.has_sent):
@@ -289,11 +301,26 @@ class Router:
         self.on_reroute()
         self._stalled.release()
 
-    def _update_leader(self) -> None:
+    def _on_route(self) -> None:
+        if not self.closed:
+            self._topology.update()
+        self._reroute()
+
+    def _reroute(self) -> None:
+        if self._preferred_endpoint is not None:
+            self._preferred = self._topology.follow(self._preferred_endpoint)
         self.on_reroute()
-        former, self._leader = self._leader, _find_leader(self.links)
+        former, self._leader = self._leader, self._find_leader()
         if former is not None and former is not self._leader:
             former.wake_all()  # Writes queued for the former leader are routed again.
+
+    def _find_leader(self) -> Link | None:
+        """Return the connected link to the node that most nodes name as leader, if any."""
+        named = [link.connection.leader_hint for link in self.links if link.connection is not None]
+        for leader, _ in collections.Counter(filter(None, named)).most_common(1):
+            link = self.link_to(leader)
+            return link if link is not None and link.connection is not None else None
+        return None
 
 
 def first_available(links: Iterable[Link], avoid: Container[Link], is_read: bool) -> Link | None:
@@ -319,14 +346,6 @@ def _explain(link: Link) -> str:
     if link.connection is not None and not link.connection.verified:
         return explain_unverified(link.connection)
     return link.reason or f"{link.address}: no answer"
-
-
-def _find_leader(links: list[Link]) -> Link | None:
-    """Return the connected link to the node that most nodes name as leader, if any."""
-    named = [link.connection.leader_hint for link in links if link.connection is not None]
-    for leader, _ in collections.Counter(filter(None, named)).most_common(1):
-        return next((link for link in links if link.connection is not None and link.node == leader), None)
-    return None
 
 
 def _find_preferred(links: list[Link], prefer: str | int | None) -> Link | None:

@@ -1,18 +1,25 @@
-"""The client's view of the cluster: which links it has, and their order of preference for each key."""
+"""The client's view of the cluster: which links it has, and their order of preference for each key.
+
+An endpoint may be a proxy or a published port, so it need not equal the address that its node advertises. It stands for
+the address that the node advertised when the endpoint last led to it, and the client does not dial that one, even while
+the endpoint is down. Any other address means that the node has moved, and gets a link of its own.
+"""
 
 import asyncio
 import contextlib
+import copy
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.client.address_book import AddressBook
 from paxoskv.client.link import Link
 from paxoskv.core import features
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement, home_index
 from paxoskv.core.cluster.quorum import ReplicaSet
-from paxoskv.core.errors import BadRequest, PaxosKVError
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.wire.client import NodeHello
 
 Orders = list[list[Link]]
 """An order of preference for each home."""
@@ -34,6 +41,11 @@ class Topology:
         self._discover = discover
         self._on_map = on_map
         self._placement: Placement | None = None
+        self._book = AddressBook()
+        self._covered: dict[Link, tuple[int, set[Address]]] = {}
+        """By endpoint: its node, and the advertised addresses that it stands for."""
+        self._successors: dict[Link, Link] = {}
+        """By endpoint: the link to its node's new address."""
         # Without a map, address order is the best guess at node order.
         self._orders: Orders | tuple[Placement, dict[ReplicaSet, Orders]] = _rotations(
             sorted(endpoints, key=lambda link: (link.host, link.port))
@@ -56,42 +68,58 @@ class Topology:
             orders = orders[1][orders[0].replicas(key)]
         return orders[home_index(key, len(orders))]
 
+    def follow(self, endpoint: Link) -> Link:
+        """Return the link to the new address of an endpoint's node, or the endpoint if the node has not moved."""
+        return self._successors.get(endpoint, endpoint)
+
+    def inherit(self, parent: "Topology") -> None:
+        """Start from what another client with the same endpoints knows."""
+        self._placement, self._book = parent._placement, copy.copy(parent._book)
+        for own, other in zip(self.endpoints, parent.endpoints, strict=True):
+            own.node, own.was_verified = other.node, True
+            if other in parent._covered:
+                self._covered[own] = parent._covered[other]
+
     def update(self) -> None:
-        """Update the topology after a handshake."""
+        """Update the topology after a handshake or a lost connection."""
         self._arrange()
-        if (self.fetch is None or self.fetch.done()) and self._informed_links():
-            self.fetch = asyncio.get_running_loop().create_task(self._fetch_map(), name="paxoskv map")
+        if (self.fetch is None or self.fetch.done()) and any(map(self._has_news, self.links)):
+            self.fetch = asyncio.get_running_loop().create_task(self._fetch_maps(), name="paxoskv map")
 
-    def _informed_links(self) -> list[Link]:
-        """Return the links whose node has a newer map."""
-        known = -1 if self._placement is None else self._placement.map.epoch
-        return [
-            link
-            for link in self.links
-            if link.connection is not None
-            and link.connection.verified
-            and (hello := link.connection.hello) is not None
-            and features.CLUSTER_MAP in hello.capabilities
-            and hello.map_epoch > known
-        ]
+    def _has_news(self, link: Link) -> bool:
+        hello = _hello_of(link)
+        return hello is not None and features.CLUSTER_MAP in hello.capabilities and self._book.has_news(hello)
 
-    async def _fetch_map(self) -> None:
-        while links := self._informed_links():
-            link = max(links, key=lambda link: link.usable)
-            try:
-                fetched = ClusterMap.decode(await link.call("map", None, bytes, fails_over=True))
-            except (PaxosKVError, ValueError):
-                await asyncio.sleep(_RETRY_S)
-            else:
-                self._placement = Placement(fetched)
-                self._arrange()
-                self._on_map()
+    async def _fetch_maps(self) -> None:
+        while True:
+            for link in sorted(self.links, key=lambda link: not link.usable):
+                if self._has_news(link):
+                    with contextlib.suppress(PaxosKVError, ValueError):
+                        await self._fetch_map(link)
+            if not any(map(self._has_news, self.links)):
+                return
+            await asyncio.sleep(_RETRY_S)
+
+    async def _fetch_map(self, link: Link) -> None:
+        hello = _hello_of(link)
+        assert hello is not None
+        fetched = ClusterMap.decode(await link.call("map", None, bytes, fails_over=True))
+        self._book.record_map(hello, fetched)
+        if self._placement is None or fetched.epoch > self._placement.map.epoch:
+            self._placement = Placement(fetched)
+        self._arrange()
+        self._on_map()
 
     def _arrange(self) -> None:
+        self._record_handshakes()
         if self._placement is not None and self._discover is not None:
             self._follow_members(self._placement.map, self._discover)
-        # Later entries win: a connected link over a broken one, and an endpoint over a discovered address.
-        ranked = sorted(self.links, key=lambda link: (link.connection is not None, not link.is_discovered))
+        # Later entries win: a connected link over a broken one, a new address over an endpoint whose machine may have
+        # vanished without closing the connection, and any other endpoint over a discovered address.
+        moved = self._successors.values()
+        ranked = sorted(
+            self.links, key=lambda link: (link.connection is not None, link in moved, not link.is_discovered)
+        )
         self.by_node = {link.node: link for link in ranked if link.node}
         if self._placement is not None:
             orders = {group: self._orders_of(group) for group in self._placement.groups}
@@ -105,14 +133,26 @@ class Topology:
             orders.append(list(dict.fromkeys(replicas + self.links)))
         return orders
 
+    def _record_handshakes(self) -> None:
+        for link in self.links:
+            if (hello := _hello_of(link)) is None:
+                continue
+            advertised = self._book.record_hello(hello)
+            if link.is_discovered:
+                continue
+            if advertised is not None:
+                self._covered[link] = (link.node, set(advertised))
+            elif self._placement is not None and self._covered.get(link, (0,))[0] != link.node:
+                # The node's own report is still to come. Until then, assume that it agrees with the others.
+                self._covered[link] = (link.node, self._book.addresses_of(link.node))
+
     def _follow_members(self, cluster_map: ClusterMap, discover: Callable[[Address], Link]) -> None:
-        """Link to members that no endpoint leads to, and drop other discovered links once they are idle."""
-        reached = {link.node for link in self.endpoints}
-        wanted: set[Address] = set()
-        for member in cluster_map.members:
-            if member.id not in reached:
-                with contextlib.suppress(BadRequest):
-                    wanted.update(parse_endpoints(member.client))
+        """Link to the addresses that no endpoint stands for, and drop other discovered links once they are idle."""
+        uncovered = {node: self._book.addresses_of(node) for node in cluster_map.ids}
+        for node, addresses in self._covered.values():
+            if node in uncovered:
+                uncovered[node] -= addresses
+        wanted = {address for addresses in uncovered.values() for address in addresses}
         for link in self.links[len(self.endpoints) :]:
             link.is_retired = (link.host, link.port) not in wanted
             if link.is_retired and (link.connection is None or not link.connection.has_pending):
@@ -120,6 +160,28 @@ class Topology:
                 link.stop()
         known = {(link.host, link.port) for link in self.links}
         self.links += [discover(address) for address in sorted(wanted) if address not in known]
+        self._successors = {
+            endpoint: link
+            for link in sorted(self.links[len(self.endpoints) :], key=lambda link: link.connection is not None)
+            for endpoint in self.endpoints
+            if (link.host, link.port) in uncovered.get(endpoint.node, ()) and _supersedes(link, endpoint)
+        }
+
+
+def _supersedes(link: Link, endpoint: Link) -> bool:
+    """Whether to use a link to another address of the endpoint's node in place of the endpoint."""
+    new, old = _hello_of(link), _hello_of(endpoint)
+    if link.node not in (0, endpoint.node):
+        return False
+    # A node repeats its handshake on every connection, so one that has missed a change is probably dead.
+    return old is None or (
+        new is not None and (new.map_epoch, new.address_digest) != (old.map_epoch, old.address_digest)
+    )
+
+
+def _hello_of(link: Link) -> NodeHello | None:
+    """Return the latest handshake of a link that is connected to the pinned cluster."""
+    return link.connection.hello if link.connection is not None and link.connection.verified else None
 
 
 def _rotations(links: list[Link]) -> Orders:

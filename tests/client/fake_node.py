@@ -33,6 +33,7 @@ class FakeNode:
         """Empty before the cluster has formed. None makes this a version 3 node, which cannot negotiate."""
         self.port = 0
         self.cluster_map = None
+        self.map_epoch = 0
         self.capabilities: tuple[str, ...] = ()
         self.wall_ms = 1_000_000
         self.silent_at_hello = False
@@ -127,7 +128,14 @@ class FakeNode:
         version = wire.LEGACY_VERSION if self.cluster_id is None else wire.WIRE_VERSION
         return wire.pack_node_hello(
             wire.NodeHello(
-                self.cluster, self.node, 1024, VALUE_BYTES_MAX, self.cluster_id, self.capabilities, 0, self.wall_ms
+                self.cluster,
+                self.node,
+                1024,
+                VALUE_BYTES_MAX,
+                self.cluster_id,
+                self.capabilities,
+                self.map_epoch,
+                self.wall_ms,
             ),
             version,
         )
@@ -135,6 +143,12 @@ class FakeNode:
     def learn_id(self, cluster_id: str) -> None:
         """Adopt a cluster id and announce it on every connection."""
         self.cluster_id = cluster_id
+        for session in self.connections:
+            session.write(self.hello())
+
+    def announce(self, cluster_map) -> None:
+        """Adopt a cluster map and announce its epoch on every connection."""
+        self.cluster_map, self.map_epoch = cluster_map, cluster_map.epoch
         for session in self.connections:
             session.write(self.hello())
 

@@ -1,0 +1,58 @@
+"""Following nodes to new addresses on real sockets. Most cases run in virtual time, in tests/sim/system."""
+
+import os
+import warnings
+
+import pytest
+from client.fake_node import FakeNode
+from harness.native import wait_until
+from harness.processes import running_cluster
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.core import features
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.server import config
+from paxoskv.tools.local import launcher
+
+
+async def test_another_cluster_at_the_new_address_gets_no_request(pair):
+    async with FakeNode(node=1) as foreign:
+        foreign.cluster_id = "b" * 32
+        for node in pair:
+            node.capabilities = (features.CLUSTER_MAP,)
+            node.cluster_map = ClusterMap.initial([Member(each.node, each.address) for each in pair])
+        async with paxoskv.connect([node.address for node in pair], prefer=0, timeout=30) as kv:
+            await kv._router._topology.fetch
+            await pair[0].stop()
+            pair[1].announce(
+                pair[1].cluster_map.begin_move([Member(1, foreign.address), Member(2, pair[1].address)], 0)
+            )
+            await foreign.until(lambda: foreign.accepted)
+            assert (await kv.status())[0]["cause"] == "refused"
+            await kv.put("k", "v")
+    assert not foreign.seen
+
+
+@pytest.mark.extended
+def test_a_blocking_client_and_its_forked_child_follow_every_node(tmp_path):
+    with running_cluster(tmp_path) as cluster, paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
+        file = tmp_path / "cluster.toml"
+        for number, port in enumerate(launcher.free_ports(3), 1):
+            assert kv.incr("n").value == number
+            address = f"127.0.0.1:{port}"
+            cluster.stop(number)
+            file.write_text(file.read_text().replace(f'"{cluster.config.node(number).client}"', f'"{address}"'))
+            cluster.config = config.load(file)
+            cluster.start(number)
+            wait_until(lambda: (status := kv.status()[number - 1])["up"] and status["address"] == address)  # noqa: B023
+        assert kv.incr("n").value == 4
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            child = os.fork()
+        if child == 0:
+            try:
+                kv.incr("n", timeout=20)
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert kv.get("n").value == b"5"

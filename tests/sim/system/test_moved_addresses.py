@@ -1,0 +1,269 @@
+"""A running client follows nodes to new addresses, and keeps using endpoints that still lead to them."""
+
+import asyncio
+import contextlib
+
+import pytest
+from harness.mutants import Mutant, planted
+
+import paxoskv
+from paxoskv.client import members
+from paxoskv.core.address import Address
+from paxoskv.sim.system.world import new_client
+from paxoskv.wire.members import Remove
+from sim.system import scripted
+
+pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
+both_sources = pytest.mark.parametrize("source", ["file", "stored map"])
+
+
+async def prepare(stage, source):
+    if source == "stored map":
+        stage.cluster.add_joiner()
+        await asyncio.sleep(3)
+        await stage.remote(lambda kv: members.begin_change(kv, Remove((4,))))
+        await asyncio.sleep(5)
+        assert not stage.cluster.servers.pop().is_running
+    assert bool(stage.cluster.map.epoch) == (source == "stored map")
+
+
+def edit_file(stage, port, *servers):
+    for server in servers:
+        server.client_address = f"{server.host.address}:{port}"
+    stage.cluster.write_file(dict(enumerate(stage.cluster.servers, 1)), epoch=1)
+
+
+async def restart(server, how="stop"):
+    if how == "stop":
+        server.request_stop()
+    else:
+        server.kill(cuts_power=how == "power cut")
+    await asyncio.sleep(2)
+    assert not server.is_running
+    server.start()
+    await asyncio.sleep(2)
+
+
+async def move_all(stage, port, how="stop"):
+    for server in stage.cluster.servers:
+        edit_file(stage, port, server)
+        await restart(server, how)
+
+
+def advertised(stage):
+    return [server.client_address for server in stage.cluster.servers]
+
+
+def connections(stage):
+    return [end for end in stage.world.network.connections if end.route[0] == stage.here.address]
+
+
+async def shown(kv):
+    return [(status["address"], status.get("node")) for status in await kv.status()]
+
+
+class Forwarder:
+    """A published port on the client's host. It leads to wherever its server listens."""
+
+    def __init__(self, stage, server, port):
+        self.address = f"{stage.here.address}:{port}"
+        self.sent_bytes = 0
+        self._server = server
+        self._writers = []
+
+    async def start(self):
+        self._listener = await asyncio.start_server(self._forward, *Address.parse(self.address))
+        return self
+
+    def stop(self):
+        self._listener.close()
+        for writer in self._writers:
+            writer.close()
+
+    async def _forward(self, reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.CancelledError):
+            far_reader, far_writer = await asyncio.open_connection(*Address.parse(self._server.client_address))
+            self._writers += [writer, far_writer]
+            await asyncio.gather(self._copy(reader, far_writer), self._copy(far_reader, writer))
+
+    async def _copy(self, reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while data := await reader.read(1 << 16):
+                self.sent_bytes += len(data)
+                writer.write(data)
+
+
+@both_modes
+@both_sources
+@pytest.mark.parametrize("how", ["stop", "kill", "power cut"])
+def test_an_idle_client_follows_every_node_twice(mode, source, how):
+    async def script(stage, kv):
+        await prepare(stage, source)
+        await kv.put("k", "v")
+        for port in (7401, 7402):
+            await move_all(stage, port, how)
+        assert await shown(kv) == list(zip(advertised(stage), (1, 2, 3), strict=True))
+        assert (await kv.get("k")).value == b"v"
+        assert len(kv._router.links) == 6
+        for status in await kv.status():
+            assert [member["client"] for member in status["membership"]["members"]] == advertised(stage)
+
+    scripted.run(script, mode)
+
+
+@both_modes
+@both_sources
+def test_new_peer_addresses_are_no_obstacle(mode, source):
+    """Peers cannot dial a moved node until they restart, so it may be unable to publish its address in the map."""
+
+    async def script(stage, kv):
+        await prepare(stage, source)
+        stage.cluster.check_clock_majority = lambda: None  # It finds servers by the peer addresses in the map.
+        for server in stage.cluster.servers:
+            server.peer_address = f"{server.host.address}:7501"
+            edit_file(stage, 7401, server)
+            await restart(server)
+        assert await shown(kv) == list(zip(advertised(stage), (1, 2, 3), strict=True))
+        for server in stage.cluster.servers[:2]:
+            await restart(server)
+        await kv.put("k", "v")
+
+    scripted.run(script, mode)
+
+
+@both_sources
+def test_the_file_may_list_every_new_address_before_the_first_restart(source):
+    async def script(stage, kv):
+        await prepare(stage, source)
+        edit_file(stage, 7401, *stage.cluster.servers)
+        for server in stage.cluster.servers:
+            await restart(server)
+            assert all(status["up"] for status in await kv.status())
+
+    scripted.run(script)
+
+
+@both_modes
+@both_sources
+def test_writes_watches_locks_and_leases_outlast_the_moves(mode, source):
+    async def script(stage, kv):
+        async def count():
+            while not moving.done():
+                values.append((await kv.incr("n")).value)
+                await asyncio.sleep(0.05)
+
+        await prepare(stage, source)
+        values = []
+        async with kv.lock("lock", ttl=6) as lock, kv.lease(ttl=6) as lease, kv.watch("watched") as events:
+            await lease.put("leased", "v")
+            await anext(events)
+            moving = asyncio.create_task(move_all(stage, 7401, "kill"))
+            await count()
+            await moving
+            await asyncio.sleep(10)
+            assert lock.held
+            assert (await kv.get("leased")).value == b"v"
+            await kv.put("watched", "after")
+            assert (await anext(events)).value == b"after"
+        assert values == list(range(1, len(values) + 1))
+
+    scripted.run(script, mode)
+
+
+def test_a_sharded_cluster_is_followed_from_one_endpoint():
+    async def script(stage, kv):
+        async with new_client(advertised(stage)[:1]) as single:
+            await move_all(stage, 7401)
+            assert all(type(version) is int for version in await single.put_many((str(n), "v") for n in range(50)))
+            assert [single._router.link_to(node).address for node in range(1, 6)] == advertised(stage)
+
+    scripted.run(script, nodes=5, replicas=3)
+
+
+@both_sources
+def test_moving_back_and_closing_leave_no_connection_or_task(source):
+    async def script(stage, kv):
+        await prepare(stage, source)
+        tasks, endpoints = len(asyncio.all_tasks()), advertised(stage)
+        await move_all(stage, 7401)
+        assert len(connections(stage)) == 3
+        await move_all(stage, 7400)
+        assert [link.address for link in kv._router.links] == endpoints
+        assert (len(connections(stage)), len(asyncio.all_tasks())) == (3, tasks)
+        await move_all(stage, 7402)
+        await kv.close()
+        assert (connections(stage), asyncio.all_tasks()) == ([], {asyncio.current_task()})
+
+    scripted.run(script)
+
+
+def test_prefer_and_the_order_of_status_follow_the_node():
+    async def script(stage, kv):
+        async with new_client(reversed(advertised(stage)), prefer=0) as ordered:
+            await move_all(stage, 7401)
+            assert [node for _, node in await shown(ordered)] == [3, 2, 1]
+            assert {ordered._router.pick(b"%d" % n, (), False).node for n in range(20)} == {3}
+
+    scripted.run(script)
+
+
+def test_nothing_is_followed_without_discovery():
+    async def script(stage, kv):
+        await move_all(stage, 7401)
+        with pytest.raises(paxoskv.NotReached):
+            await kv.get("k")
+        assert len(kv._router.links) == 3
+
+    scripted.run(script, discover=False)
+
+
+@both_sources
+def test_a_forwarded_port_stays_in_use_and_is_not_bypassed(source):
+    async def script(stage, kv):
+        await kv.close()
+        await prepare(stage, source)
+        servers = stage.cluster.servers
+        ports = [await Forwarder(stage, server, 9000 + n).start() for n, server in enumerate(servers)]
+        endpoints = [port.address for port in ports]
+        async with new_client(endpoints, prefer=0) as forwarded:
+            await move_all(stage, 7401)
+            before = ports[0].sent_bytes
+            await forwarded.put("k", bytes(10_000))
+            assert ports[0].sent_bytes > before + 10_000
+            ports[0].stop()
+            await asyncio.sleep(5)
+            assert await shown(forwarded) == list(zip(endpoints, (None, 2, 3), strict=True))
+            assert [link.address for link in forwarded._router.links] == endpoints
+
+    scripted.run(script)
+
+
+@both_sources
+def test_a_node_that_missed_a_move_does_not_take_the_client_back(source):
+    async def script(stage, kv):
+        await prepare(stage, source)
+        first, *_, last = stage.cluster.servers
+        others = [server.host.address for server in stage.cluster.servers[:-1]]
+        stage.world.network.blocked.update(route for other in others for route in both_ways(other, last.host.address))
+        old_startup = last.startup
+        edit_file(stage, 7401, first)
+        await restart(first)
+        moved = kv._router.link_to(1).connection
+        last.startup = old_startup
+        await restart(last)
+        assert kv._router.link_to(3).usable
+        assert kv._router.link_to(1).connection is moved
+        assert (await shown(kv))[0] == (first.client_address, 1)
+
+    def both_ways(one, other):
+        return (one, other), (other, one)
+
+    scripted.run(script)
+
+
+def test_the_test_of_a_missed_move_catches_a_client_that_believes_the_last_report():
+    keep, forget = "{**self._reports, hello.node:", "{hello.node:"
+    where = "paxoskv.client.address_book:AddressBook.record_map"
+    with planted(Mutant("last report wins", "", where, keep, forget)), pytest.raises(AssertionError):
+        test_a_node_that_missed_a_move_does_not_take_the_client_back("file")
