@@ -16,7 +16,7 @@ from paxoskv.client.caller import Caller
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.coordination.blocking_lease import BlockingLease
 from paxoskv.client.coordination.blocking_watch import BlockingWatch
-from paxoskv.client.credentials import Tls
+from paxoskv.client.credentials import Credentials, Tls
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.loop_thread import LoopThread
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
@@ -50,6 +50,8 @@ class BlockingClient:
         password: str | None = None,
     ) -> None:
         endpoints = [str(address) for address in parse_endpoints(endpoints)]
+        # A forked child shares what was loaded: by then the directory may differ, or the file be half-written.
+        tls = Credentials.resolve(tls, user, password).tls or tls
         self._new_client = partial(
             asynchronous.Client,
             endpoints,
@@ -78,7 +80,9 @@ class BlockingClient:
             if self._is_closed:
                 raise ClientClosed(CLOSED)
             # A new asyncio client also has new operation ids.
-            started = Caller(LoopThread(self._new_client()))
+            client = self._new_client()
+            client._router.inherit(list(self._callers.values())[-1].thread.client._router)
+            started = Caller(LoopThread(client))
             caller = self._callers.setdefault(os.getpid(), started)
             if caller is not started:
                 started.thread.begin_close()

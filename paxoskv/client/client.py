@@ -312,11 +312,11 @@ def connect(
 
     `timeout` is the default, in seconds, for connecting and for each call. `prefer` is an endpoint, or its index, that
     gets all operations while it is reachable. `retry_writes` resends writes through other nodes, to take effect at most
-    once. `discover` also connects to the members that are not among the endpoints. `linger` is accepted for
-    compatibility and has no effect.
+    once. `discover` also connects to the members that are not among the endpoints, and follows nodes to new
+    addresses. `linger` is accepted for compatibility and has no effect.
 
     `tls` is a CA file, an `ssl.SSLContext`, True for the system's CAs, or False. It defaults to PAXOSKV_TLS_CA, and
-    `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD.
+    `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD. A CA file is read again for each new connection.
 
     Raises NotReached if no node responds, and BadRequest for invalid endpoints or endpoints of different clusters.
     """

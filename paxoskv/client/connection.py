@@ -147,7 +147,7 @@ class Connection(ReceivingProtocol):
         `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
         """
         credentials = credentials or Credentials.resolve()
-        tls = credentials.tls
+        tls = credentials.tls_context()
         loop = asyncio.get_running_loop()
         address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
 

@@ -5,6 +5,7 @@ import ssl
 from dataclasses import dataclass, field
 from typing import Final
 
+from paxoskv.client.trust import CaFile
 from paxoskv.core.errors import BadRequest
 from paxoskv.wire.security.tls import client_context
 
@@ -20,7 +21,7 @@ Tls = bool | str | os.PathLike[str] | ssl.SSLContext | None
 class Credentials:
     """The default is plain text without a login."""
 
-    tls: ssl.SSLContext | None = None
+    tls: ssl.SSLContext | CaFile | None = None
     user: str = ""
     password: str = field(default="", repr=False)
 
@@ -39,4 +40,8 @@ class Credentials:
             raise BadRequest(f"a login needs both a user and a password ({USER_VARIABLE} and {PASSWORD_VARIABLE})")
         if isinstance(tls, bool):
             return cls(client_context(None) if tls else None, user, password)
-        return cls(tls if isinstance(tls, ssl.SSLContext) else client_context(tls), user, password)
+        return cls(tls if isinstance(tls, ssl.SSLContext | CaFile) else CaFile(tls), user, password)
+
+    def tls_context(self) -> ssl.SSLContext | None:
+        """Return the context for a new connection, or None for plain text."""
+        return self.tls.context() if isinstance(self.tls, CaFile) else self.tls

@@ -1,0 +1,147 @@
+"""A running client trusts the current content of its CA file for new connections."""
+
+import asyncio
+import os
+import ssl
+import threading
+from unittest.mock import Mock
+
+import pytest
+from client.tls_node import TlsNode
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.client import trust
+from paxoskv.client.trust import CaFile
+from paxoskv.core.errors import ConfigurationError
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with TlsNode(tmp_path) as started:
+        yield started
+
+
+@pytest.fixture
+def file(node, tmp_path):
+    path = tmp_path / "trusted.crt"
+    path.write_bytes(pem(node, "ca"))
+    return path
+
+
+def pem(node, *names):
+    return b"".join(node.ca_file(name).read_bytes() for name in names)
+
+
+async def reconnect(node, ca):
+    node.issue(ca)
+    await node.stop()
+    await node.start()
+
+
+async def wait_for_cause(kv, cause):
+    async with asyncio.timeout(30):
+        while True:
+            if (await kv.status())[0].get("cause") == cause:
+                return
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("given", ["argument", "variable"])
+async def test_an_added_ca_is_trusted_and_a_removed_one_is_not(node, file, monkeypatch, given):
+    monkeypatch.chdir(file.parent)
+    if given == "variable":
+        monkeypatch.setenv("PAXOSKV_TLS_CA", file.name)
+    async with paxoskv.connect(node.address, tls=file.name if given == "argument" else None, timeout=30) as kv:
+        monkeypatch.chdir("/")
+        file.write_bytes(pem(node, "ca", "next"))
+        await reconnect(node, "next")
+        await wait_for_cause(kv, None)
+        file.write_bytes(pem(node, "next"))
+        await reconnect(node, "ca")
+        await wait_for_cause(kv, "tls")
+
+
+async def test_a_context_of_the_user_is_left_alone(node, file):
+    context = ssl.create_default_context(cafile=file)
+    async with paxoskv.connect(node.address, tls=context, timeout=30) as kv:
+        file.write_bytes(pem(node, "next"))
+        await reconnect(node, "next")
+        await wait_for_cause(kv, "tls")
+    assert len(context.get_ca_certs()) == 1
+
+
+async def test_requests_do_not_read_the_file(node, file, monkeypatch):
+    async with paxoskv.connect(node.address, tls=file, timeout=30) as kv:
+        monkeypatch.setattr(CaFile, "_read", read := Mock())
+        await kv.put("k", "v")
+    read.assert_not_called()
+
+
+async def test_a_missing_invalid_or_cut_off_file_keeps_the_previous_trust(node, file, caplog):
+    trusted, first, both = CaFile(file), pem(node, "next"), pem(node, "next", "ca")
+    before = trusted.context()
+    cuts = [0, 5, 100, *range(len(first) + 1, len(first) + 40), len(both) - 100, len(both) - 3]
+    for content in (b"not a certificate", b"\xff\x00", *[both[:size] for size in cuts]):
+        file.write_bytes(content)
+        assert trusted.context() is before, content
+    file.unlink()
+    caplog.clear()
+    assert trusted.context() is trusted.context() is before
+    assert caplog.text.count("still trusting the previous CAs") == 1
+    file.write_bytes("# Zürich\n".encode() + both + b"# The end\n")
+    assert len(trusted.context().get_ca_certs()) == 2
+
+
+async def test_an_unchanged_file_is_not_parsed_again(file, monkeypatch):
+    trusted = CaFile(file)
+    monkeypatch.setattr(trust, "client_context", parse := Mock())
+    trusted.context()
+    parse.assert_not_called()
+
+
+async def test_a_replaced_symbolic_link_is_followed(node, file, tmp_path):
+    link = tmp_path / "link"
+    link.symlink_to(file)
+    trusted = CaFile(link)
+    link.unlink()
+    link.symlink_to(node.ca_file("next"))
+    assert trusted.context().get_ca_certs() == CaFile(node.ca_file("next")).context().get_ca_certs()
+
+
+async def test_a_pipe_is_read_once(node, tmp_path):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    writer = threading.Thread(target=pipe.write_bytes, args=(pem(node, "ca"),))
+    writer.start()
+    assert len(CaFile(pipe).context().get_ca_certs()) == 1
+    writer.join()
+
+
+def test_a_missing_file_is_an_error_at_the_start(tmp_path):
+    with pytest.raises(ConfigurationError, match="cannot load the CA certificate"):
+        paxoskv.sync.connect("127.0.0.1:1", tls=tmp_path / "absent")
+
+
+@pytest.mark.extended
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+async def test_a_forked_child_starts_with_its_parents_trust_and_then_follows_the_file(node, file, monkeypatch):
+    def put_in_child(key):
+        if (child := os.fork()) == 0:
+            try:
+                kv.put(key, "v")
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+
+    monkeypatch.chdir(file.parent)
+    kv = await asyncio.to_thread(paxoskv.sync.connect, node.address, tls=file.name, timeout=30)
+    try:
+        monkeypatch.chdir("/")
+        file.write_bytes(b"")
+        await asyncio.to_thread(put_in_child, "first")
+        node.issue("next")
+        file.write_bytes(pem(node, "next"))
+        await asyncio.to_thread(put_in_child, "second")
+    finally:
+        await asyncio.to_thread(kv.close)
+    assert [request.key for request in node.seen] == [b"first", b"second"]
