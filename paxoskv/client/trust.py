@@ -12,7 +12,7 @@ from paxoskv.wire.security.tls import client_context
 
 _log: Final = logging.getLogger("paxoskv")
 # OpenSSL refuses a file that ends inside a certificate, but not one that ends inside the line that begins one.
-_CUT_OFF: Final = re.compile(rb"^(-{1,5}|-----B[A-Z0-9 ]*-{0,5})\s*\Z", re.MULTILINE)
+_CUT_OFF: Final = re.compile(rb"^(-{1,5}|-----B[\w ]*-{0,5})\s*\Z", re.MULTILINE)
 
 
 class CaFile(os.PathLike[str]):
