@@ -68,7 +68,7 @@ KINDS: Final = {
     "check-rejected": Kind(
         CRITICAL,
         "A node rejected the command for another reason, so its state is unknown",
-        "Check that all endpoints belong to one cluster, and that the node is below its connection limit.",
+        "Act on the node's error, and check that all endpoints belong to one cluster.",
     ),
     "node-refused": Kind(
         CRITICAL,

@@ -45,7 +45,7 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
             is_time_unknown=clocks.is_unknown_to(member.id),
             is_voting_joiner=member.id in added and member.id in voters,
         )
-        for member in current.members
+        for member in context.client_addresses.apply(current).members
     ]
     return View(
         reports,
