@@ -175,7 +175,7 @@ async def _change(kv: Client, change: Remove | Replace | SetReplicas, dry_run: b
         found = await members.list_members(kv)
     else:
         found = await members.wait_for_move(kv, plan.epoch, progress.moving)
-        if not members.is_applied(change, found):
+        if not members.is_applied(change, plan, found):
             raise Unavailable("the move was aborted; the previous placement is in effect")
     if as_json or not dry_run:
         _show_members(found, as_json, dry_run=dry_run, transfers=plan.transfers, warnings=plan.warnings)

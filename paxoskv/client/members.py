@@ -1,12 +1,22 @@
 """Changes a cluster's members and follows the resulting moves."""
 
 import asyncio
+import os
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final
 
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client, connect
-from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
+from paxoskv.client.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
+from paxoskv.core.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    OutcomeUnknown,
+    PaxosKVError,
+    PermissionDenied,
+    Unavailable,
+)
 from paxoskv.wire import members as wire
 from paxoskv.wire.net.machine import current_machine
 
@@ -34,14 +44,35 @@ async def resume_join(kv: Client, candidate: wire.Candidate) -> wire.JoinReply:
 
 
 async def ask_to_join(
-    endpoints: Sequence[str], request: wire.JoinRequest, connect: Callable[..., Client] = connect
+    endpoints: Sequence[str],
+    request: wire.JoinRequest,
+    ca: Path | None = None,
+    connect: Callable[..., Client] = connect,
 ) -> wire.JoinReply:
-    """Connect and send a join request. TLS settings and credentials come from the client's environment variables."""
-    async with connect(endpoints, user="", discover=False) as anonymous:
+    """Connect and send a join request. `ca` is the CA file of a node that has a certificate.
+
+    A rejoining node relies on that certificate. Otherwise, the login comes from the client's environment variables.
+    """
+    tls, refusal = os.environ.get(CA_VARIABLE) or ca, ""
+    async with connect(endpoints, tls=tls, user="", discover=False) as anonymous:
         if (reply := await resume_join(anonymous, request.candidate)).admission:
             return reply
-    async with connect(endpoints) as kv:
-        return await request_join(kv, request)
+        if request.rejoin and ca is not None:
+            try:
+                return await call(anonymous, wire.REJOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
+            except PermissionDenied as error:
+                refusal = f"{error}; "
+            except BadRequest as error:
+                if "unknown call" not in str(error):
+                    raise
+                refusal = "the member that answered runs an older release, which cannot admit a node by certificate; "
+    try:
+        async with connect(endpoints, tls=tls) as kv:
+            return await request_join(kv, request)
+    except (AuthenticationFailed, PermissionDenied) as error:
+        raise type(error)(
+            f"{refusal}joining needs an admin's login in {USER_VARIABLE} and {PASSWORD_VARIABLE} ({error})"
+        ) from None
 
 
 async def begin_change(
@@ -95,9 +126,16 @@ async def wait_for_move(
         await asyncio.sleep(_POLL_S)
 
 
-def is_applied(change: wire.Remove | wire.Replace | wire.SetReplicas, members: wire.MemberList) -> bool:
+def is_applied(
+    change: wire.Remove | wire.Replace | wire.SetReplicas, plan: wire.ChangeReply, members: wire.MemberList
+) -> bool:
     """Whether the members reflect a change whose move has ended."""
+    ids = {member.id for member in members.members}
     if isinstance(change, wire.SetReplicas):
         return members.replicas == change.replicas
-    gone = change.nodes if isinstance(change, wire.Remove) else (change.node,)
-    return not any(member.id in gone for member in members.members)
+    if isinstance(change, wire.Remove):
+        return ids.isdisjoint(change.nodes)
+    # If the replaced node was itself joining, it is gone even after an abort.
+    return change.node not in ids and ids.issuperset(
+        [each.node for each in plan.transfers if not each.before and each.gains]
+    )

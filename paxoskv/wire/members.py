@@ -10,6 +10,7 @@ LIST: Final = "member.list"
 CHANGE: Final = "member.change"
 JOIN: Final = "member.join"
 RESUME_JOIN: Final = "member.resume-join"
+REJOIN: Final = "member.rejoin"
 
 Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
 MemberState = Literal["active", "joining", "leaving", "syncing", "purging"]
@@ -112,7 +113,7 @@ class Candidate(Struct, frozen=True):
 
 
 class JoinRequest(Struct, frozen=True):
-    """The request of JOIN."""
+    """The request of JOIN and REJOIN."""
 
     candidate: Candidate
     replaces: _Number = 0
@@ -120,6 +121,8 @@ class JoinRequest(Struct, frozen=True):
     """Only ask whether a `Replace` has admitted the candidate."""
     rejoin: bool = False
     """Replace the member that has the candidate's peer address, if there is one."""
+    cluster: str = ""
+    """The name in the candidate's cluster.toml, if it has one."""
 
 
 class Admission(Struct, frozen=True):
@@ -137,7 +140,7 @@ class Admission(Struct, frozen=True):
 
 
 class JoinReply(Struct, frozen=True):
-    """The reply to JOIN and RESUME_JOIN: an admission, or the reason to ask again later."""
+    """The reply to JOIN, REJOIN and RESUME_JOIN: an admission, or the reason to ask again later."""
 
     admission: Admission | None = None
     reason: str = ""

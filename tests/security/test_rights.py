@@ -46,7 +46,7 @@ ARGUMENTS = {
     op.SETRANGE: (op.range_argument(0, b"1"),),
 }
 # A new call must be listed here or need the admin right.
-ANONYMOUS_CALLS = {"login", "member.resume-join"}
+ANONYMOUS_CALLS = {"login", "member.resume-join", "member.rejoin"}
 NON_ADMIN_CALLS = {
     *ANONYMOUS_CALLS,
     "lock-queue",

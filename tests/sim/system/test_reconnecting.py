@@ -62,7 +62,7 @@ async def apply(kv, change, dry_run=False):
     reply = await members.begin_change(kv, change, dry_run)
     assert reply.transfers
     if not dry_run:
-        assert members.is_applied(change, await members.wait_for_move(kv, reply.epoch))
+        assert members.is_applied(change, reply, await members.wait_for_move(kv, reply.epoch))
 
 
 @DRY_RUNS
