@@ -212,7 +212,7 @@ def serve(
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
     The first nodes read the same cluster.toml; `paxoskv cluster` generates one that you can adapt. Later nodes use
-    --join. A restart needs only --data.
+    --join, with or without that file. A restart needs only --data.
 
     \b
     Examples:
@@ -235,10 +235,9 @@ def serve(
     from paxoskv.client.members import ask_to_join
     from paxoskv.server.auth.tls import HTTP_NEEDS_CERTIFICATE
     from paxoskv.server.lifecycle import process, resources
-    from paxoskv.server.lifecycle.startup import Startup, find_node
+    from paxoskv.server.lifecycle.file_entry import find_node
+    from paxoskv.server.lifecycle.startup import Startup
 
-    if config_path and join:
-        raise click.UsageError("give either --config or --join; a joining node gets its settings from the cluster")
     if not (node if config_path else data):
         raise click.UsageError("give --config and --node, or --data to restart a node, or --join and --data to add one")
     if (zone or replace or standby) and not join:
@@ -250,12 +249,14 @@ def serve(
     if http_tls and not listen_http:
         raise click.UsageError("--http-tls needs --listen-http")
     file = config.load(config_path) if config_path else None
+    host = ""
     try:
         number = int(node or 0)
     except ValueError:
         if file is None:
             raise click.UsageError("--node must be a number unless --config is given") from None
         number = find_node(file, str(node).strip())
+        host = "" if number else str(node).strip()
 
     given = {
         "data": data,
@@ -278,12 +279,13 @@ def serve(
         redis_serial,
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         http_tls=http_tls,
-        rejoin=rejoin,
+        # A service that was restarted on an empty disk has left a database under the old id, which never voted.
+        rejoin=rejoin or standby or bool(replace),
         peer_routes=dict(peer_route),
     )
     overrides = {name: value for name, value in given.items() if value is not None}
     endpoints = [str(address) for address in parse_endpoints(join)] if join else []
-    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin)
+    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin, host=host)
     # An admitted node that cannot start would cost the cluster a vote.
     if http_tls and startup.must_join() and startup.joining_node().tls_dir is None:
         raise ConfigurationError(HTTP_NEEDS_CERTIFICATE)

@@ -136,7 +136,10 @@ def load(path: Path) -> ClusterConfig:
     try:
         return from_document(parse_toml(path.read_bytes()), path)
     except FileNotFoundError:
-        raise ConfigurationError(f"{path} does not exist; `paxoskv cluster --dir DIR` writes one") from None
+        raise ConfigurationError(
+            f"{path} does not exist; `paxoskv cluster --dir DIR` writes one for a new cluster; for an existing "
+            "cluster, copy the file of its other nodes"
+        ) from None
     except OSError as error:
         raise ConfigurationError(
             f"{path} cannot be read: {error.strerror}; give a cluster.toml that this process may read"

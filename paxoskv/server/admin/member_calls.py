@@ -1,6 +1,7 @@
 """Serves the calls behind `paxoskv member` and `paxoskv serve --join`."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -12,7 +13,9 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import move_plan, standby
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.members import Members, Planner
+from paxoskv.server.membership.rejoin import CertificateCheck, predecessor, require_predecessor
 from paxoskv.storage.contract import Storage
+from paxoskv.wire import framing
 from paxoskv.wire import members as wire
 
 _POLL_S: Final = 0.05
@@ -31,6 +34,7 @@ class MemberCalls:
         self._storage = storage
         self._cluster = cluster
         self._members = members
+        self._certificates = CertificateCheck(context)
 
     def register(self, calls: CallTable) -> None:
         """Add the handlers to a node's calls."""
@@ -38,6 +42,7 @@ class MemberCalls:
         calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN, _is_abort)
         calls.register(wire.JOIN, wire.JoinRequest, self._join, Access.ADMIN)
         calls.register(wire.RESUME_JOIN, wire.Candidate, self._resume_join, Access.ANYONE)
+        calls.register(wire.REJOIN, wire.JoinRequest, self._rejoin, Access.ANYONE)
 
     def _check_informed(self) -> None:
         if self._storage.membership.joining and not self._cluster.id:
@@ -108,19 +113,40 @@ class MemberCalls:
                 raise BadRequest(RAFT_IS_NOT_SHARDED)
             planner = partial(move_plan.with_replicas, replicas=change.replicas)
         elif (replaced := move_plan.find_staying(self._context.cluster_map, change.node)) is None:
+            await self._check_no_standby_waits(change)
             return self._context.cluster_map
         else:
-            candidate = await _find_standby(self._context, change.standby or replaced.peer)
+            candidate = await standby.find(self._context, change.standby or replaced.peer)
             if self._must_abort((change.node,), dry_run):
                 return await self._replace_joiner(change.node, candidate)
             planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
         if self._members.lacks_quorum(planner):
             await self._members.wait_for_quorums(planner)
             if candidate is not None:
-                await _check_reachable(self._context, candidate)  # The standby may have stopped meanwhile.
+                await standby.check_reachable(self._context, candidate)  # The standby may have stopped meanwhile.
         if dry_run:
             return self._members.preview(planner) or self._context.cluster_map
         return await self._members.begin(planner)
+
+    async def _check_no_standby_waits(self, change: wire.Replace) -> None:
+        """Replacing a node that has left is a harmless repeat, unless the standby is left out. Raises BadRequest."""
+        context = self._context
+        known = {node.id: str(node.peer) for node in context.config.nodes.values()}
+        known |= {member.id: member.peer for member in context.cluster_map.members}
+        address = change.standby or known.get(change.node)
+        if not address or address in [member.peer for member in move_plan.staying(context.cluster_map)]:
+            return
+        try:
+            candidate = await standby.probe(context, standby.parse_address(address))
+        except Unavailable:
+            is_missing = bool(change.standby)
+        else:
+            is_missing = candidate is not None and candidate.disk not in [m.disk for m in context.cluster_map.members]
+        if is_missing:
+            raise BadRequest(
+                f"node {change.node} has already left or is leaving, and no node at {address} was admitted in its "
+                "place; start the new node with `paxoskv serve --join` and without --standby"
+            )
 
     async def _replace_joiner(self, joiner: int, candidate: wire.Candidate) -> ClusterMap:
         """Abort the move that adds `joiner`, and add the candidate in its place."""
@@ -154,24 +180,46 @@ class MemberCalls:
             await asyncio.sleep(_POLL_S)
 
     async def _join(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
-        self._check_informed()
+        self._check_cluster(request)
         candidate = request.candidate
+        if (admission := self._admission(candidate)) is not None:
+            return wire.JoinReply(admission)
+        try:
+            await standby.check_reachable(self._context, candidate)
+            if request.standby:
+                return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
+            return await self._admit(
+                candidate,
+                lambda current: (predecessor(current, candidate) if request.rejoin else 0) or request.replaces,
+            )
+        except Unavailable as error:
+            return wire.JoinReply(reason=str(error))
 
-        def replaced(current: ClusterMap) -> int:
-            previous = [member.id for member in current.members if request.rejoin and member.peer == candidate.peer]
-            return max(previous, default=request.replaces)
+    async def _rejoin(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
+        """Replace the member at the candidate's peer address, on the strength of the candidate's certificate."""
+        self._check_cluster(request)
+        candidate = request.candidate
+        try:
+            await self._certificates.verify(candidate, self._reachable())
+            return await self._admit(candidate, lambda current: require_predecessor(current, candidate))
+        except Unavailable as error:
+            return wire.JoinReply(reason=str(error))
 
+    def _check_cluster(self, request: wire.JoinRequest) -> None:
+        self._check_informed()
+        if request.cluster not in ("", own := self._context.config.cluster):
+            raise BadRequest(
+                f"the new node's cluster.toml is for cluster {framing.shown(request.cluster)}, but node "
+                f"{self._context.id} belongs to {own!r}; check --join and --config"
+            )
+
+    async def _admit(self, candidate: wire.Candidate, replaced: Callable[[ClusterMap], int]) -> wire.JoinReply:
+        """Add a reachable candidate, in place of the member that `replaced` selects from the newest map, if any."""
         if self._admission(candidate) is None:
-            try:
-                await _check_reachable(self._context, candidate)
-                if request.standby:
-                    return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
-                current = self._context.cluster_map
-                if current.move and replaced(current) in current.move.joining and self._admission(candidate) is None:
-                    await self._replace_joiner(replaced(current), candidate)
-                await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
-            except Unavailable as error:
-                return wire.JoinReply(reason=str(error))
+            current = self._context.cluster_map
+            if current.move and replaced(current) in current.move.joining:
+                await self._replace_joiner(replaced(current), candidate)
+            await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
         return wire.JoinReply(self._admission(candidate))
 
     async def _resume_join(self, caller: Caller, candidate: wire.Candidate) -> wire.JoinReply:
@@ -208,29 +256,3 @@ class MemberCalls:
 def _is_abort(request: wire.ChangeRequest) -> bool:
     """Confirming the users needs the joint quorum, which an abort must be able to do without."""
     return isinstance(request.change, wire.Abort)
-
-
-async def _find_standby(context: NodeContext, address: str) -> wire.Candidate:
-    try:
-        candidate = await _find_candidate(context, address)
-        await _check_reachable(context, candidate)
-    except Unavailable as error:
-        raise Unavailable(
-            f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
-            "to --with"
-        ) from None
-    return candidate
-
-
-async def _find_candidate(context: NodeContext, address: str) -> wire.Candidate:
-    candidate = await standby.probe(context, standby.parse_address(address))
-    if candidate is None:
-        raise Unavailable(f"no node is waiting to join at {address}")
-    return candidate
-
-
-async def _check_reachable(context: NodeContext, candidate: wire.Candidate) -> None:
-    """Raise Unavailable unless the candidate answers at the peer address that it advertises."""
-    standby.parse_address(candidate.client)
-    if await _find_candidate(context, candidate.peer) != candidate:
-        raise Unavailable(f"another node answers at {candidate.peer}; check --advertise-peer")

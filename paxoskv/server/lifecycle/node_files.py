@@ -28,6 +28,13 @@ class SavedSettings(Struct, frozen=True):
     """The nodes in `config` that have left the cluster. Includes this one once it is no longer needed."""
     file_id: int = 0
     """The id of this node's entry in cluster.toml, or 0. It differs from `node` after a rejoin."""
+    replaced: int = 0
+    """The member whose place this node took when it joined, or 0."""
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether the node's id came from the cluster, and not from its entry in cluster.toml."""
+        return self.node != self.file_id
 
 
 class Ticket(Struct, frozen=True):

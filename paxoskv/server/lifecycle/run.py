@@ -55,10 +55,11 @@ async def serve(startup: Startup, options: Options, ask: join.Ask, process: Proc
             continue
         config, settings = startup.resolve()
         log = process.open_log(settings.node)
-        if startup.file and settings.node != startup.node and settings.node in startup.file.nodes:
+        namesake = startup.file.nodes.get(settings.node) if startup.file and settings.node != startup.node else None
+        if namesake is not None and namesake.peer != config.node(settings.node).peer:
             log.warning(
                 "node id in use",
-                reason=f"node {startup.node} rejoined as node {settings.node}, but cluster.toml lists both",
+                reason=f"this node joined as node {settings.node}, but cluster.toml lists that id at {namesake.peer}",
                 effect="the other entry is ignored; give it an unused id",
             )
         try:

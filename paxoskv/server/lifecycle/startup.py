@@ -1,16 +1,17 @@
 """Decides which node a process is: one in cluster.toml, the one in its data directory, or one that has yet to join."""
 
-import re
+import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import NoReturn
 
 from msgspec import structs
 
-from paxoskv.core.errors import ConfigurationError
+from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
-from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle import file_entry, node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.storage import datafile
@@ -23,7 +24,7 @@ class Startup:
 
     file: ClusterConfig | None
     node: int
-    """The id in `file`. Without a file: the id to ask for when joining, or 0."""
+    """The id in `file`. If it has no entry there: the id of a joined node or the one to ask for, or 0."""
     overrides: dict[str, str] = field(default_factory=dict)
     join: Sequence[str] = ()
     """Client addresses of the cluster to join."""
@@ -32,13 +33,22 @@ class Startup:
     standby: bool = False
     rejoin: bool = False
     directory_at: Callable[[Path], DataDirectory] = DataDirectory
+    host: str = ""
+    """The value of `--node`, if it is a name that selects no entry of `file`."""
+
+    @property
+    def entry(self) -> NodeConfig | None:
+        """The entry of cluster.toml that `--node` selects."""
+        return self.file.nodes.get(self.node) if self.file else None
 
     @property
     def data_setting(self) -> config.DataSetting:
         """The data directory as it was given. Raises ConfigurationError."""
-        if self.file is None:
-            return config.DataSetting(self.overrides["data"], Path(), "--data")
-        return config.override(self.file.node(self.node), self.overrides).data_setting
+        if self.entry is not None:
+            return config.override(self.entry, self.overrides).data_setting
+        if "data" not in self.overrides:
+            self._refuse_unlisted("for a node that uses --join, give --data")
+        return config.DataSetting(self.overrides["data"], Path(), "--data")
 
     @property
     def directory(self) -> DataDirectory:
@@ -73,21 +83,73 @@ class Startup:
             saved = self._require(saved)
             settings = structs.replace(saved, overrides=saved.overrides | flags)
         else:
-            has_rejoined = saved is not None and saved.file_id == self.node != saved.node
-            number = self._require(saved).node if has_rejoined else self.node
-            tables = {each["id"]: each for each in self.file.document["nodes"]}
-            tables[number] = tables.pop(self.node) | {"id": number}
-            document = self.file.document | {"nodes": [tables[node] for node in sorted(tables)]}
-            settings = SavedSettings(
-                number, document, str(self.file.path.absolute()), flags, saved.departed if saved else (), self.node
-            )
+            settings = self._settings_with_file(self.file, saved, flags)
+        cluster, own = self._parse(settings)
+        cluster.nodes[own.id] = replace(own, data_setting=self.data_setting)
+        return replace(cluster, is_copy=self.file is None), settings
+
+    def _parse(self, settings: SavedSettings) -> tuple[ClusterConfig, NodeConfig]:
         try:
             cluster = config.from_document(settings.config, Path(settings.config_path))
         except ValueError as error:
             raise ConfigurationError(f"{self.data / node_files.SETTINGS}: {error}") from None
-        own = config.override(cluster.node(settings.node), settings.overrides)
-        cluster.nodes[own.id] = replace(own, data_setting=self.data_setting)
-        return replace(cluster, is_copy=self.file is None), settings
+        return cluster, config.override(cluster.node(settings.node), settings.overrides)
+
+    def _settings_with_file(
+        self, file: ClusterConfig, saved: SavedSettings | None, flags: dict[str, str]
+    ) -> SavedSettings:
+        """Return the settings of the node that `--node` selects. Storage refuses the database of any other node."""
+        path = str(file.path.absolute())
+        if saved is not None and saved.has_joined and not (self.entry and self.node == saved.node):
+            own = self._parse(saved)[1]
+            if file_entry.selects_joined_node(self.entry or self.host or self.node, saved, own):
+                return self._joined_settings(file, structs.replace(self._require(saved), config_path=path), own, flags)
+        if self.entry is None:
+            self._refuse_unlisted(self._remedy_for_unlisted(saved))
+        if not self.directory.has(datafile.FILE):
+            self._check_parent()
+        document = file_entry.with_table(file, file_entry.table_of(file.document, self.node), set())
+        return SavedSettings(self.node, document, path, flags, saved.departed if saved else (), self.node)
+
+    def _joined_settings(
+        self, file: ClusterConfig, saved: SavedSettings, own: NodeConfig, flags: dict[str, str]
+    ) -> SavedSettings:
+        """A joined node takes over its predecessor's entry, or keeps its own settings if its address is another."""
+        entry = self.entry or file.nodes.get(saved.file_id)
+        if entry is not None and (entry.id == saved.file_id or entry.peer == own.peer):
+            table = file_entry.table_of(file.document, entry.id) | {"id": own.id}
+            document = file_entry.with_table(file, table, {entry.id})
+            return structs.replace(saved, config=document, overrides=flags, file_id=entry.id)
+        listed = config.from_document(saved.config, file.path).node(own.id)
+        taken = {own.client, own.peer, listed.client, listed.peer}
+        displaced = {each.id for each in file.nodes.values() if each is entry or taken & {each.client, each.peer}}
+        document = file_entry.with_table(file, file_entry.table_of(saved.config, own.id), displaced)
+        return structs.replace(saved, config=document, overrides=saved.overrides | flags)
+
+    def _remedy_for_unlisted(self, saved: SavedSettings | None) -> str:
+        if saved is not None and (saved.has_joined or (self.file and saved.node in self.file.nodes)):
+            return f"{self.data} holds node {saved.node}, which starts with --node {saved.node} (PAXOSKV_NODE)"
+        if self.directory.has(datafile.FILE):
+            return (
+                f"to start the node in {self.data}, list its id and addresses in the file, in place of its predecessor"
+            )
+        return "to add a new node to a running cluster, give --join (PAXOSKV_JOIN) and its addresses"
+
+    def _refuse_unlisted(self, remedy: str) -> NoReturn:
+        assert self.file is not None
+        raise ConfigurationError(f"{file_entry.explain_unlisted(self.file, self.host or self.node)}; {remedy}")
+
+    def _check_parent(self) -> None:
+        """Refuse to start an empty directory inside that of a joined node, which was probably meant."""
+        parent, saved = self.directory_at(self.data.parent), None
+        with contextlib.suppress(StorageError):
+            saved = parent.read(node_files.SETTINGS, SavedSettings)
+        if saved is not None and saved.has_joined and saved.node not in saved.departed and parent.has(datafile.FILE):
+            raise refusal(
+                self.data,
+                f"holds no node, but its parent directory holds node {saved.node}",
+                f"Start that node with --data {parent.path} (PAXOSKV_DATA), or use a directory outside it.",
+            )
 
     def _require(self, saved: SavedSettings | None) -> SavedSettings:
         """Check that the data directory holds a node that can restart by itself."""
@@ -104,14 +166,17 @@ class Startup:
 
     def joining_node(self) -> NodeConfig:
         """Return the addresses and zone with which to join. Raises ConfigurationError."""
-        if self.file is not None:
-            return replace(config.override(self.file.node(self.node), self.overrides), id=0)
+        if self.entry is not None:
+            return replace(config.override(self.entry, self.overrides), id=0, zone=self.zone or self.entry.zone)
         names = self.overrides.keys() - {"data", "tls_dir"}
         given = {name: config.flag_address(name, self.overrides[name]) for name in sorted(names)}
         for port in ("client", "peer"):
             address = given.get(port) or given.get(f"listen_{port}")
             if address is None or address.host in ("0.0.0.0", "::"):
-                raise ConfigurationError(f"--join needs --advertise-{port}, an address at which others reach this node")
+                raise ConfigurationError(
+                    f"--join needs --advertise-{port} (PAXOSKV_ADVERTISE_{port.upper()}), an address at which others "
+                    "reach this node"
+                )
             given = {port: address, f"listen_{port}": address} | given
         if given["client"] == given["peer"]:
             raise ConfigurationError(f"the client and peer addresses are both {given['peer']}; use two ports")
@@ -125,20 +190,3 @@ class Startup:
             self.zone,
         )
         return config.override(node, self.overrides)
-
-
-def find_node(file: ClusterConfig, name: str) -> int:
-    """Return the node that a host name stands for: by its peer address, or else by a StatefulSet ordinal."""
-    name = name.lower()
-    matches = [node.id for node in file.nodes.values() if f"{node.peer.host.lower()}.".startswith(f"{name}.")]
-    if len(matches) == 1:
-        return matches[0]
-    # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
-    pod = re.fullmatch(r"(.+-)([0-9]{1,3})", name.partition(".")[0])
-    hosts = [node.peer.host.lower() for node in file.nodes.values()]
-    if pod and int(pod[2]) < len(hosts) and not any(host.startswith(pod[1]) for host in hosts):
-        return list(file.nodes)[int(pod[2])]
-    raise ConfigurationError(
-        f"{name!r} does not identify one node of {file.path}; give its id, the host name in its peer address, or a "
-        f"name that ends in its position, from -0 to -{len(file.nodes) - 1}"
-    )

@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
 from typing import Final
 
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.server.auth.tls import NodeTls
@@ -27,12 +29,13 @@ from paxoskv.server.membership.standby import StandbyProtocol
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
 from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire.security.tls import CA_FILE
 
 _RETRY_S_MIN: Final = 0.2
 _RETRY_S_MAX: Final = 1.0
 
-Ask = Callable[[Sequence[str], JoinRequest], Awaitable[JoinReply]]
-"""Sends a join request to one of these client addresses. Raises PaxosKVError."""
+Ask = Callable[[Sequence[str], JoinRequest, Path | None], Awaitable[JoinReply]]
+"""Sends a join request to one of these client addresses, given the node's CA file, if any. Raises PaxosKVError."""
 
 
 def issue_ticket(directory: DataDirectory) -> Ticket:
@@ -52,24 +55,26 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         if not startup.must_join():
             return  # Another process finished the join before this one had the lock.
         candidate = Candidate(str(own.client), str(own.peer), own.zone, issue_ticket(directory).disk, own.id)
-        request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin)
+        cluster = startup.file.cluster if startup.file else ""
+        request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster)
         listed = startup.file.nodes.values() if startup.file else ()
         endpoints = startup.join or [str(node.client) for node in listed if node.id != startup.node]
+        ca = own.tls_dir / CA_FILE if own.tls_dir else None
         directory.set_aside_database()
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
         port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer")
         with contextlib.closing(port):
-            admission = await _wait_for_admission(ask, endpoints, request, log)
-    await _create_member(directory, own, candidate.disk, admission, startup.node if startup.file else 0)
+            admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log)
+    await _create_member(directory, own, candidate.disk, admission, startup.node if startup.entry else 0)
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 
 
-async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinRequest, log: Log) -> Admission:
+async def _wait_for_admission(ask: Callable[[], Awaitable[JoinReply]], log: Log) -> Admission:
     logged, retry_s = "", _RETRY_S_MIN
     while True:
         try:
-            reply = await ask(endpoints, request)
+            reply = await ask()
         except PaxosKVError as error:
             if error.definite and not error.retryable:
                 raise
@@ -106,6 +111,7 @@ def _settings(own: NodeConfig, admission: Admission, file_id: int) -> SavedSetti
         "nodes": [{"id": admission.node, **addresses}],
     }
     flags = {"tls_dir": str(own.tls_dir.absolute())} if own.tls_dir else {}
-    return SavedSettings(
-        admission.node, document, str(own.data.absolute() / node_files.SETTINGS), flags, file_id=file_id
-    )
+    move = ClusterMap.decode(admission.cluster_map).move
+    replaced = move.leaving[0] if move and move.leaving and admission.node in move.joining else 0
+    path = str(own.data.absolute() / node_files.SETTINGS)
+    return SavedSettings(admission.node, document, path, flags, file_id=file_id, replaced=replaced)

@@ -37,7 +37,8 @@ class Target:
     version_floor: int = 0
 
 
-def _staying(current: ClusterMap) -> list[Member]:
+def staying(current: ClusterMap) -> list[Member]:
+    """Return the members that are not leaving."""
     return [member for member in current.members if current.move is None or member.id not in current.move.leaving]
 
 
@@ -45,7 +46,7 @@ def find_staying(current: ClusterMap, node: int) -> Member | None:
     """Return a member, or None if it has left or is leaving. Raises BadRequest for an id that was never used."""
     if not 0 < node <= current.last_id:
         raise BadRequest(f"there is no node {node}; the members are {named(current.ids)}")
-    return next((member for member in _staying(current) if member.id == node), None)
+    return next((member for member in staying(current) if member.id == node), None)
 
 
 def without_nodes(current: ClusterMap, nodes: Collection[int]) -> Target | None:
@@ -123,7 +124,7 @@ def from_file(
     new = sorted(config.nodes.keys() - known.keys())
     if new and new[0] <= current.last_id:
         raise BadRequest(f"node {new[0]} has left, and ids are never reused; give it an id above {current.last_id}")
-    omitted = [member.id for member in _staying(current) if member.id not in config.nodes]
+    omitted = [member.id for member in staying(current) if member.id not in config.nodes]
     if len(omitted) > len(new) or any(node not in listed for node in omitted):
         raise BadRequest(f"the file omits the members {named(omitted)}; list them, or use `paxoskv member remove`")
     if absent := [node for node in new if node not in disks]:

@@ -81,3 +81,30 @@ async def _read_candidate(reader: asyncio.StreamReader) -> Candidate | None:
         if length <= _REPLY_BYTES_MAX:
             return msgspec.msgpack.decode(await reader.readexactly(length), type=Candidate)
     return None
+
+
+async def find(context: NodeContext, address: str) -> Candidate:
+    """Return the standby at this peer address. Raises Unavailable and BadRequest."""
+    try:
+        candidate = await _find_candidate(context, address)
+        await check_reachable(context, candidate)
+    except Unavailable as error:
+        raise Unavailable(
+            f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
+            "to --with"
+        ) from None
+    return candidate
+
+
+async def _find_candidate(context: NodeContext, address: str) -> Candidate:
+    candidate = await probe(context, parse_address(address))
+    if candidate is None:
+        raise Unavailable(f"no node is waiting to join at {address}")
+    return candidate
+
+
+async def check_reachable(context: NodeContext, candidate: Candidate) -> None:
+    """Raise Unavailable unless the candidate answers at the peer address that it advertises."""
+    parse_address(candidate.client)
+    if await _find_candidate(context, candidate.peer) != candidate:
+        raise Unavailable(f"another node answers at {candidate.peer}; check --advertise-peer")

@@ -1,0 +1,71 @@
+"""Matches `--node` with an entry of the shared cluster.toml, and with the node in a data directory.
+
+The cluster chooses the id of a node that joins, so the file does not list it. A service still passes that file and
+the machine's name, which then selects the entry of the node's predecessor, or no entry.
+"""
+
+import ipaddress
+import re
+from typing import Any
+
+from paxoskv.core.cluster.membership import named
+from paxoskv.server.config import ClusterConfig, NodeConfig
+from paxoskv.server.lifecycle.node_files import SavedSettings
+
+
+def find_node(file: ClusterConfig, name: str) -> int:
+    """Return the node that a host name stands for: by its peer address, or else by a StatefulSet ordinal. 0 if none."""
+    matches = [node.id for node in file.nodes.values() if _is_named(node, name)]
+    if len(matches) == 1:
+        return matches[0]
+    # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
+    pod = re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
+    hosts = [node.peer.host.lower() for node in file.nodes.values()]
+    if pod and int(pod[2]) < len(hosts) and not any(host.startswith(pod[1]) for host in hosts):
+        return list(file.nodes)[int(pod[2])]
+    return 0
+
+
+def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
+    """Say that an id or a host name selects no entry."""
+    if isinstance(node, int):
+        return f"{file.path} has no node {node}; it has {named(file.nodes)}"
+    return (
+        f"{node!r} does not identify one node of {file.path}; give its id, the host name in its peer address, or a "
+        f"name that ends in its position, from -0 to -{len(file.nodes) - 1}"
+    )
+
+
+def _is_named(node: NodeConfig, name: str) -> bool:
+    return f"{node.peer.host.lower()}.".startswith(f"{name.lower()}.")
+
+
+def _has_host_name(node: NodeConfig) -> bool:
+    try:
+        ipaddress.ip_address(node.peer.host)
+    except ValueError:
+        return True
+    return False
+
+
+def selects_joined_node(selected: NodeConfig | int | str, saved: SavedSettings, own: NodeConfig) -> bool:
+    """Whether `--node` means the joined node `own`. `selected` is an entry, or an id or host name that has none."""
+    if isinstance(selected, int):
+        return selected == own.id
+    if saved.file_id:
+        return isinstance(selected, NodeConfig) and selected.id == saved.file_id
+    if isinstance(selected, str):
+        return _is_named(own, selected) or not _has_host_name(own)
+    # An entry with this address and a higher id is the node's successor, which needs an empty directory.
+    return selected.id == saved.replaced or (selected.id < own.id and selected.peer == own.peer)
+
+
+def table_of(document: dict[str, Any], node: int) -> dict[str, Any]:
+    """Return a node's table from a valid cluster.toml."""
+    return dict(next(table for table in document["nodes"] if table["id"] == node))
+
+
+def with_table(file: ClusterConfig, table: dict[str, Any], without: set[int]) -> dict[str, Any]:
+    """Return the file's contents with this node table in place of those with its id or one in `without`."""
+    tables = {each["id"]: each for each in file.document["nodes"] if each["id"] not in without} | {table["id"]: table}
+    return file.document | {"nodes": [tables[node] for node in sorted(tables)]}

@@ -1,0 +1,49 @@
+"""Authorizes `serve --rejoin` by the node's certificate instead of an admin's login.
+
+The request is anonymous, and names a peer address and a random disk name. The member connects to that address with
+mutual TLS. If the certificate there names this cluster and this address, and its holder reports the same disk name,
+the request came from a node that peers trust at that address. It may replace the member that has the address, and do
+nothing else. Peers accept the same certificate for the new id, because they also match it by address.
+"""
+
+import asyncio
+from collections.abc import Collection
+
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.errors import PermissionDenied, Unavailable
+from paxoskv.server.context import NodeContext
+from paxoskv.server.membership import standby
+from paxoskv.wire.members import Candidate
+
+
+def predecessor(current: ClusterMap, candidate: Candidate) -> int:
+    """Return the newest member at the candidate's peer address, or 0."""
+    return max([member.id for member in current.members if member.peer == candidate.peer], default=0)
+
+
+def require_predecessor(current: ClusterMap, candidate: Candidate) -> int:
+    """Return the member that the candidate's certificate may replace. Raises PermissionDenied."""
+    if not (node := predecessor(current, candidate)):
+        raise PermissionDenied(f"no member has the peer address {candidate.peer}, and a certificate cannot add one")
+    return node
+
+
+class CertificateCheck:
+    """Anyone can ask for a check, so it connects only to members that are down, and to one at a time."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._probing = asyncio.Lock()
+
+    async def verify(self, candidate: Candidate, reachable: Collection[int]) -> None:
+        """Raise PermissionDenied, BadRequest or Unavailable unless the candidate may replace its predecessor."""
+        context = self._context
+        if context.tls.dial_context is None:
+            raise PermissionDenied("this cluster does not use TLS, so a node cannot prove who it is")
+        # The probe would accept a certificate for the requested id, which proves nothing about the address.
+        if candidate.id:
+            raise PermissionDenied("a certificate does not allow a node to choose its id")
+        if (node := require_predecessor(context.cluster_map, candidate)) in reachable:
+            raise Unavailable(f"node {node} is still connected from {candidate.peer}")
+        async with self._probing:
+            await standby.check_reachable(context, candidate)

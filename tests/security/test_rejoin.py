@@ -1,0 +1,215 @@
+"""What a node's certificate allows it to do without a login: replace the member at its address, and nothing else."""
+
+import asyncio
+import contextlib
+import shutil
+import uuid
+from datetime import timedelta
+from unittest.mock import Mock
+
+import pytest
+from harness.members import close_server, read_keys, settled, write_keys
+from harness.mutants import MethodMutant, Mutant, planted
+
+import paxoskv
+from paxoskv.client.calls import call
+from paxoskv.client.members import ask_to_join
+from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied, Unavailable
+from paxoskv.server.admin.member_calls import MemberCalls
+from paxoskv.server.auth.tls import NodeTls
+from paxoskv.server.membership.standby import StandbyProtocol
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, free_ports, prepare
+from paxoskv.wire import users
+from paxoskv.wire.members import Candidate, JoinRequest
+from paxoskv.wire.security.certificates import Authority
+from paxoskv.wire.security.users import Rights
+
+DAY = timedelta(days=1)
+
+
+class Scene:
+    """Node 1's handler for the call. Node 2 is down, and a candidate waits at `address`."""
+
+    def __init__(self, folder):
+        self._folder = folder
+        self.first, self.address, self.other = (Address("127.0.0.1", port) for port in free_ports(3))
+        self.members = {1: self.first, 2: self.address}
+        self.up = [1]
+        self.has_tls = True
+        self.targets = []
+
+    def _tls(self, cluster, node, address, ca="ca"):
+        directory = self._folder / str(uuid.uuid4())
+        Authority(self._folder / ca).issue(directory, cluster, node, address, [], DAY)
+        return NodeTls(directory if self.has_tls else None, Mock())
+
+    async def rejoin(self, cluster="c", node=2, named=None, ca="ca", asks_for=0, is_own_request=True, **fields):
+        """Return the ids of the members that the request leads to. The first arguments describe the certificate."""
+        current = ClusterMap.initial([Member(n, f"client:{n}", str(peer)) for n, peer in self.members.items()])
+        context = Mock(id=1, cluster_map=current, tls=self._tls("c", 1, self.first))
+        context.config.cluster = "c"
+        planned = []
+
+        async def begin(planner):
+            planned.extend(member.id for member in planner(current).members)
+
+        members = Mock(begin=begin)
+        members.describe().members = [Mock(id=each, up=True) for each in self.up]
+        waiting, stranger = (Candidate("client:9", str(self.address), "", str(uuid.uuid4()), asks_for) for _ in "ab")
+        tls = self._tls(cluster, node, named or self.address, ca)
+        server = await asyncio.get_running_loop().create_server(
+            lambda: tls.accept_peer(lambda: StandbyProtocol(waiting)), *self.address
+        )
+        try:
+            request = JoinRequest(waiting if is_own_request else stranger, **fields)
+            reply = await MemberCalls(context, Mock(), Mock(), members)._rejoin(Mock(), request)
+        finally:
+            await close_server(server)
+            await asyncio.sleep(0.02)  # Let the probe's connection close.
+        if not planned:
+            raise Unavailable(reply.reason)
+        return planned
+
+
+@pytest.fixture
+def scene(tmp_path):
+    return Scene(tmp_path)
+
+
+@pytest.mark.parametrize("node", [2, 0])
+async def test_a_certificate_replaces_the_member_at_its_address_whatever_the_request_names(scene, node):
+    assert await scene.rejoin(node=node, replaces=1) == [1, 3]
+
+
+async def test_another_nodes_certificate_is_refused(scene):
+    with pytest.raises(BadRequest, match="belongs to another cluster or node"):
+        await scene.rejoin(node=1, named=scene.first)
+
+
+async def test_a_certificate_for_an_unused_id_is_refused(scene):
+    with pytest.raises(PermissionDenied, match="choose its id"):
+        await scene.rejoin(node=9, named=scene.other, asks_for=9)
+
+
+async def test_another_clusters_certificate_is_refused(scene):
+    with pytest.raises(BadRequest, match="belongs to another cluster or node"):
+        await scene.rejoin(cluster="other")
+    with pytest.raises(BadRequest, match="not signed by the trusted CA"):
+        await scene.rejoin(ca="other")
+
+
+async def test_a_certificate_adds_no_member(scene):
+    scene.members[2] = scene.other
+    with pytest.raises(PermissionDenied, match="cannot add one"):
+        await scene.rejoin()
+
+
+async def test_a_request_from_anyone_but_the_certificates_holder_is_refused(scene):
+    with pytest.raises(Unavailable, match="another node answers"):
+        await scene.rejoin(is_own_request=False)
+
+
+async def test_a_connected_member_is_not_replaced(scene):
+    scene.up.append(2)
+    with pytest.raises(Unavailable, match="still connected"):
+        await scene.rejoin()
+
+
+async def test_nothing_is_proven_without_tls(scene):
+    scene.has_tls = False
+    with pytest.raises(PermissionDenied, match="does not use TLS"):
+        await scene.rejoin()
+
+
+VERIFY = "paxoskv.server.membership.rejoin:CertificateCheck.verify"
+MUTANTS = [
+    (
+        Mutant("rejoin works without TLS", "", VERIFY, "context.tls.dial_context is None", "False"),
+        test_nothing_is_proven_without_tls,
+    ),
+    (
+        Mutant("a rejoining node chooses its id", "", VERIFY, "if candidate.id:", "if False:"),
+        test_a_certificate_for_an_unused_id_is_refused,
+    ),
+    (
+        Mutant("rejoin skips the probe", "", VERIFY, "await standby.check_reachable(context, candidate)", "pass"),
+        test_a_request_from_anyone_but_the_certificates_holder_is_refused,
+    ),
+    (
+        MethodMutant("any certificate will do", "", "paxoskv.server.auth.tls:NodeTls.check_peer", lambda *_: None),
+        test_another_nodes_certificate_is_refused,
+    ),
+    (
+        Mutant(
+            "a certificate adds a member",
+            "",
+            "paxoskv.server.membership.rejoin:require_predecessor",
+            "raise PermissionDenied",
+            "PermissionDenied",
+            also=("paxoskv.server.admin.member_calls",),
+        ),
+        test_a_certificate_adds_no_member,
+    ),
+]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("mutant", "test"), MUTANTS, ids=[mutant.name for mutant, _ in MUTANTS])
+async def test_the_mutant_is_caught(scene, mutant, test):
+    with planted(mutant), pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
+        await test(scene)
+
+
+@contextlib.asynccontextmanager
+async def cluster_with_users(folder, mode, has_tls):
+    cluster = LocalCluster(prepare(folder, 3, free_base_port(3), mode, secure=has_tls), ["--rejoin"])
+    for node in cluster.config.nodes.values() if has_tls else ():
+        Authority(folder / "certs").issue(node.tls_dir, cluster.config.cluster, node.id, node.peer, [], DAY)
+    options = {"tls": has_tls and folder / "certs/ca.crt", "timeout": 60}
+    cluster.start_all()
+    try:
+        async with paxoskv.connect(cluster.endpoints, **options) as kv:
+            await settled(kv, 1, 2, 3)
+            await call(kv, users.ADD, users.UserChange("root", "pw", Rights(admin=True)), type(None))
+        async with paxoskv.connect(cluster.endpoints, user="root", password="pw", **options) as kv:
+            yield cluster, kv
+    finally:
+        cluster.stop_all()
+
+
+def lose_volume(cluster, number):
+    cluster.kill(number)
+    shutil.rmtree(cluster.config.node(number).data)
+    cluster.start(number)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp_path, mode):
+    async with cluster_with_users(tmp_path, mode, has_tls=True) as (cluster, kv):
+        expected = await write_keys(kv, 10)
+        for new in (4, 5):
+            lose_volume(cluster, 3)
+            await settled(kv, 1, 2, new)
+        cluster.stop_all()
+        cluster.start(2)
+        cluster.start(3)
+        await settled(kv, 2, 5)
+        assert await read_keys(kv) == expected
+
+
+@pytest.mark.extended
+async def test_without_tls_a_rejoin_needs_an_admin(tmp_path, monkeypatch):
+    async with cluster_with_users(tmp_path, "paxos", has_tls=False) as (cluster, kv):
+        lose_volume(cluster, 3)
+        assert await asyncio.to_thread(cluster.nodes[3].wait, 60) != 0
+        assert "needs an admin's login in PAXOSKV_USER" in cluster.nodes[3].log_path.read_text()
+        monkeypatch.setenv("PAXOSKV_USER", "root")
+        monkeypatch.setenv("PAXOSKV_PASSWORD", "pw")
+        stranger = JoinRequest(Candidate("127.0.0.1:1", "127.0.0.1:2", "", str(uuid.uuid4())), cluster="other")
+        with pytest.raises(PaxosKVError, match="is for cluster 'other'"):
+            await ask_to_join(cluster.endpoints[:1], stranger)
+        cluster.start(3)
+        await settled(kv, 1, 2, 4)
