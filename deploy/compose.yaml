@@ -8,7 +8,8 @@ x-node: &node
   configs:
     - source: cluster
       target: /etc/paxoskv/cluster.toml
-  restart: unless-stopped
+  # A node that was removed from the cluster exits with 0, and must stay down.
+  restart: on-failure
   stop_grace_period: 30s
   read_only: true
   tmpfs: [/tmp]

@@ -45,6 +45,8 @@ kind: Service
 metadata:
   name: paxoskv
 spec:
+  # Keeps a client's connections on one node, which has its cached scripts.
+  sessionAffinity: ClientIP
   selector:
     app.kubernetes.io/name: paxoskv
   ports:
@@ -56,6 +58,8 @@ metadata:
   name: paxoskv
 spec:
   maxUnavailable: 1
+  # A pod that cannot serve must not block the drain of its host.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: paxoskv
@@ -94,6 +98,8 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          # Without this, a cluster with fewer hosts would put a majority of the pods on one of them.
+          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector:
