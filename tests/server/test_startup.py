@@ -1,6 +1,7 @@
 """Which node `paxoskv serve` runs, given the shared cluster.toml, `--node` and a data directory."""
 
 import pytest
+from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
 from paxoskv.core.errors import ConfigurationError, StorageError
@@ -96,6 +97,15 @@ def test_another_nodes_directory_is_opened_under_the_selected_id_so_that_storage
 ):
     fill(data, 4, host, **fields)
     assert startup(data, name, hosts).resolve()[1].node == selected
+
+
+@pytest.mark.interpreted
+def test_a_mutant_that_starts_any_joined_directory_is_caught(data):
+    where = "paxoskv.server.lifecycle.file_entry:selects_joined_node"
+    with planted(MethodMutant("--node is ignored", "", where, lambda *_: True)), pytest.raises(AssertionError):
+        test_another_nodes_directory_is_opened_under_the_selected_id_so_that_storage_refuses_it(
+            data, "kv-3", {}, "kv-1", FOUNDERS, 2
+        )
 
 
 @pytest.mark.parametrize("name", ["kv-7", 7])

@@ -1,0 +1,341 @@
+"""Runs the commands of the operations guides, as written, with the variables and paths of the files in deploy/.
+
+`@follows` gives a test the commands that match a pattern in a guide, in the guide's order, and the test must run all of
+them. A command that no test follows, and that is not in `NOT_RUN`, fails `test_every_command_is_run_or_exempt`.
+"""
+
+import asyncio
+import functools
+import inspect
+import shutil
+import subprocess
+
+import pytest
+from harness import members
+from harness.deployment import DEPLOY, FOUNDERS, IMAGE_VARIABLES, Kubernetes, Systemd, image_command, run_compose
+from harness.guides import COMMANDS, commands_in
+from harness.monitoring import fetch, require_program, wait_until
+
+import paxoskv
+
+NOT_RUN = {
+    ("deploy", r"^python3 -m venv "): "installs from the network; the tests use the package under test",
+    ("deploy", r"^useradd "): "changes the machine's users",
+    ("replace-a-node", r"^chown "): "needs the user from useradd",
+    ("monitor", r"^(node \d|degraded|healthy|warning)\b|^\d{4}-\d\d-\d\dT"): "is output",
+}
+FOLLOWED = []
+
+
+def matching(guide, pattern):
+    return [command.text for command in COMMANDS if command.matches(guide, pattern)]
+
+
+class Steps:
+    """Hands out each group of commands by its name."""
+
+    def __init__(self, groups):
+        self._groups = groups
+        self.unused = set(groups)
+
+    def __getattr__(self, name):
+        self.unused.discard(name)
+        lines = matching(*self._groups[name])
+        assert lines, f"no command matches {self._groups[name]}"
+        return lines
+
+
+def follows(**groups):
+    """Pass `steps` to a test. Each group is a guide and a pattern."""
+    FOLLOWED.extend(groups.values())
+
+    def decorate(test):
+        @functools.wraps(test)
+        def run(**fixtures):
+            test(steps := Steps(groups), **fixtures)
+            assert not steps.unused
+
+        run.__signature__ = inspect.Signature([*inspect.signature(test).parameters.values()][1:])
+        return pytest.mark.extended(run)
+
+    return decorate
+
+
+def test_every_command_is_run_or_exempt():
+    claims = [*FOLLOWED, *NOT_RUN]
+    assert [command for command in COMMANDS if not any(command.matches(*claim) for claim in claims)] == []
+    assert [claim for claim in claims if not matching(*claim)] == []
+
+
+def test_commands_are_found_in_every_kind_of_block():
+    page = "a\n\n    one \\\n        two  # why\n\n1. b\n\n       three\n\n```console\n$ four\noutput\n```\n"
+    assert commands_in(page + "```sh\nfive\n```\n```toml\nsix = 6\n```\n") == ["one two", "three", "four", "five"]
+
+
+def with_client(hosts, action):
+    async def run():
+        names = {"tls": "PAXOSKV_TLS_CA", "user": "PAXOSKV_USER", "password": "PAXOSKV_PASSWORD"}
+        options = {option: hosts.shell.get(name) for option, name in names.items()}
+        async with paxoskv.connect(hosts.endpoints, timeout=60, **options) as kv:
+            return await action(kv)
+
+    return asyncio.run(run())
+
+
+def settle(hosts, *ids):
+    """Wait until exactly these members are up and active."""
+    return with_client(hosts, lambda kv: members.settled(kv, *ids))
+
+
+def write_keys(hosts):
+    return with_client(hosts, lambda kv: members.write_keys(kv, 3))
+
+
+def read_keys(hosts):
+    return with_client(hosts, members.read_keys)
+
+
+def start_local_cluster(hosts, line):
+    process = hosts.start(0, line, stdout=subprocess.PIPE)
+    assert any("PAXOSKV_ENDPOINTS=" in output or "client.env" in output for output in process.stdout)
+
+
+@pytest.fixture
+def hosts(hosts):
+    """The working directory is a clone."""
+    hosts.shell["PAXOSKV_BASE_PORT"] = str(hosts.base)
+    (hosts.folder / "deploy").mkdir()
+    shutil.copy(DEPLOY / "paxoskv.service", hosts.folder / "deploy")
+    for name in ("cluster.toml", "deploy/cluster.toml"):
+        hosts.write(0, str(hosts.folder / name), (DEPLOY / "cluster.toml").read_text())
+    return hosts
+
+
+INSTALL = ("deploy", r"^(install|systemctl) ")
+
+
+def on_machine(hosts, host, lines):
+    for line in lines:
+        Systemd(hosts).run(line, host)
+
+
+def install(hosts, lines, *machines):
+    for host in machines:
+        hosts.path(host, "/etc/systemd/system").mkdir(parents=True)
+        on_machine(hosts, host, lines)
+
+
+@follows(
+    install=INSTALL,
+    put_aside=("replace-a-node", r"^(systemctl stop|mv) "),
+    replace=("replace-a-node", r"^printf "),
+    restart=("replace-a-node", r"^systemctl restart "),
+    add=("scale", r"^(printf|systemctl) "),
+    members=("scale", r"^paxoskv member (list|abort|set-replicas)"),
+    remove=("scale", r"^paxoskv member remove 4"),
+)
+def test_systemd_machines_are_added_replaced_and_removed(steps, hosts):
+    install(hosts, steps.install, 0, 1, 2, 3)
+    assert hosts.exit_code(3) == 2
+    settle(hosts, 1, 2, 3)
+    expected = write_keys(hosts)
+    on_machine(hosts, 3, steps.add)
+    settle(hosts, 1, 2, 3, 4)
+
+    on_machine(hosts, 2, steps.put_aside)
+    # As on a new machine, the service first runs with an empty directory under the old id.
+    on_machine(hosts, 2, steps.restart[:1])
+    wait_until(hosts.path(2, "/var/lib/paxoskv/data/node.json").exists)
+    on_machine(hosts, 2, steps.replace + steps.restart[:1])
+    settle(hosts, 1, 2, 4, 5)
+
+    hosts.stop(2, 3)
+    for host in (2, 3):
+        on_machine(hosts, host, steps.restart[:1])
+    hosts.wait_ready()
+    settle(hosts, 1, 2, 4, 5)
+    for line in steps.members + steps.remove:
+        hosts.run(line)
+    assert hosts.exit_code(3) == 0
+    assert read_keys(hosts) == expected
+
+
+@follows(
+    install=INSTALL,
+    join=("scale", r"^paxoskv serve --join 10\."),
+    serve_again=("scale", r"^paxoskv serve --data "),
+    replace=("replace-a-node", r"^paxoskv serve --join "),
+    admit=("replace-a-node", r"^paxoskv member replace "),
+    restart=("replace-a-node", r"^systemctl restart "),
+)
+@pytest.mark.parametrize("standby", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, standby):
+    [replace], [admit], [join], [serve_again] = steps.replace, steps.admit, steps.join, steps.serve_again
+    install(hosts, steps.install, *FOUNDERS)
+    settle(hosts, 1, 2, 3)
+    expected = write_keys(hosts)
+    hosts.stop(2)
+    shutil.rmtree(hosts.path(2, "/var/lib/paxoskv"))
+    hosts.start(2, replace.replace("--replace 3", "--standby") if standby else replace)
+    if standby:
+        wait_until(lambda: hosts.spawn(0, f"{admit} --dry-run").wait() == 0)
+    else:
+        settle(hosts, 1, 2, 4)
+    hosts.run(admit)
+    hosts.start(3, join)
+    settle(hosts, 1, 2, 4, 5)
+    hosts.stop(3)
+    hosts.start(3, f"{serve_again} --listen-http 127.0.0.1:7601")
+    hosts.wait_ready(3)
+
+    on_machine(hosts, 2, steps.restart[-1:])
+    install(hosts, steps.install, 3)
+    hosts.wait_ready()
+    hosts.stop(0)
+    settle(hosts, 2, 4, 5)
+    assert read_keys(hosts) == expected
+
+
+@follows(
+    deploy=("deploy", r"^kubectl "),
+    replace=("replace-a-node", r"^kubectl "),
+    grow=("scale", r"^kubectl (set env|rollout|scale .*=4)"),
+    shrink=("scale", r"^kubectl (scale .*=3|delete)"),
+)
+def test_pods_are_replaced_added_and_removed(steps, hosts):
+    def kubectl(lines):
+        for line in lines:
+            kubernetes.run(line)
+
+    kubernetes, replace = Kubernetes(hosts), steps.replace
+    kubectl(steps.deploy)
+    expected = write_keys(hosts)
+    kubectl(replace)
+    settle(hosts, 1, 2, 4)
+    kubectl(steps.grow)
+    settle(hosts, 1, 2, 4, 5)
+    kubectl([line.replace("paxoskv-2", "paxoskv-3") for line in replace])
+    settle(hosts, 1, 2, 4, 6)
+    hosts.run("paxoskv member remove 6")
+    assert hosts.exit_code(3) == 0
+    kubectl(steps.shrink)
+    assert read_keys(hosts) == expected
+
+
+@follows(compose=("deploy", r"^docker compose "), check=("monitor", r"^paxoskv (health|status)\b"))
+def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
+    require_program("jq", "jq")
+    for line in steps.compose:
+        run_compose(hosts, line)
+    settle(hosts, 1, 2, 3)
+    for line in steps.check:
+        hosts.run(line)
+    hosts.run(image_command("HEALTHCHECK"), variables=IMAGE_VARIABLES)
+    hosts.stop(1, 2)
+    hosts.run(image_command("HEALTHCHECK"), variables=IMAGE_VARIABLES, code=1)
+
+
+@follows(
+    serve=("monitor", r"^paxoskv serve "),
+    rejoin=("replace-a-node", r"^paxoskv serve --config "),
+    backup=("backup", r"^paxoskv (backup |compact|restore .*--dry-run)"),
+    restore=("backup", r"^paxoskv restore [\w.]+$"),
+    salvage=("recover", r"^paxoskv salvage "),
+)
+def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
+    def start_cluster():
+        hosts.start(0, serve)
+        hosts.start(1, "paxoskv serve --config cluster.toml --node 2")
+        hosts.start(2, rejoin)
+        hosts.wait_ready(0)
+        settle(hosts, 1, 2, 3)
+
+    [serve], [rejoin], [restore] = steps.serve, steps.rejoin, steps.restore
+    start_cluster()
+    hosts.stop(2)
+    shutil.rmtree(hosts.folder / "node-3")
+    hosts.start(2, rejoin)
+    settle(hosts, 1, 2, 4)
+    expected = write_keys(hosts)
+    for line in steps.backup:
+        hosts.run(line)
+    hosts.stop(*FOUNDERS)
+    hosts.run("mkdir data; mv node-1 data/node-1; mv node-3 data/node-4; rm -r node-2")
+    for line in steps.salvage:
+        hosts.run(line)
+    assert "has 3 keys" in hosts.run("paxoskv restore salvaged.backup --dry-run")
+    start_cluster()
+    hosts.run(restore)
+    assert read_keys(hosts) == expected
+
+
+@follows(
+    start=("deploy", r"^paxoskv cluster "),
+    replace=("replace-a-node", r"^paxoskv cluster "),
+    with_http=("monitor", r"^paxoskv cluster "),
+)
+def test_a_local_cluster_restarts_and_replaces_a_node(steps, hosts):
+    [start], [replace], [with_http] = steps.start, steps.replace, steps.with_http
+    start_local_cluster(hosts, start)
+    settle(hosts, 1, 2, 3)
+    expected = write_keys(hosts)
+    hosts.stop(0)
+    shutil.rmtree(hosts.folder / "data/node-3")
+    start_local_cluster(hosts, replace)
+    settle(hosts, 1, 2, 4)
+    hosts.stop(0)
+    start_local_cluster(hosts, with_http)
+    wait_until(lambda: fetch(hosts.address(0, 7603), "/readyz")[0] == 200)
+    assert read_keys(hosts) == expected
+    hosts.stop(0)
+
+
+@follows(
+    start=("scale", r"^paxoskv cluster "),
+    log_in=("scale", r"^\. "),
+    certs=("scale", r"^paxoskv certs "),
+    join=("scale", r"^paxoskv serve --join 127\."),
+)
+def test_a_secure_local_cluster_gets_a_seventh_node(steps, hosts):
+    [start], [log_in], [certs], [join] = steps.start, steps.log_in, steps.certs, steps.join
+    start_local_cluster(hosts, f"{start} --secure")
+    hosts.export(log_in)
+    hosts.run(certs)
+    joiner = hosts.spawn(0, f"exec {join}")
+    settle(hosts, *range(1, 8))
+    assert joiner.poll() is None
+    hosts.stop(0)
+
+
+@follows(
+    start=("secure", r"^paxoskv cluster "),
+    log_in=("secure", r"^\. "),
+    use=("secure", r"^paxoskv put |redis-cli "),
+)
+def test_a_secure_local_cluster_serves_both_kinds_of_client(steps, hosts):
+    require_program("redis-cli", "redis-tools")
+    start_local_cluster(hosts, *steps.start)
+    hosts.export(*steps.log_in)
+    assert [hosts.run(line) for line in steps.use][-1] == "hello\n"
+    hosts.stop(0)
+
+
+@follows(
+    certs=("secure", r"^paxoskv certs "),
+    serve=("secure", r"^paxoskv serve "),
+    users=("secure", r"^paxoskv user |^export "),
+)
+def test_tls_and_users_are_enabled(steps, hosts):
+    [serve] = steps.serve
+    for line in steps.certs:
+        hosts.run(line)
+    for host in FOUNDERS:
+        hosts.start(host, serve.replace("node 1", f"node {host + 1}").replace("node-1", f"node-{host + 1}"))
+    hosts.shell["PAXOSKV_TLS_CA"] = str(hosts.folder / "certs/ca.crt")
+    settle(hosts, 1, 2, 3)
+    for line in steps.users:
+        if line.startswith("export "):
+            hosts.export(line.replace("...", "secret"))
+        else:
+            hosts.run(line, stdin="secret\n")
+    assert "read 'config/'" in hosts.run("paxoskv user list")
