@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from paxoskv import Client, connect
-from paxoskv.cli import DEFINITE_ERROR, check_writable, json_option
+from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.streams import say, warn
@@ -18,6 +18,7 @@ from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
 from paxoskv.core.slots import SLOTS
+from paxoskv.tools.backup.abandon import abandon_restore
 from paxoskv.tools.backup.export import export
 from paxoskv.tools.backup.file import Header
 from paxoskv.tools.backup.restore import Restore, Restored
@@ -42,14 +43,14 @@ class _Progress:
             say(f"{text} ...", err=True)
 
 
-def _regular_file(context: click.Context, parameter: click.Parameter, path: Path) -> Path:
+def _regular_file(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
     """Refuse pipes and devices: a backup is renamed into place, and a restore reads it twice."""
-    if path.exists() and not path.is_file():
+    if path is not None and path.exists() and not path.is_file():
         raise click.BadParameter(f"{path} is not a regular file")
     return path
 
 
-def _output_file(context: click.Context, parameter: click.Parameter, path: Path) -> Path:
+def _output_file(context: click.Context, parameter: click.Parameter, path: Path) -> Path | None:
     check_writable(context, parameter, path)
     return _regular_file(context, parameter, path)
 
@@ -96,7 +97,10 @@ def backup(file: Path, endpoints: str, timeout: float, as_json: bool) -> None:
 
 
 @click.command(short_help="Load a backup into an empty cluster.")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path), callback=_regular_file)
+@click.argument(
+    "file", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path), callback=_regular_file
+)
+@click.option("--abandon", is_flag=True, help="End an unfinished restore, and keep its keys. Takes no FILE.")
 @click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
 @click.option(
     "--version-floor",
@@ -108,17 +112,28 @@ def backup(file: Path, endpoints: str, timeout: float, as_json: bool) -> None:
 @endpoints_option
 @timeout_option
 @_json_option
-def restore(file: Path, dry_run: bool, version_floor: int, endpoints: str, timeout: float, as_json: bool) -> None:
+def restore(
+    file: Path | None, abandon: bool, dry_run: bool, version_floor: int, endpoints: str, timeout: float, as_json: bool
+) -> None:
     """Load the backup FILE into a running, empty cluster of any mode and size. You need the admin right.
 
-    The whole file is verified before anything is written. After an interruption, run the command again to continue.
-    New versions are above those of the old cluster, so fencing tokens stay valid. The cluster keeps its own users.
+    The whole file is verified before anything is written. After an interruption, run the command again to continue,
+    or give up with --abandon. New versions are above those of the old cluster, so fencing tokens stay valid. The
+    cluster keeps its own users. Exits with 3 if FILE is damaged.
 
     \b
     Examples:
         paxoskv restore monday.backup
         paxoskv restore monday.backup --dry-run
+        paxoskv restore --abandon
     """
+    if abandon:
+        if file is not None or dry_run or is_given("version_floor"):
+            raise click.UsageError("--abandon takes no FILE, --dry-run or --version-floor")
+        _abandon_restore(endpoints, timeout, as_json)
+        return
+    if file is None:
+        raise click.UsageError("Missing argument 'FILE'.")
     name = click.format_filename(file)
 
     async def run(verified: Restore) -> Restored:
@@ -136,7 +151,7 @@ def restore(file: Path, dry_run: bool, version_floor: int, endpoints: str, timeo
         try:
             result = run_until_sigterm(run(verified))
         except KeyboardInterrupt:
-            warn("the restore is incomplete; run it again to continue")
+            warn("the restore is incomplete; run it again to continue, or run `paxoskv restore --abandon`")
             raise
     if result.version_floor >= EXACT_DOUBLE_MAX:
         warn("versions now exceed 2^53; do not store them as floating-point numbers")
@@ -144,6 +159,25 @@ def restore(file: Path, dry_run: bool, version_floor: int, endpoints: str, timeo
     click.echo(
         json.dumps(result._asdict()) if as_json else f"restored {_count_keys(result.keys - result.expired)}{skipped}"
     )
+
+
+def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
+    async def run() -> wire.RestoreProgress:
+        async with connect(endpoints, timeout=timeout) as kv:
+            return await abandon_restore(kv, _Progress())
+
+    try:
+        last = run_until_sigterm(run())
+    except KeyboardInterrupt:
+        warn("the restore may still be writing; run `paxoskv restore --abandon` again")
+        raise
+    if as_json:
+        click.echo(json.dumps({"abandoned": last.abandoned, "keys": last.keys if last.abandoned else 0}))
+    elif last.abandoned:
+        click.echo(f"the restore was abandoned after at least {_count_keys(last.keys)}; restored keys are kept")
+        click.echo(f"to restore again, first remove every key of the cluster: {wire.DELETE_ALL_KEYS}")
+    else:
+        click.echo("no restore is unfinished")
 
 
 @click.command(short_help="Make a backup from surviving data directories.")

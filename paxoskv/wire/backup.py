@@ -10,8 +10,12 @@ FLOOR: Final = "backup.floor"
 BEGIN_RESTORE: Final = "restore.begin"
 RESTORE_BLOCK: Final = "restore.block"
 SAVE_PROGRESS: Final = "restore.progress"
+ABANDON_RESTORE: Final = "restore.abandon"
+DRAIN_RESTORE: Final = "restore.drain"
 COMPACT: Final = "compact"
 
+DELETE_ALL_KEYS: Final = "paxoskv delete --prefix '' --all-keys"
+"""The command that makes room for another restore."""
 STEP_S_MAX: Final = 10.0
 """How long a node works on one read or write of a restore."""
 BLOCK_KEYS_MAX: Final = 1024
@@ -20,6 +24,8 @@ VERSION_FLOOR_MAX: Final = 2**63 - 2**58
 
 Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
+RunId = Annotated[bytes, Meta(max_length=16)]
+"""Identifies one run of the command. Release e889a799 neither sends nor stores it."""
 Entry = tuple[Annotated[bytes, Meta(min_length=1)], bytes, Natural, Natural]
 """Key, value, version, and expiry in Unix milliseconds (0 for none)."""
 Block = Annotated[list[Entry], Meta(min_length=1, max_length=BLOCK_KEYS_MAX)]
@@ -46,6 +52,7 @@ class BeginRestore(Struct, frozen=True):
     version_floor: Annotated[int, Meta(ge=0, le=VERSION_FLOOR_MAX)]
     longest_key: Natural
     longest_value: Natural
+    run: RunId = b""
 
 
 class RestoreBlock(Struct, frozen=True):
@@ -53,6 +60,7 @@ class RestoreBlock(Struct, frozen=True):
 
     digest: Digest
     entries: Block
+    run: RunId = b""
 
 
 class RestoreProgress(Struct, frozen=True):
@@ -61,6 +69,16 @@ class RestoreProgress(Struct, frozen=True):
     digest: Digest
     keys: Natural = 0
     finished: bool = False
+    """Whether the restore has ended. It is complete only if it was not `abandoned`."""
+    run: RunId = b""
+    abandoned: bool = False
+
+    def abandon(self) -> "RestoreProgress":
+        """Return the record that ends this restore.
+
+        Older nodes ignore `abandoned`. The digest matches no file, so they refuse the remaining blocks too.
+        """
+        return RestoreProgress(bytes(32), self.keys, finished=True, run=self.run, abandoned=True)
 
 
 class Compacted(Struct, frozen=True):

@@ -17,7 +17,7 @@ from harness.shared import delete_all_keys
 import paxoskv.sync
 from paxoskv.client.calls import call
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.tools.backup import export, loader, restore, retrying
+from paxoskv.tools.backup import abandon, export, loader, restore, retrying
 from paxoskv.wire import backup as wire
 
 YEAR_9999_MS = 253402300799000
@@ -111,6 +111,38 @@ def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_p
     assert json.loads(run(cluster, "restore", path, "--json").stdout)["resumed_at"] < 3
     assert contents(cluster) == {b"a": value, b"b": value, b"c": b"newer"}
     assert "already been restored" in run(cluster, "restore", path, code=2).stderr
+
+
+@pytest.mark.extended
+def test_an_abandoned_restore_stops_keeps_its_keys_and_leaves_a_way_to_restore_again(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(loader, "_WINDOW_BLOCKS", 1)
+    path = write_backup(tmp_path / "backup", [(key, bytes(200_000), 2**55, 0) for key in (b"a", b"b", b"c")])
+    advance = restore.Restore._advance
+
+    async def advance_and_abandon(self, window):
+        await advance(self, window)
+        async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+            await abandon.abandon_restore(kv, print)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(restore.Restore, "_advance", advance_and_abandon)
+        assert "was abandoned" in run(cluster, "restore", path, code=2).stderr
+    assert json.loads(run(cluster, "restore", "--abandon", "--json").stdout)["abandoned"]
+    outputs = [run(cluster, "restore", "--abandon").stdout, run(cluster, "restore", path, code=2).stderr]
+    assert all(wire.DELETE_ALL_KEYS in output for output in outputs)
+    assert run(cluster, "backup", tmp_path / "part").stdout.startswith("saved 1 key")
+    run(cluster, *shlex.split(wire.DELETE_ALL_KEYS)[1:])
+    run(cluster, "restore", write_backup(tmp_path / "other", [(b"other", b"", 1, 0)]))
+    assert run(cluster, "restore", "--abandon").stdout == "no restore is unfinished\n"
+    with connect(cluster) as kv:
+        [(key, _, version)] = kv.scan()
+    assert (key, version > 2**55) == (b"other", True)
+
+
+def test_restore_needs_either_a_file_or_abandon(tmp_path):
+    assert "FILE" in run(None, "restore", code=2).stderr
+    for extra in ([write_backup(tmp_path / "backup", [])], ["--dry-run"], ["--version-floor", 0]):
+        assert "--abandon takes no" in run(None, "restore", "--abandon", *extra, code=2).stderr
 
 
 @pytest.mark.extended
@@ -245,6 +277,7 @@ def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_pat
         run(cluster, "backup", path, **reader)
         run(cluster, "delete", "key", **root)
         assert "admin right" in run(cluster, "restore", path, code=3, **reader).stderr
+        assert "admin right" in run(cluster, "restore", "--abandon", code=3, **reader).stderr
         assert "admin right" in run(cluster, "compact", code=3, **reader).stderr
         assert run(cluster, "restore", path, **root).stdout == "restored 1 key\n"
         assert run(cluster, "get", "key", **reader).stdout.strip() == "value"

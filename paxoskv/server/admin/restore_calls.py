@@ -2,6 +2,9 @@
 
 RESTORE_KEY binds the cluster to one file and holds the progress, so any node can serve any step. Every step is
 idempotent. A key is only created, never overwritten, so a repeated block cannot replace a client's newer value.
+
+An abandon changes the record, which every block checks first. Blocks that have passed the check are still written, so
+the command then drains each node before it tells the operator that the keys can be deleted.
 """
 
 import asyncio
@@ -20,6 +23,7 @@ from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import backup as wire
 
 _IF_ABSENT: Final = 0
+_ABANDONED: Final = "the restore was abandoned with `paxoskv restore --abandon`; the cluster has only part of the file"
 
 
 class _BlockReply:
@@ -27,11 +31,15 @@ class _BlockReply:
 
     def __init__(self, puts: int) -> None:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Ends with the last result, even after an error or after the call was cancelled."""
         self._left = puts
 
     def completed(self, token: None, result: Result) -> bool:
         """Count a result. A failed condition means that the key exists already."""
         self._left -= 1
+        if not self._left:
+            self.answered.set_result(None)
         if result.status >= operations.ERROR_STATUS_MIN:
             if not self.done.done():
                 self.done.set_exception(error_of(result))
@@ -52,6 +60,7 @@ class RestoreCalls:
         self._state = state
         self._dispatcher = dispatcher
         self._raise_version_floor = raise_version_floor
+        self._writing: dict[asyncio.Future[None], None] = {}
 
     def register(self) -> None:
         """Add the calls to the dispatcher."""
@@ -59,29 +68,40 @@ class RestoreCalls:
         calls.register(wire.BEGIN_RESTORE, wire.BeginRestore, self._begin, Access.ADMIN)
         calls.register(wire.RESTORE_BLOCK, wire.RestoreBlock, self._write_block, Access.ADMIN)
         calls.register(wire.SAVE_PROGRESS, wire.RestoreProgress, self._save_progress, Access.ADMIN)
+        calls.register(wire.ABANDON_RESTORE, type(None), self._abandon, Access.ADMIN)
+        calls.register(wire.DRAIN_RESTORE, type(None), self._drain, Access.ADMIN)
 
     async def _begin(self, caller: Caller, request: wire.BeginRestore) -> int:
         """Claim the cluster, and return the number of entries that need not be sent again."""
         self._check_limits(request.longest_key, request.longest_value)
         progress, version = await self._state.read()
         if progress and not progress.finished and progress.digest != request.digest:
-            raise errors.BadRequest("the restore of another file is unfinished; finish it, or use a new cluster")
+            raise errors.BadRequest(
+                "the restore of another file is unfinished; finish it, or run `paxoskv restore --abandon`"
+            )
+        if progress and progress.abandoned and request.run and progress.run == request.run:
+            raise errors.BadRequest(_ABANDONED)
         if await self._is_empty():
-            progress = wire.RestoreProgress(request.digest)
+            done = 0
+        elif progress and progress.abandoned:
+            raise errors.BadRequest(
+                "the cluster is not empty, and its last restore was abandoned; restore into a new cluster, or "
+                f"first remove every key with `{wire.DELETE_ALL_KEYS}`"
+            )
         elif progress is None or progress.digest != request.digest:
             raise errors.BadRequest("the cluster is not empty; restore into a new cluster")
         elif progress.finished:
             raise errors.BadRequest("the cluster is not empty: this file has already been restored into it")
+        else:
+            done = progress.keys
         # Blocks are accepted once the claim is stored, so the version floor must come first.
         await self._raise_version_floor(request.version_floor)
-        await self._store(progress, version)
-        return progress.keys
+        await self._store(wire.RestoreProgress(request.digest, done, run=request.run), version)
+        return done
 
     async def _write_block(self, caller: Caller, request: wire.RestoreBlock) -> int:
         """Create the keys, and return how many were skipped because they have expired."""
-        progress, _ = await self._read_claim(request.digest)
-        if progress.finished:
-            raise errors.BadRequest("the restore has already finished")
+        # The deadline precedes the check of the claim, so that no put runs for longer after an abandon.
         now_ms, deadline = self._dispatcher.wall_ms(), self._deadline()
         puts = []
         for key, value, _, expires_at in request.entries:
@@ -90,25 +110,50 @@ class RestoreCalls:
                 raise errors.BadRequest("a restore cannot write the cluster's own records")
             if not 0 < expires_at <= now_ms:
                 puts.append(Operation(operations.PUT, key, value, _IF_ABSENT, deadline, expiry=expires_at or None))
+        progress, _ = await self._read_claim(request.digest, request.run)
+        if progress.finished:
+            raise errors.BadRequest("the restore has already finished")
         if puts:
             target = _BlockReply(len(puts))
             for put in puts:
                 put.reply = (target, None)
+            self._writing[target.answered] = None
+            target.answered.add_done_callback(self._writing.pop)
             self._dispatcher.submit_now(puts, caller)
             await target.done
         return len(request.entries) - len(puts)
 
     async def _save_progress(self, caller: Caller, request: wire.RestoreProgress) -> int:
         """Advance the progress, and return the number of entries done."""
-        progress, version = await self._read_claim(request.digest)
+        progress, version = await self._read_claim(request.digest, request.run)
         if (request.finished, request.keys) > (progress.finished, progress.keys):
             await self._store(request, version)
         return max(request.keys, progress.keys)
 
-    async def _read_claim(self, digest: bytes) -> tuple[wire.RestoreProgress, int]:
+    async def _abandon(self, caller: Caller, request: None) -> wire.RestoreProgress:
+        """End an unfinished restore. Return the last restore's record, or an empty finished one if there is none."""
+        while True:
+            progress, version = await self._state.read()
+            if progress is None or progress.finished:
+                return progress or wire.RestoreProgress(bytes(32), finished=True)
+            if await self._state.replace(progress.abandon(), version):
+                return progress.abandon()
+
+    async def _drain(self, caller: Caller, request: None) -> None:
+        """Return once this node writes no more blocks of a restore that has been abandoned."""
+        await self._state.read()  # This also stops blocks whose older read of the claim is still under way.
+        if self._writing:
+            await asyncio.wait(list(self._writing))
+
+    async def _read_claim(self, digest: bytes, run: bytes) -> tuple[wire.RestoreProgress, int]:
         progress, version = await self._state.read()
+        if progress and progress.abandoned:
+            raise errors.BadRequest(_ABANDONED)
         if progress is None or progress.digest != digest:
-            raise errors.BadRequest("no restore of this file has begun")
+            raise errors.BadRequest("no restore of this file has begun, or it was abandoned")
+        # The keys that an earlier run counts as written may have been deleted since.
+        if progress.run and progress.run != run:
+            raise errors.BadRequest("a later `paxoskv restore` of this file has taken over")
         return progress, version
 
     async def _store(self, progress: wire.RestoreProgress, if_version: int) -> None:

@@ -23,17 +23,21 @@ class RestoreState:
     """The cluster's last restore, as far as this node knows."""
 
     def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
-        self.unfinished: wire.RestoreProgress | None = None
-        """The last known state of a restore that is neither finished nor abandoned. It outlasts a loss of quorum."""
         self._context = context
         self._dispatcher = dispatcher
+        self._record: wire.RestoreProgress | None = None
         self._version = 0
+
+    @property
+    def unfinished(self) -> wire.RestoreProgress | None:
+        """The last known state of a restore that is neither finished nor abandoned. It outlasts a loss of quorum."""
+        return None if self._record is None or self._record.finished else self._record
 
     async def run(self) -> None:
         """Poll the record."""
         while True:
             await asyncio.sleep(_QUORUM_CHECK_S)
-            # Reads that keep failing go through the proposer, which would store a promise for an absent key.
+            # Without a quorum the read would only time out, and delay a shutdown meanwhile.
             if self._reaches_quorum():
                 with contextlib.suppress(errors.PaxosKVError):
                     await self.read(POLL_S)
@@ -44,14 +48,12 @@ class RestoreState:
         return is_majority(slots.old, reachable) and is_majority(slots.new, reachable)
 
     async def read(self, timeout_s: float = wire.STEP_S_MAX) -> tuple[wire.RestoreProgress | None, int]:
-        """Return the record from a quorum, if there is one, and its version. Raises PaxosKVError."""
+        """Read from a quorum, and return the newest known record, if any, and its version. Raises PaxosKVError."""
         get = Operation(operations.GET, RESTORE_KEY, deadline=self._context.now() + timeout_s)
         result = await self._dispatcher.execute(get)
-        if not isinstance(result.value, bytes):
-            return None, 0
-        record = msgspec.msgpack.decode(result.value, type=wire.RestoreProgress)
-        self._learn(record, result.version)
-        return record, result.version
+        if isinstance(result.value, bytes):
+            self._learn(msgspec.msgpack.decode(result.value, type=wire.RestoreProgress), result.version)
+        return self._record, self._version
 
     async def replace(self, record: wire.RestoreProgress, if_version: int) -> bool:
         """Compare and set the record, and return whether the version matched. Raises PaxosKVError."""
@@ -64,10 +66,9 @@ class RestoreState:
 
     def _learn(self, record: wire.RestoreProgress, version: int) -> None:
         if version <= self._version:
-            return  # A read that began before this node's own write can finish after it.
-        self._version = version
-        previous, self.unfinished = self.unfinished, None if record.finished else record
+            return  # A read that began before a change can finish after this node has learned of it.
+        previous, self._record, self._version = self.unfinished, record, version
         if previous is None and not record.finished:
             self._context.log.warning("restore unfinished", keys=record.keys)
         elif previous is not None and record.finished:
-            self._context.log.info("restore finished", keys=record.keys)
+            self._context.log.info("restore abandoned" if record.abandoned else "restore finished", keys=record.keys)

@@ -44,7 +44,10 @@ class StorageCalls:
         _check_reads_all(caller)
         progress, _ = await self._restore.read()
         if progress and not progress.finished:
-            raise errors.BadRequest("a backup would be incomplete, because a restore is unfinished; finish it first")
+            raise errors.BadRequest(
+                "a backup would be incomplete, because a restore is unfinished; finish it first, "
+                "or run `paxoskv restore --abandon`"
+            )
         current = self._context.cluster_map
         return wire.Source(current.replica_sets(), current.version_floor)
 

@@ -34,12 +34,13 @@ class _InFlight(NamedTuple):
 class Loader:
     """A sliding window of blocks. `close` abandons whatever is in flight."""
 
-    def __init__(self, kv: Client, digest: bytes, done: int) -> None:
+    def __init__(self, kv: Client, digest: bytes, run: bytes, done: int) -> None:
         self.done = done
         """The first `done` entries of the file have been written."""
         self.expired = 0
         self._kv = kv
         self._digest = digest
+        self._run = run
         self._window: deque[_InFlight] = deque()
         self._saving: asyncio.Task[int] | None = None
         self._routes: _Routes | None = None
@@ -88,7 +89,7 @@ class Loader:
             await self._saving
 
     async def _save(self, finished: bool) -> int:
-        progress = wire.RestoreProgress(self._digest, self.done, finished)
+        progress = wire.RestoreProgress(self._digest, self.done, finished, self._run)
         return await call(self._kv, wire.SAVE_PROGRESS, progress, int, timeout=CALL_TIMEOUT_S)
 
     async def _write(self, block: list[wire.Entry]) -> int:
@@ -102,7 +103,7 @@ class Loader:
             call(
                 self._kv,
                 wire.RESTORE_BLOCK,
-                wire.RestoreBlock(self._digest, share),
+                wire.RestoreBlock(self._digest, share, self._run),
                 int,
                 node=node,
                 timeout=CALL_TIMEOUT_S,

@@ -1,12 +1,14 @@
 """Verifies a backup and sends it to a cluster. `server.admin.restore_calls` is the other side."""
 
 import contextlib
+import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO, Final, NamedTuple
 
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client
-from paxoskv.core.errors import OutcomeUnknown, StorageError
+from paxoskv.client.connection import CallsUnsupported
+from paxoskv.core.errors import BadRequest, OutcomeUnknown, StorageError
 from paxoskv.tools.backup import file, versions
 from paxoskv.tools.backup.loader import CALL_TIMEOUT_S, Loader
 from paxoskv.tools.backup.retrying import TRANSIENT
@@ -44,19 +46,26 @@ class Restore:
         contents = self.contents
         age_ms = versions.current_time_ms(await kv.status(timeout=_STATUS_TIMEOUT_S)) - contents.header.created_ms
         version_floor = versions.choose_version_floor(contents.trailer.highest_version, age_ms, version_floor_min)
-        begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value)
-        resumed_at = await call(kv, wire.BEGIN_RESTORE, begin, int, timeout=CALL_TIMEOUT_S)
+        run = os.urandom(16)
+        begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value, run)
         try:
-            expired = await self._send_entries(kv, resumed_at)
+            resumed_at = await call(kv, wire.BEGIN_RESTORE, begin, int, timeout=CALL_TIMEOUT_S)
+        except CallsUnsupported:
+            raise BadRequest(
+                "the cluster runs release 2b23b98, which cannot load a backup; restore into a cluster of a later "
+                "release (docs/guides/upgrade.md)"
+            ) from None
+        try:
+            expired = await self._send_entries(kv, run, resumed_at)
         except TRANSIENT as error:
             raise OutcomeUnknown(f"the restore is incomplete ({error}); run it again to continue") from error
         return Restored(contents.trailer.keys, expired, resumed_at, version_floor)
 
-    async def _send_entries(self, kv: Client, done: int) -> int:
+    async def _send_entries(self, kv: Client, run: bytes, done: int) -> int:
         """Send all but the first `done` entries, and return how many had expired."""
         digest = self.contents.digest
         reader = file.Reader(self._stream, self._name)
-        with contextlib.closing(Loader(kv, digest, done)) as loader:
+        with contextlib.closing(Loader(kv, digest, run, done)) as loader:
             for block in _blocks_after(reader.blocks(), done):
                 while loader.is_full:
                     await self._advance(loader)
@@ -64,7 +73,9 @@ class Restore:
             while loader.is_sending:
                 await self._advance(loader)
             if reader.digest != digest:
-                raise StorageError(f"{self._name} was overwritten during the restore; start again with a new cluster")
+                raise StorageError(
+                    f"{self._name} was overwritten during the restore; run `paxoskv restore --abandon` and start again"
+                )
             await loader.finish()
         return loader.expired
 
