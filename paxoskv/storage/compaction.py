@@ -1,11 +1,16 @@
 """Returns free space to the file system while the node runs.
 
-VACUUM rebuilds the database in one ordinary transaction, so it is as crash-safe as any other write. Reads and journal
-commits continue meanwhile, and checkpoints wait. The WAL and the journal shrink only after the database has recorded
-their new lengths, which the next start checks.
+`VACUUM INTO` writes a packed copy beside the database, and SQLite's backup API copies it back in one ordinary
+transaction, which is as crash-safe as any other write. A plain VACUUM does the same, but its copy goes to the temporary
+directory, which may be small or in memory and can be set only for the whole process.
+
+Reads and journal commits continue meanwhile, and checkpoints wait. The WAL and the journal shrink only after the
+database has recorded their new lengths, which the next start checks.
 """
 
 import asyncio
+import contextlib
+import errno
 import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
@@ -51,7 +56,7 @@ class Compaction:
         return sum(path.stat().st_size for path in (self._path, self._wal_path, self._path.with_name(datafile.JOURNAL)))
 
     async def _check_free_space(self) -> None:
-        """VACUUM copies the live pages into a temporary file, and from there into the WAL."""
+        """The live pages are copied into a temporary file, and from there into the WAL."""
         [(pages,)] = await self._run_sql(
             "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"
         )
@@ -63,18 +68,20 @@ class Compaction:
             )
 
     async def _rebuild(self) -> None:
-        # SQLite's default directory may be small, read-only or in memory. The setting is global, but no other
-        # connection uses temporary files.
-        directory = str(self._path.absolute().parent).replace("'", "''")
-        if directory.isprintable():
-            await self._run_sql(f"PRAGMA temp_store_directory = '{directory}'")
-        await self._run_sql("PRAGMA temp_store = FILE")
-        try:
-            await self._run_sql("VACUUM")
-        finally:
-            await self._run_sql("PRAGMA temp_store = MEMORY")
-            await self._run_sql("PRAGMA temp_store_directory = ''")
+        await self._queue.connection.call(self._rebuild_through_copy)
         await self._shrink_wal()
+
+    def _rebuild_through_copy(self) -> None:
+        """Runs within one queued step, so no write can come between the two copies."""
+        database, copy = self._queue.connection.raw, self._path.with_name(datafile.COMPACTED)
+        remove_copy(self._path.parent)
+        try:
+            copy.touch(datafile.FILE_MODE)
+            database.execute("VACUUM INTO ?", (schema.uri(copy),))
+            with contextlib.closing(sqlite3.connect(f"{schema.uri(copy)}?immutable=1", uri=True)) as source:
+                source.backup(database, progress=_refuse_to_wait)
+        finally:
+            remove_copy(self._path.parent)
 
     async def _shrink_wal(self) -> None:
         length = min(await asyncio.to_thread(walfile.size, self._wal_path), self._wal_bytes)
@@ -88,3 +95,15 @@ class Compaction:
         finally:
             await self._run_sql(f"PRAGMA journal_size_limit = {limit}")
         await self._maintenance.checkpoint_wal()
+
+
+def remove_copy(directory: Path) -> None:
+    """Delete the temporary files of a compaction, which a crash may have left."""
+    for suffix in ("", "-journal"):
+        (directory / (datafile.COMPACTED + suffix)).unlink(missing_ok=True)
+
+
+def _refuse_to_wait(status: int, remaining: int, total: int) -> None:
+    """The sqlite3 module would retry for as long as another program locks the database."""
+    if status in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+        raise OSError(errno.EAGAIN, "the database is locked by another program")

@@ -42,6 +42,10 @@ class Storage(Protocol):
     @property
     def record_count(self) -> int:
         """The number of keys that have a record on disk."""
+
+    @property
+    def reserved_count(self) -> int:
+        """How many of those are system keys or hold an engine's metadata."""
         ...
 
     @property

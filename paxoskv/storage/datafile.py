@@ -27,6 +27,7 @@ from paxoskv.storage.schema import APPLICATION_ID, PAGE_BYTES, upsert_meta, uri
 FILE = "paxoskv.db"
 JOURNAL = "paxoskv.journal"
 KEY_FILTER = "paxoskv.keys"
+COMPACTED = "paxoskv.compacting"
 LOCK = "lock"
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600

@@ -14,6 +14,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage import seal
 from paxoskv.storage.contract import Saved
+from paxoskv.storage.reserved import ReservedKeys
 
 REPLAY_ROWS = 1000
 SCAN_ROWS = 64
@@ -129,6 +130,7 @@ class MemoryStorage:
         self.disk_full = False
         self.journal_bytes = sum(map(len, disk.journal))
         self.record_count = len(disk.records)
+        self._reserved = ReservedKeys(disk.records)
         self.peers: Mapping[int, str] = dict(disk.peers)
         self.metadata: Mapping[str, str] = dict(disk.metadata)
         assert disk.membership is not None
@@ -219,13 +221,19 @@ class MemoryStorage:
                 size += len(key) + len(record)
         return found, None
 
+    @property
+    def reserved_count(self) -> int:
+        return len(self._reserved)
+
     async def write_records(self, records: Sequence[Saved]) -> None:
         disk = await self._writable()
         for key, record in records:
             if record is None:
                 disk.records.pop(key, None)
+                self._reserved.remove((key,))
             else:
                 disk.records[key] = record
+                self._reserved.add((key,))
         self.record_count = len(disk.records)
         self._record_writes += 1
 

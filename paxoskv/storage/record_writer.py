@@ -12,6 +12,7 @@ from paxoskv.storage import (
 )
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.listing import SHORT_BYTES_MAX
+from paxoskv.storage.reserved import ReservedKeys
 from paxoskv.storage.write_queue import WriteQueue
 
 SLICE_BYTES = 16 << 20
@@ -25,7 +26,8 @@ _NO_HEAD = bytearray()
 class RecordWriter:
     """Implements `Storage.write_records` and keeps the number of records."""
 
-    def __init__(self, changes: WriteQueue, record_count: int) -> None:
+    def __init__(self, changes: WriteQueue, record_count: int, reserved: ReservedKeys) -> None:
+        self.reserved = reserved
         self.record_count = record_count
         self.transactions = 0
         self._queue = changes
@@ -69,6 +71,7 @@ class RecordWriter:
             before = _last_rowid(database)
             database.execute(sql, columns)
             self.record_count += _last_rowid(database) - before
+            self.reserved.add(records)
 
         await self._queue.change(upsert, pages=size // schema.PAGE_BYTES)
         self.transactions += 1
@@ -77,6 +80,7 @@ class RecordWriter:
         sql = f"DELETE FROM records WHERE key IN ({','.join('?' * len(keys))})"
         deleted = await self._queue.execute(sql, keys, pages=0)
         self.record_count -= deleted
+        self.reserved.remove(keys)
         self.transactions += 1
 
 

@@ -18,6 +18,8 @@ from typing import Any
 
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
+from paxoskv.core.scan import prefix_end
+from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.storage import (
     datafile,
     errors,
@@ -29,7 +31,7 @@ from paxoskv.storage import (
     schema,
     walfile,
 )
-from paxoskv.storage.compaction import Compaction
+from paxoskv.storage.compaction import Compaction, remove_copy
 from paxoskv.storage.connection import Connection, Gate
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.filter_file import FilterFile
@@ -38,6 +40,7 @@ from paxoskv.storage.journal import Journal
 from paxoskv.storage.maintenance import Maintenance
 from paxoskv.storage.record_reader import RecordReader
 from paxoskv.storage.record_writer import CACHED_STATEMENTS, RecordWriter
+from paxoskv.storage.reserved import ReservedKeys
 from paxoskv.storage.write_queue import WriteQueue
 from paxoskv.storage.writer import Writer
 
@@ -68,6 +71,7 @@ class SqliteStorage:
         try:
             meta = await asyncio.to_thread(datafile.prepare, path, identity)
             storage._journal = await asyncio.to_thread(datafile.read_journal, path, meta)
+            await asyncio.to_thread(remove_copy, directory)
             storage._journal_file = await asyncio.to_thread(os.open, storage._journal_path, os.O_WRONLY | os.O_CLOEXEC)
             await storage._start()
         except BaseException as error:
@@ -153,6 +157,10 @@ class SqliteStorage:
         self.peers = {int(node): uuid for node, uuid in schema.section(meta, schema.PEER_PREFIX).items()}
         self.metadata = schema.section(meta, schema.METADATA_PREFIX)
         [(record_count,)] = await reader.run("SELECT count(*) FROM records")
+        reserved = await reader.run(
+            "SELECT key FROM records WHERE key = x'' OR key >= ? AND key < ?",
+            (SYSTEM_PREFIX, prefix_end(SYSTEM_PREFIX)),
+        )
 
         # Nothing else is running yet, so this checkpoints everything that a crash left in the WAL.
         await self._checkpoint_wal()
@@ -167,7 +175,7 @@ class SqliteStorage:
         self.queue = WriteQueue(changes, self._health)
         self.writer = Writer(self._journal_path, self._lock, self._journal, self._gate, self._health)
         self._reader = RecordReader(self._path, reader)
-        self._records = RecordWriter(self.queue, record_count)
+        self._records = RecordWriter(self.queue, record_count, ReservedKeys([key for (key,) in reserved]))
         self._filter = FilterFile(self._path.parent, self.queue, meta)
         self._maintenance = Maintenance(
             self._path, self._journal_file, self._checkpointer, self._reader.lock, self.queue, self.writer, self._health
@@ -224,6 +232,10 @@ class SqliteStorage:
     @property
     def record_count(self) -> int:
         return self._records.record_count
+
+    @property
+    def reserved_count(self) -> int:
+        return len(self._records.reserved)
 
     @property
     def disk_full(self) -> bool:

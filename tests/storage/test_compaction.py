@@ -1,14 +1,16 @@
 """Compaction shrinks every file and loses nothing. test_power_cut.py covers crashes in the middle of it."""
 
 import asyncio
+import contextlib
 import shutil
+import sqlite3
 from types import SimpleNamespace
 
 import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import OutOfLimits
-from paxoskv.storage import journal, sqlite
+from paxoskv.storage import datafile, journal, sqlite
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -71,3 +73,39 @@ async def test_compaction_is_refused_without_room_for_its_copies(storage, monkey
         await storage.compact(lambda: storage.trim(storage.boundary()))
     await storage.write_records([(b"still", b"writable")])
     assert await storage.load([*KEPT, b"still"]) == KEPT | {b"still": b"writable"}
+
+
+async def test_the_copy_is_made_in_the_data_directory_without_a_process_wide_setting(storage, tmp_path):
+    statements, seen, copy = [], set(), tmp_path / "node's" / datafile.COMPACTED
+
+    def watch():
+        with contextlib.suppress(FileNotFoundError):
+            seen.add(copy.stat().st_mode & 0o777)
+
+    storage.queue.connection.raw.set_trace_callback(statements.append)
+    storage.queue.connection.raw.set_progress_handler(watch, 1)
+    other = await SqliteStorage.open(tmp_path / "other", NODE)
+    try:
+        await asyncio.gather(*[each.compact(lambda: asyncio.sleep(0)) for each in (storage, other)])
+    finally:
+        await other.close()
+    assert [statement for statement in statements if "temp_store" in statement] == []
+    assert seen == {datafile.FILE_MODE}
+    assert not list(tmp_path.glob(f"*/{datafile.COMPACTED}*"))
+
+
+async def test_a_start_removes_the_copy_that_a_crash_left(storage, tmp_path):
+    crashed = shutil.copytree(tmp_path / "node's", tmp_path / "crashed")
+    (crashed / datafile.COMPACTED).write_bytes(b"partial")
+    await (await SqliteStorage.open(crashed, NODE)).close()
+    assert not (crashed / datafile.COMPACTED).exists()
+
+
+async def test_compaction_gives_up_while_another_program_locks_the_database(storage, tmp_path):
+    await storage.queue.connection.run("PRAGMA busy_timeout = 1")
+    with contextlib.closing(sqlite3.connect(tmp_path / "node's" / datafile.FILE)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        with pytest.raises(OutOfLimits, match="locked by another program"):
+            await storage.compact(lambda: asyncio.sleep(0))
+    await storage.write_records([(b"still", b"writable")])
+    assert await storage.load(list(KEPT)) == KEPT
