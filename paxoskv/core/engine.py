@@ -236,7 +236,7 @@ class Administration(Protocol):
         """Return the current load and disk state. Drivers act on this, never on `status`."""
 
     def status(self) -> dict[str, Any]:
-        """Return JSON-compatible counters and gauges. `own_records` counts stored records that hold engine metadata."""
+        """Return JSON-compatible counters and gauges. `cached_keys` includes `cached_system_keys`."""
 
 
 class Engine(Consensus[MessageT], Persistence[MessageT], Administration, Protocol[MessageT]):

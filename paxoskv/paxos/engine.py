@@ -688,7 +688,7 @@ class PaxosEngine:
         return {
             "engine": engine,
             "operations_in_flight": self.context.in_flight,
-            "own_records": int(self.recovery.has_own_record),
+            "cached_system_keys": self.records.system_count,
             "cached_keys": len(self.records.resident) - self.records.negative_entries,
             "cached_bytes": self.records.bytes,
             "dirty_keys": len(self.records.dirty),

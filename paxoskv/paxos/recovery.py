@@ -52,11 +52,6 @@ class Recovery:
         self._replayed = 0
         """Progress through the entries passed to `replay`."""
 
-    @property
-    def has_own_record(self) -> bool:
-        """Whether storage has a record under `FLOOR_KEY`."""
-        return any(self._saved)
-
     def restore_floor(self, blob: bytes | None) -> None:
         """Install the value that storage holds under `FLOOR_KEY`."""
         self._floor_wanted = False

@@ -642,7 +642,7 @@ class RaftEngine:
                 "followers": self.leader.status() if self.leader is not None else {},
             },
             "operations_in_flight": self.context.in_flight,
-            "own_records": int(self.purge.base > 0),
+            "cached_system_keys": self.records.system_count,
             "cached_keys": len(self.records.resident) - self.records.negative_entries,
             "cached_bytes": self.records.bytes,
             "dirty_keys": len(self.records.dirty),

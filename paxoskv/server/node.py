@@ -199,7 +199,7 @@ class Node:
         context, storage, driver = self.context, self._storage, self.driver
         addresses = context.config.node(context.id)
         engine = driver.engine.status()
-        own_records = engine.pop("own_records")
+        cached_keys = engine["cached_keys"] - engine.pop("cached_system_keys")
         refusal = self.peers.refusal()
         return {
             "node": context.id,
@@ -218,7 +218,7 @@ class Node:
             "peer": str(addresses.peer),
             "uptime_s": round(context.uptime_s(), 1),
             "clock": context.clocks.status(),
-            "keys": max(storage.record_count - own_records, engine["cached_keys"]),
+            "keys": max(storage.record_count - storage.reserved_count, cached_keys),
             "clients": self.clients.count,
             "watches": self.watches.count,
             "lock_waiters": self.lock_waiters.count,

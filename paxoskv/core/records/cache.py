@@ -13,6 +13,7 @@ from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.records.bloom import StoredKeys
 from paxoskv.core.records.sizes import LARGE_RECORD_BYTES, StoredSizes
 from paxoskv.core.scan import KeyOrder
+from paxoskv.core.system_keys import SYSTEM_PREFIX
 
 # Record states. Those above CLEAN cannot be evicted.
 NEGATIVE: Final = 0
@@ -77,6 +78,8 @@ class RecordCache(Generic[RecordT]):
         self.bytes = 0
         self.negative_entries = 0
         """Number of negative entries."""
+        self._system_keys: set[bytes] = set()
+        """The system keys that have ever been resident."""
         self.evictions = 0
         self.loads = 0
         self.sizes = StoredSizes(self.complete)
@@ -115,6 +118,12 @@ class RecordCache(Generic[RecordT]):
     def estimated_count(self) -> int:
         """Approximate number of records in memory or storage."""
         return max(len(self.resident) - self.negative_entries, self.stored.estimated_count)
+
+    @property
+    def system_count(self) -> int:
+        """Number of resident records, other than negative entries, that belong to system keys."""
+        resident = self.resident
+        return len([key for key in self._system_keys if key in resident and resident[key].state != NEGATIVE])
 
     def unsaved(self) -> list[bytes]:
         """Return the keys whose stored record may be missing or stale."""
@@ -159,6 +168,8 @@ class RecordCache(Generic[RecordT]):
     def add(self, record: RecordT) -> RecordT:
         """Make a record resident."""
         self.resident[record.key] = record
+        if record.key.startswith(SYSTEM_PREFIX):
+            self._system_keys.add(record.key)
         self._clock.append(record)
         self.bytes += record.cached_bytes
         if record.state == NEGATIVE:
