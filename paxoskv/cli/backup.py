@@ -13,6 +13,7 @@ from paxoskv import Client, connect
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
+from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap
@@ -20,7 +21,7 @@ from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
 from paxoskv.core.slots import SLOTS
 from paxoskv.tools.backup.abandon import abandon_restore
 from paxoskv.tools.backup.export import export
-from paxoskv.tools.backup.file import Header
+from paxoskv.tools.backup.file import Header, keep_previous, may_have_keys
 from paxoskv.tools.backup.restore import Restore, Restored
 from paxoskv.tools.backup.versions import EXACT_DOUBLE_MAX
 from paxoskv.wire import backup as wire
@@ -75,23 +76,37 @@ def _warn_if_salvaged(header: Header) -> None:
 
 @click.command(short_help="Save every key to a file.")
 @click.argument("file", type=_FILE, callback=_output_file)
+@click.option("-y", "--yes", is_flag=True, help="Replace a FILE that has keys even if the cluster has none.")
 @endpoints_option
 @timeout_option
 @_json_option
-def backup(file: Path, endpoints: str, timeout: float, as_json: bool) -> None:
+def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool) -> None:
     """Save every key, with its value, expiry and version, to FILE. The cluster keeps serving.
 
     The backup is consistent per key; it is not a snapshot. Users and their rights are not included. You need the read
     right for all keys. An existing FILE is replaced only once the new backup is complete.
+
+    If the cluster is empty and FILE has keys, the command asks first on a terminal. Otherwise it warns, and keeps the
+    old file as FILE.previous.
 
     \b
     Examples:
         paxoskv backup monday.backup
     """
 
+    def protect_previous() -> None:
+        if yes or not may_have_keys(file):
+            return
+        name = click.format_filename(file)
+        problem = f"the cluster is empty, but the backup in {name} is not"
+        if can_ask():
+            require_consent(f"{problem}. Replace it?", f"{name} is unchanged")
+        else:
+            warn(f"{problem}; it is kept as {click.format_filename(keep_previous(file))}")
+
     async def run() -> int:
         async with connect(endpoints, timeout=timeout) as kv:
-            return await export(kv, file, _Progress())
+            return await export(kv, file, _Progress(), protect_previous)
 
     _print_saved(file, run_until_sigterm(run()), as_json)
 

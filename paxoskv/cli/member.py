@@ -1,9 +1,10 @@
 """`paxoskv member`: list and change a running cluster's members."""
 
+import contextlib
 import json
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 import click
 import msgspec
@@ -11,16 +12,22 @@ import msgspec
 from paxoskv.cli import F, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import run_until_sigterm
+from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.streams import say, warn
 from paxoskv.client import members
+from paxoskv.client.calls import call
 from paxoskv.client.client import Client, connect
-from paxoskv.core.cluster.map import NODE_ID_MAX
+from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.slots import SLOTS
 from paxoskv.wire.members import Abort, ChangeReply, MemberList, Remove, Replace, SetReplicas
 
+T = TypeVar("T")
+
 _NODE_ID: Final = click.IntRange(1, NODE_ID_MAX)
 _PROGRESS_S: Final = 1.0
+_yes_option: Final = click.option("-y", "--yes", is_flag=True, help="Do not ask before reducing the number of copies.")
 
 
 @click.group(short_help="List, remove and replace members, or set the replica count.")
@@ -64,18 +71,20 @@ def list_members(endpoints: str, timeout: float, as_json: bool) -> None:
 @click.argument("nodes", metavar="ID...", nargs=-1, required=True, type=_NODE_ID)
 @endpoints_option
 @timeout_option
+@_yes_option
 @_change_options
-def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
+def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Remove live or dead members. A live one exits once the others have its keys.
 
-    Removing a node that was lost while joining aborts its move.
+    Removing a node that was lost while joining aborts its move. If each key would have fewer copies afterwards, the
+    command asks first on a terminal, and warns otherwise.
 
     \b
     Examples:
         paxoskv member remove 4
         paxoskv member remove 7 8 9 --dry-run
     """
-    _run(endpoints, timeout, lambda kv: _change(kv, Remove(nodes), dry_run, as_json))
+    _change_with_consent(endpoints, timeout, Remove(nodes), yes, dry_run, as_json)
 
 
 @member.command(short_help="Give a member's keys to a new node.")
@@ -109,15 +118,18 @@ def _parse_replicas(context: click.Context, parameter: click.Parameter, text: st
 @click.argument("replicas", metavar="N", callback=_parse_replicas)
 @endpoints_option
 @timeout_option
+@_yes_option
 @_change_options
-def set_replicas(replicas: int, endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
+def set_replicas(replicas: int, endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Store each key on N nodes, or on every node if N is "all". Paxos mode only.
+
+    A lower number deletes the other copies. The command then asks first on a terminal, and warns otherwise.
 
     \b
     Examples:
         paxoskv member set-replicas 3
     """
-    _run(endpoints, timeout, lambda kv: _change(kv, SetReplicas(replicas), dry_run, as_json))
+    _change_with_consent(endpoints, timeout, SetReplicas(replicas), yes, dry_run, as_json)
 
 
 @member.command(short_help="Cancel the move in progress.")
@@ -136,12 +148,12 @@ def abort(endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     _run(endpoints, timeout, lambda kv: _abort(kv, dry_run, as_json))
 
 
-def _run(endpoints: str, timeout: float, action: Callable[[Client], Awaitable[None]]) -> None:
-    async def connected() -> None:
+def _run(endpoints: str, timeout: float, action: Callable[[Client], Awaitable[T]]) -> T:
+    async def connected() -> T:
         async with connect(endpoints, timeout=timeout) as kv:
-            await action(kv)
+            return await action(kv)
 
-    run_until_sigterm(connected())
+    return run_until_sigterm(connected())
 
 
 class _Progress:
@@ -166,9 +178,68 @@ class _Progress:
         self._report(f"moving: {done:.0%}, {copied:,} keys copied" + (f"; unreachable: {down}" if down else ""))
 
 
-async def _change(kv: Client, change: Remove | Replace | SetReplicas, dry_run: bool, as_json: bool) -> None:
+class _Reduction(NamedTuple):
+    """A change that leaves fewer copies of each key."""
+
+    before: int
+    after: int
+
+    def __str__(self) -> str:
+        tolerated = [copies - majority(range(copies)) for copies in self]
+        return (
+            f"copies of each key: {self.before} -> {self.after}; failures tolerated: {tolerated[0]} -> {tolerated[1]}; "
+            "the other copies are deleted"
+        )
+
+
+def _reduction_of(plan: ChangeReply) -> _Reduction | None:
+    before = sum([each.before for each in plan.transfers]) // SLOTS
+    after = before + sum([each.gains - each.loses for each in plan.transfers]) // SLOTS
+    return _Reduction(before, after) if after < before else None
+
+
+async def _predict_reduction(kv: Client, change: Remove | SetReplicas) -> _Reduction | None:
+    """Work from the map, because a cluster that is moving refuses dry runs but queues the change itself."""
+    current = ClusterMap.decode(await call(kv, "map", None, bytes))
+    staying = set(current.ids).difference(current.move.leaving if current.move else ())
+    replicas = (current.move or current).replicas
+    if isinstance(change, Remove):
+        staying.difference_update(change.nodes)
+    else:
+        replicas = change.replicas
+    before = min(len(current.ranges[0].old), len(current.ranges[0].new))
+    after = min(replicas or len(staying), len(staying))
+    return _Reduction(before, after) if after < before else None
+
+
+def _change_with_consent(
+    endpoints: str, timeout: float, change: Remove | SetReplicas, yes: bool, dry_run: bool, as_json: bool
+) -> None:
+    async def preview(kv: Client) -> _Reduction | None:
+        if reduction := await _predict_reduction(kv, change):
+            # Do not ask about a change that is invalid. One that only has to wait is still worth a question.
+            with contextlib.suppress(Unavailable):
+                for line in _describe_transfers(await members.begin_change(kv, change, dry_run=True)):
+                    say(line, err=True)
+        return reduction
+
+    asks = can_ask() and not (yes or dry_run)
+    if asks and (found := _run(endpoints, timeout, preview)):
+        say(str(found), err=True)
+        require_consent("Continue?", "nothing was changed")
+    _run(endpoints, timeout, lambda kv: _change(kv, change, dry_run, as_json, is_unasked=not (asks or yes or dry_run)))
+
+
+async def _change(
+    kv: Client, change: Remove | Replace | SetReplicas, dry_run: bool, as_json: bool, is_unasked: bool = False
+) -> None:
     progress = _Progress()
     plan = await members.begin_change(kv, change, dry_run, progress.waiting)
+    reduction = _reduction_of(plan)
+    if reduction and is_unasked:
+        warn(f"{reduction} (not asked, because there is no terminal; --yes silences this)")
+    elif reduction and not as_json:
+        click.echo(str(reduction))
     if not as_json:
         _show_plan(plan, dry_run)
     if dry_run:
@@ -200,13 +271,16 @@ def _shares(found: MemberList) -> dict[int, float]:
     return {each.id: each.share for each in found.members if each.state != "leaving"}
 
 
-def _show_plan(plan: ChangeReply, dry_run: bool) -> None:
-    changed = [each for each in plan.transfers if each.gains or each.loses]
-    for each in changed:
+def _describe_transfers(plan: ChangeReply) -> list[str]:
+    lines = []
+    for each in [each for each in plan.transfers if each.gains or each.loses]:
         shares = f"{each.before / SLOTS:.0%} -> {(each.before + each.gains - each.loses) / SLOTS:.0%} of the keys"
-        click.echo(f"node {each.node} gains {each.gains:,} slots and loses {each.loses:,} ({shares})")
-    if not changed:
-        click.echo("no keys need to move")
+        lines.append(f"node {each.node} gains {each.gains:,} slots and loses {each.loses:,} ({shares})")
+    return lines or ["no keys need to move"]
+
+
+def _show_plan(plan: ChangeReply, dry_run: bool) -> None:
+    click.echo("\n".join(_describe_transfers(plan)))
     for warning in plan.warnings:
         warn(warning)
     if dry_run:

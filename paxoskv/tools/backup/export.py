@@ -23,8 +23,13 @@ from paxoskv.tools.backup.retrying import TRANSIENT, with_retries
 from paxoskv.wire import backup as wire
 
 
-async def export(kv: Client, path: Path, report: Callable[[str], None]) -> int:
-    """Write every key to `path` and return their number. On any error, `path` is unchanged."""
+async def export(
+    kv: Client, path: Path, report: Callable[[str], None], on_empty: Callable[[], None] = lambda: None
+) -> int:
+    """Write every key to `path` and return their number. On any error, `path` is unchanged.
+
+    `on_empty` is called just before a backup without keys replaces `path`. It may raise to prevent that.
+    """
     await _check_source(kv)
     header = await with_retries(partial(_make_header, kv))
     with file.replace_atomically(path) as stream:
@@ -34,6 +39,8 @@ async def export(kv: Client, path: Path, report: Callable[[str], None]) -> int:
         source = await _check_source(kv)
         collected = await with_retries(partial(_ask_nodes, kv, source, not is_complete, report))
         writer.finish(max(scanned, collected, source.version_floor))
+        if not writer.keys:
+            on_empty()
     return writer.keys
 
 

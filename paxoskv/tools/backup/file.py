@@ -6,6 +6,7 @@ last checksum identifies the file.
 
 import contextlib
 import hashlib
+import itertools
 import os
 import struct
 import tempfile
@@ -170,6 +171,32 @@ class Reader:
         return StorageError(
             f"{self._name} is damaged before byte {self._stream.tell():,} ({problem}); use another copy"
         )
+
+
+def may_have_keys(path: Path) -> bool:
+    """Whether the file is a backup with keys, or may be one but cannot be read."""
+    try:
+        with path.open("rb") as stream:
+            return stream.read(len(MAGIC)) == MAGIC and any(Reader(stream, path.name).blocks())
+    except FileNotFoundError:
+        return False
+    except (OSError, StorageError):
+        return True
+
+
+def keep_previous(path: Path) -> Path:
+    """Durably give the file an unused name beside its own, and return that. Raises OSError."""
+    path = path.resolve()
+    names = (f"{path.name}.previous{f'-{number}' if number > 1 else ''}" for number in itertools.count(1))
+    kept = next(each for each in map(path.with_name, names) if not os.path.lexists(each))
+    try:
+        os.link(path, kept)
+    except FileExistsError:
+        return keep_previous(path)
+    except OSError:
+        os.rename(path, kept)  # The file system has no hard links.
+    fsync.sync_path(path.parent)
+    return kept
 
 
 @contextlib.contextmanager

@@ -1,0 +1,85 @@
+"""Commands that would destroy copies of keys ask first on a terminal, and warn in a script."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from harness.backups import read_backup, run, write_backup
+from harness.commands import WAIT_S
+from harness.processes import running_cluster, started
+from harness.shared import delete_all_keys
+from harness.terminals import ON_TERMINAL, opened_terminal, read_until
+
+pytestmark = pytest.mark.extended
+CTRL_C, CTRL_D = b"\x03", b"\x04"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_cluster(tmp_path_factory.mktemp("consent")) as running:
+        yield running
+
+
+def on_terminal(cluster, arguments, question=b"", answer=b""):
+    """Return the exit code and the JSON on standard output, which is a pipe."""
+    words = [sys.executable, "-m", "paxoskv", *map(str, arguments), "--json", "--endpoints", cluster.endpoints[0]]
+    with (
+        opened_terminal() as (user, device),
+        started([*ON_TERMINAL, *words], stdin=device, stdout=subprocess.PIPE) as process,
+    ):
+        read_until(user, question)
+        user.write(answer)
+        output = process.communicate(timeout=WAIT_S)[0]
+    assert output.startswith("{")
+    return process.returncode, json.loads(output)
+
+
+def test_an_empty_backup_replaces_one_with_keys_only_with_consent(cluster, tmp_path):
+    delete_all_keys(cluster)
+    path = write_backup(tmp_path / "backup", [(b"key", b"", 1, 0)])
+    for answer in (b"\n", CTRL_C):
+        code, error = on_terminal(cluster, ["backup", path], b"Replace it? [y/N] ", answer)
+        assert (code, error["definite"], list(read_backup(path)[0])) == (130, True, [b"key"])
+    assert on_terminal(cluster, ["backup", path], b"Replace it? [y/N] ", b"y\n")[1]["keys"] == 0
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_keys(cluster, tmp_path):
+    delete_all_keys(cluster)
+    path = tmp_path / "backup"
+    intact = write_backup(path, [(b"key", b"", 1, 0)]).read_bytes()
+    for previous, name in ((intact, "backup.previous"), (intact[:40], "backup.previous-2")):
+        path.write_bytes(previous)
+        result = run(cluster, "backup", path, "--json")
+        assert json.loads(result.stdout).keys() == {"file", "keys", "bytes"}
+        assert result.stderr.endswith(f"kept as {tmp_path / name}\n")
+        assert ((tmp_path / name).read_bytes(), read_backup(path)[0]) == (previous, {})
+    assert run(cluster, "backup", path).stderr == ""
+    path.write_bytes(intact)
+    assert run(cluster, "backup", path, "--yes").stderr == ""
+    assert len(list(tmp_path.iterdir())) == 3
+
+
+def test_fewer_copies_need_consent_on_a_terminal_and_cause_a_warning_in_a_script(cluster):
+    def replicas():
+        return json.loads(run(cluster, "member", "list", "--json").stdout)["replicas"]
+
+    def plan(after):
+        return f"copies of each key: 3 -> {after}; failures tolerated: 1 -> 0; the other copies are deleted"
+
+    def question(after):
+        return f"{plan(after)}\r\nContinue? [y/N] ".encode()
+
+    assert on_terminal(cluster, ["member", "set-replicas", 1], question(1), b"n\n")[0] == 130
+    assert on_terminal(cluster, ["member", "remove", 3], question(2), CTRL_D)[0] == 130
+    assert on_terminal(cluster, ["member", "remove", 3, 9])[0] == 2
+    assert plan(1) in run(cluster, "member", "set-replicas", 1, "--dry-run").stdout
+    assert replicas() == 0
+    assert on_terminal(cluster, ["member", "set-replicas", 2], question(2), b"yes\n")[1]["replicas"] == 2
+    assert on_terminal(cluster, ["member", "set-replicas", 1, "--yes"])[1]["replicas"] == 1
+    assert "copies of each key:" not in run(cluster, "member", "remove", 3, "--dry-run").stdout
+    assert on_terminal(cluster, ["member", "set-replicas", 3])[1]["replicas"] == 3
+    result = run(cluster, "member", "set-replicas", 2, "--json")
+    assert f"warning: {plan(2)}" in result.stderr
+    assert json.loads(result.stdout)["replicas"] == 2
