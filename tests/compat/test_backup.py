@@ -1,15 +1,21 @@
-"""Backups and restores between the current version and the latest release."""
+"""Backups and restores between the current version and the releases, and the ways back in docs/guides/upgrade.md."""
 
+import asyncio
+import shutil
+import subprocess
 import sys
 
 import pytest
-from harness.backups import read_backup, run
+from harness.backups import read_backup, run, write_backup
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
 import paxoskv.sync
-from compat.release import LATEST, MODES
+from compat.release import FIRST, LATEST, MODES, command, unpack_data
+from paxoskv.client.calls import call
+from paxoskv.storage import integrity
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.wire import backup as wire
 
 
 def write_keys(cluster):
@@ -63,3 +69,128 @@ def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, 
             cluster.start(node)
             cluster.wait_ready(node)
         check_round_trip(cluster, tmp_path / "backup", lambda name, path: run(cluster, name, path))
+
+
+def new_cluster(folder, mode="paxos", nodes=3):
+    return LocalCluster(prepare(folder, nodes, free_base_port(nodes), mode))
+
+
+def run_on_release(release, cluster, *arguments):
+    words = [sys.executable, "-m", "paxoskv", *map(str, arguments), "--endpoints", cluster.endpoints[0]]
+    return subprocess.run(words, env=release.environment, capture_output=True, text=True, check=False)
+
+
+def contents(cluster):
+    with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+        return {key: (value, version) for key, value, version in kv.scan()}
+
+
+def stop_cleanly(cluster):
+    assert [cluster.stop(node) for node in cluster.config.nodes] == [0] * len(cluster.config.nodes)
+
+
+def upgrade(cluster):
+    cluster.start_all()
+    for node in cluster.config.nodes:
+        cluster.wait_ready(node)
+
+
+async def send(cluster, name, request, node=None):
+    async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+        return await call(kv, name, request, int, node=node)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [FIRST])
+def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_path):
+    path = tmp_path / "backup"
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
+        write_backup(path, [(b"key", b"", 1, 0)])
+        assert "2b23b98, which cannot load a backup" in run(cluster, "restore", path, code=2).stderr
+        assert "2b23b98" in run(cluster, "restore", "--abandon", code=2).stderr
+        assert contents(cluster) == {}
+        for name in ("backup", "restore"):
+            assert "No such command" in run_on_release(release, cluster, name, path).stderr
+        run(cluster, "put", "saved", "value")
+        run(cluster, "backup", path)
+    assert list(read_backup(path)[0]) == [b"saved"]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [LATEST])
+def test_the_latest_release_restores_a_current_file_but_cannot_abandon(release, tmp_path):
+    entries = unpack_data("paxos", "killed", tmp_path, FIRST)["entries"]
+    (tmp_path / "node-2/paxoskv.journal").unlink()
+    run(None, "salvage", tmp_path / "node-1", tmp_path / "node-2", "--skip-damaged", "-o", tmp_path / "backup")
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
+        assert "upgrade one" in run(cluster, "restore", "--abandon", code=2).stderr
+        assert run_on_release(release, cluster, "restore", tmp_path / "backup").returncode == 0
+        assert {key.decode(): value.hex() for key, (value, _) in contents(cluster).items()} == {
+            key: value for key, (value, _) in entries.items()
+        }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [LATEST])
+def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release, mode, tmp_path, monkeypatch):
+    monkeypatch.setattr(wire, "STEP_S_MAX", 0.1)
+    digest = b"d" * 32
+    with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
+        cluster.stop(3)
+        cluster.start(3)
+        cluster.wait_ready(3)
+        asyncio.run(send(cluster, wire.BEGIN_RESTORE, wire.BeginRestore(digest, 2**50, 1, 1, b"run"), node=1))
+        assert "was abandoned" in run(cluster, "restore", "--abandon").stdout
+        for name, request in (
+            (wire.RESTORE_BLOCK, wire.RestoreBlock(digest, [(b"key", b"", 1, 0)])),
+            (wire.SAVE_PROGRESS, wire.RestoreProgress(digest, 1, True)),
+        ):
+            with pytest.raises(paxoskv.BadRequest, match="no restore of this file"):
+                asyncio.run(send(cluster, name, request, node=1))
+        assert run_on_release(release, cluster, "backup", tmp_path / "backup").returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [LATEST])
+def test_the_latest_release_starts_on_current_data_directories(release, mode, tmp_path):
+    with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
+        run(cluster, "restore", write_backup(tmp_path / "backup", [(b"restored", b"value", 1, 0)]))
+        write_keys(cluster)
+        run(cluster, "put", "journaled", "value", "--ttl", "1h")
+        expected = contents(cluster)
+        stop_cleanly(cluster)
+        with release.running(cluster):
+            assert contents(cluster) == expected
+            assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [FIRST])
+def test_copies_of_all_stopped_nodes_are_the_way_back_to_the_first_release(release, mode, tmp_path):
+    with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
+        directories = [node.data for node in cluster.config.nodes.values()]
+        run(cluster, "put", "before", "value")
+        expected = contents(cluster)
+        stop_cleanly(cluster)
+        for directory in directories:
+            shutil.copytree(directory, tmp_path / directory.name)
+        upgrade(cluster)
+        run(cluster, "put", "after", "value")
+        stop_cleanly(cluster)
+        for directory in directories:
+            shutil.rmtree(directory)
+            (tmp_path / directory.name).rename(directory)
+        with release.running(cluster):
+            assert contents(cluster) == expected
+            run(cluster, "put", "again", "value")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [LATEST])
+def test_the_latest_release_opens_a_directory_of_the_first(release, tmp_path):
+    expected = unpack_data("paxos", "killed", tmp_path, FIRST)
+    release.run(command("open_storage", tmp_path / "node-1", expected["cluster"], "paxos"))
+    assert integrity.read_header_format(tmp_path / "node-1/paxoskv.db") == 10
