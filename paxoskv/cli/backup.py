@@ -14,11 +14,11 @@ from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.questions import can_ask, require_consent
+from paxoskv.cli.salvage_report import damage_fields, describe_slots, print_damage
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
-from paxoskv.core.slots import SLOTS
 from paxoskv.tools.backup.abandon import abandon_restore
 from paxoskv.tools.backup.export import export
 from paxoskv.tools.backup.file import Header, keep_previous, may_have_keys
@@ -69,9 +69,7 @@ def _warn_if_salvaged(header: Header) -> None:
     if header.salvaged:
         warn("salvaged data may lack writes and deletes that reached only lost nodes, or include unacknowledged ones")
     if header.missing_slots:
-        count = sum(last - first + 1 for first, last in header.missing_slots)
-        ranges = ", ".join(f"{first}-{last}" for first, last in header.missing_slots)
-        warn(f"keys are missing: no complete replica survives for {count:,} of {SLOTS:,} slots ({ranges})")
+        warn(f"keys are missing: no complete replica survives for {describe_slots(header.missing_slots)}")
 
 
 @click.command(short_help="Save every key to a file.")
@@ -159,6 +157,8 @@ def restore(
         verified = Restore(stream, name, _Progress())
         header, trailer = verified.contents.header, verified.contents.trailer
         _warn_if_salvaged(header)
+        if header.damaged:
+            warn("the salvage skipped damaged data; its report says which keys may be stale or lost")
         if dry_run:
             fields = msgspec.to_builtins(header) | msgspec.to_builtins(trailer)
             click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {_count_keys(trailer.keys)}")
@@ -201,7 +201,7 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
     metavar="DIR...",
     nargs=-1,
     required=True,
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=click.Path(exists=True, file_okay=False, readable=False, path_type=Path),
 )
 @click.option(
     "-o",
@@ -212,26 +212,39 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
     callback=_output_file,
     help="Backup file to create.",
 )
+@click.option("--skip-damaged", is_flag=True, help="Skip damaged data, use other copies, and report the affected keys.")
 @_json_option
-def salvage(directories: tuple[Path, ...], out: Path, as_json: bool) -> None:
+def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_json: bool) -> None:
     """Make a backup from the data directories of stopped nodes, when the quorum is lost for good.
 
     Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes.
-    Load it into a new cluster with `paxoskv restore`.
+    Load it into a new cluster with `paxoskv restore`. Exits with 3 if a directory is damaged, unless you add
+    --skip-damaged.
 
     \b
     Examples:
         paxoskv salvage data/node-1 data/node-4 --out salvaged.backup
     """
     # Imported here because it loads both engines.
+    from paxoskv.tools.backup.salvage import SKIP_DAMAGED
     from paxoskv.tools.backup.salvage import salvage as salvage_directories
 
     if out.exists():
         raise click.UsageError(f"{out} exists and may be the better backup; give another --out")
-    result = run_until_sigterm(salvage_directories(directories, out, _Progress()))
+    try:
+        result = run_until_sigterm(salvage_directories(directories, out, _Progress(), skip_damaged))
+    except OSError as error:
+        if not skip_damaged and Path(error.filename or "").parent in directories:
+            error.strerror = f"{error.strerror} ({SKIP_DAMAGED})"
+        raise
+    print_damage(result)
     if result.missing_nodes:
-        warn(f"no data directory was given for these nodes: {', '.join(map(str, result.missing_nodes))}")
-    if result.unfinished_restore:
+        warn(f"no usable data directory was given for these nodes: {', '.join(map(str, result.missing_nodes))}")
+    is_unfinished = result.last_restore is not None and not result.last_restore.finished
+    is_abandoned = result.last_restore is not None and result.last_restore.abandoned
+    if is_abandoned:
+        warn("the last restore into this cluster was abandoned, so it may have had only part of that backup")
+    if is_unfinished:
         warn("keys may be missing: a restore into this cluster had not finished; prefer the original backup")
     _warn_if_salvaged(result.header)
     _print_saved(
@@ -240,8 +253,10 @@ def salvage(directories: tuple[Path, ...], out: Path, as_json: bool) -> None:
         as_json,
         nodes=result.nodes,
         missing_nodes=result.missing_nodes,
-        unfinished_restore=result.unfinished_restore,
+        unfinished_restore=is_unfinished,
+        abandoned_restore=is_abandoned,
         missing_slots=result.header.missing_slots,
+        **damage_fields(result),
     )
 
 

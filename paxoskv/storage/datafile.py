@@ -11,7 +11,6 @@ import os
 import sqlite3
 import stat
 import uuid
-import zlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -22,7 +21,7 @@ from paxoskv.storage import formats, fsync, integrity, journal, schema
 from paxoskv.storage.errors import refusal as refusal
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.schema import APPLICATION_ID, PAGE_BYTES, upsert_meta, uri
+from paxoskv.storage.schema import PAGE_BYTES, uri
 
 FILE = "paxoskv.db"
 JOURNAL = "paxoskv.journal"
@@ -125,7 +124,7 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
     """
     journal_path = path.with_name(JOURNAL)
     try:
-        length, salt = meta["journal_bytes"], zlib.crc32(meta["uuid"].encode())
+        length, salt = meta["journal_bytes"], journal.salt_of(meta["uuid"])
         if not meta["incarnation"]:
             # An interrupted first start may have left a partial file, which holds no rows.
             descriptor = os.open(journal_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
@@ -164,29 +163,22 @@ def _create(path: Path, identity: Identity) -> None:
         # SQLite gives the WAL and its index the mode of the database.
         os.close(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE))
         with contextlib.closing(sqlite3.connect(uri(new), uri=True, isolation_level=None)) as connection:
-            connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
-            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-            connection.execute(f"PRAGMA user_version = {formats.current()}")
-            connection.execute("PRAGMA journal_mode = WAL")
-            for statement in schema.TABLES.values():
-                connection.execute(statement)
-            connection.execute(
-                *upsert_meta(
-                    {
-                        "format": formats.current(),
-                        "cluster": identity.cluster,
-                        "node": identity.node,
-                        "mode": identity.mode,
-                        **Membership.of_new_disk(identity).to_metadata(),
-                        "uuid": str(uuid.uuid4()),
-                        "incarnation": 0,
-                        "closed": 0,
-                        "wal_bytes": 0,
-                        "journal_bytes": 0,
-                        "journaled": 0,
-                        "trimmed": 0,
-                    }
-                )
+            schema.create(
+                connection,
+                {
+                    "format": formats.current(),
+                    "cluster": identity.cluster,
+                    "node": identity.node,
+                    "mode": identity.mode,
+                    **Membership.of_new_disk(identity).to_metadata(),
+                    "uuid": str(uuid.uuid4()),
+                    "incarnation": 0,
+                    "closed": 0,
+                    "wal_bytes": 0,
+                    "journal_bytes": 0,
+                    "journaled": 0,
+                    "trimmed": 0,
+                },
             )
         fsync.sync_path(new)
         os.rename(new, path)

@@ -12,13 +12,19 @@ from paxoskv.storage.schema import PAGE_BYTES
 
 RESTORE_OR_REPLACE = (
     "Restore the intact data directory (an older copy is unsafe: it lacks recent votes). Otherwise keep this node "
-    "stopped and replace it (docs/guides/replace-a-node.md); the cluster stays available while a majority is up."
+    "stopped and replace it (docs/guides/replace-a-node.md); the cluster stays available while a majority is up. "
+    "If no majority is left, use `paxoskv salvage --skip-damaged` (docs/guides/recover.md)."
 )
 
 
 def refusal(path: Path, what: str, remedy: str = RESTORE_OR_REPLACE) -> StorageError:
     """Return the error for an unusable file. `what` continues a sentence that starts with the path."""
     return StorageError(f"{path} {what}. {remedy}")
+
+
+def without_remedy(error: StorageError) -> str:
+    """Return the message without the advice for the operator of a node."""
+    return str(error).removesuffix(RESTORE_OR_REPLACE).rstrip(". ")
 
 
 def damaged_row(path: Path, table: str, row: str) -> StorageError:

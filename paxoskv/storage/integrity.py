@@ -75,13 +75,13 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
             # The header is out of date if a migration was committed but not checkpointed.
             [(version,)] = connection.execute("PRAGMA user_version")
             _check_format(path, version)
-            _check_tables(path, connection)
+            check_tables(path, connection)
             if size <= CHECKED_BYTES_MAX:
                 verdict = connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
                 if verdict != "ok":
                     # The last line is the finding; the first may be a heading.
                     raise refusal(path, f"is damaged ({verdict.splitlines()[-1].strip()})")
-            meta = _read_meta(path, connection)
+            meta = read_meta(path, connection)
             if identity is not None:
                 _check_identity(path, meta, identity)
             if meta["format"] != version:
@@ -103,7 +103,8 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
         raise refusal_of_error(path, error) from error
 
 
-def _check_tables(path: Path, connection: sqlite3.Connection) -> None:
+def check_tables(path: Path, connection: sqlite3.Connection) -> None:
+    """Raise StorageError unless the schema is exactly the expected one."""
     found = {
         name: (kind, table, sql)
         for kind, name, table, sql in connection.execute("SELECT type, name, tbl_name, sql FROM sqlite_schema")
@@ -117,7 +118,7 @@ def _check_tables(path: Path, connection: sqlite3.Connection) -> None:
         raise refusal(path, "is damaged (its schema has a missing index or unexpected objects)")
 
 
-def _read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
+def read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
     """Return the `meta` rows after verifying their checksums and types."""
     meta: dict[str, Any] = {}
     for name, value, crc in connection.execute("SELECT name, value, crc FROM meta"):

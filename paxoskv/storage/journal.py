@@ -205,6 +205,22 @@ class Journal:
         return ""
 
 
+def intact_records(path: Path, salt: int) -> list[Record]:
+    """Return all readable records of a file that may be damaged, oldest first. Raises OSError."""
+    found: list[Record] = []
+    with path.open("rb") as file:
+        start = 0
+        while extent := file.read(EXTENT_BYTES):
+            found += [Record(each.id, start + each.offset, each.size) for each in _records(extent, salt)]
+            start += EXTENT_BYTES
+    return sorted(found)
+
+
+def salt_of(uuid: str) -> int:
+    """Return the checksum seed of a disk's journal."""
+    return zlib.crc32(uuid.encode())
+
+
 def _records(data: bytes, salt: int) -> Iterator[Record]:
     """Yield the intact records of an extent, with offsets relative to it."""
     at = 0

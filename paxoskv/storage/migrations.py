@@ -9,11 +9,13 @@ id are converted as they are replayed, until a checkpoint trims them.
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from paxoskv.storage import errors, formats, schema
 from paxoskv.storage.connection import Connection
 from paxoskv.storage.formats import Migration
+
+BOUNDARY_PREFIX: Final = "journaled_before/"
 
 
 async def migrate(path: Path, connection: Connection, last_record_id: int) -> None:
@@ -36,7 +38,7 @@ def upgrade_rows(rows: list[bytes], record_id: int, meta: Mapping[str, Any]) -> 
 
 
 def _boundary_name(migration: Migration) -> str:
-    return f"journaled_before/{migration.format}"
+    return f"{BOUNDARY_PREFIX}{migration.format}"
 
 
 async def _apply(migration: Migration, connection: Connection, last_record_id: int) -> None:

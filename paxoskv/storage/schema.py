@@ -6,6 +6,7 @@ journal's length and its last record id. `trimmed` is the last journal record th
 """
 
 import os
+import sqlite3
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -62,6 +63,17 @@ def upsert_meta(pairs: Mapping[str, int | str]) -> tuple[str, list[int | str]]:
     """Return the statement and parameters that write checksummed rows to `meta`."""
     sql = f"INSERT OR REPLACE INTO meta (name, value, crc) VALUES {','.join(['(?,?,?)'] * len(pairs))}"
     return sql, [column for name, value in pairs.items() for column in (name, value, checksum.of_meta(name, value))]
+
+
+def create(connection: sqlite3.Connection, meta: Mapping[str, int | str]) -> None:
+    """Initialize an empty database with these `meta` rows."""
+    connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+    connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+    connection.execute(f"PRAGMA user_version = {meta['format']}")
+    connection.execute("PRAGMA journal_mode = WAL")
+    for statement in TABLES.values():
+        connection.execute(statement)
+    connection.execute(*upsert_meta(meta))
 
 
 def uri(path: Path) -> str:

@@ -74,20 +74,23 @@ def test_either_raft_node_has_the_last_acknowledged_write(tmp_path):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("mode", "finished"), [("paxos", False), ("raft", False), ("paxos", True)])
-def test_salvage_warns_only_if_a_restore_was_unfinished(tmp_path, mode, finished):
+@pytest.mark.parametrize(("mode", "end"), [("paxos", ""), ("raft", ""), ("paxos", "finished"), ("raft", "abandoned")])
+def test_salvage_warns_only_if_a_restore_was_unfinished_or_abandoned(tmp_path, mode, end):
     async def restore(endpoints):
         digest = bytes(32)
         async with paxoskv.connect(endpoints, timeout=30) as kv:
             await call(kv, wire.BEGIN_RESTORE, wire.BeginRestore(digest, 2**50, 1, 1), int)
-            await call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, 0, finished), int)
+            await call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, 0, end == "finished"), int)
+            if end == "abandoned":
+                await call(kv, wire.ABANDON_RESTORE, None, wire.RestoreProgress)
 
     with running_cluster(tmp_path, 1, mode=mode) as cluster:
         asyncio.run(restore(cluster.endpoints))
         cluster.kill(1)
     result = run(None, "salvage", tmp_path / "node-1", "--out", tmp_path / "backup", "--json")
-    assert json.loads(result.stdout)["unfinished_restore"] is not finished
-    assert ("had not finished" in result.stderr) is not finished
+    summary = json.loads(result.stdout)
+    assert summary["unfinished_restore"] == ("had not finished" in result.stderr) == (not end)
+    assert summary["abandoned_restore"] == ("was abandoned" in result.stderr) == (end == "abandoned")
 
 
 @pytest.mark.slow

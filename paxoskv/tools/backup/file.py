@@ -42,6 +42,8 @@ class Header(Struct, frozen=True):
     salvaged: bool = False
     missing_slots: tuple[tuple[Natural, Natural], ...] = ()
     """Inclusive ranges of slots of which a salvage found no complete replica."""
+    damaged: bool = False
+    """Whether a salvage skipped damaged data."""
 
 
 class Trailer(Struct, frozen=True):

@@ -1,24 +1,37 @@
 """Builds a backup from the data directories of a cluster that has lost its quorum. The directories are only read."""
 
 import contextlib
-import heapq
+import os
 import shutil
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import combinations, groupby
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import RESTORE_KEY
-from paxoskv.storage import datafile, locking
+from paxoskv.storage import datafile, errors, locking
 from paxoskv.tools.backup import file
-from paxoskv.tools.backup.survivor import Record, Survivor, open_copy
+from paxoskv.tools.backup.merge import DamagedKey, Merge
+from paxoskv.tools.backup.survivor import Survivor, open_copy
 from paxoskv.wire.backup import RestoreProgress
+
+SKIP_DAMAGED: Final = "Add --skip-damaged to use what is readable and get a report of the rest."
+
+
+class DamagedDirectory(NamedTuple):
+    """A directory that was used only in part, or not at all."""
+
+    directory: Path
+    problems: list[str]
+    is_skipped: bool
+    has_unnamed: bool
+    """Whether the damage may extend to keys that cannot be named."""
 
 
 class Salvaged(NamedTuple):
@@ -28,38 +41,84 @@ class Salvaged(NamedTuple):
     keys: int
     nodes: list[int]
     missing_nodes: list[int]
-    unfinished_restore: bool
+    last_restore: RestoreProgress | None
+    damaged_directories: list[DamagedDirectory]
+    damaged_keys: list[DamagedKey]
+    uncertain_slots: tuple[tuple[int, int], ...]
+    """Inclusive ranges of slots in which unnamed keys may be missing, stale or resurrected."""
 
 
-async def salvage(directories: Sequence[Path], path: Path, report: Callable[[str], None]) -> Salvaged:
+async def salvage(
+    directories: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool = False
+) -> Salvaged:
     """Write the newest surviving value of every key to `path`. Temporary copies are made beside it."""
-    _check_paths(directories, path)
+    _check_paths(directories, path, skips_damage)
+    try:
+        return await _salvage(directories, path, report, skips_damage)
+    except StorageError as error:
+        raise StorageError(str(error).replace(errors.RESTORE_OR_REPLACE, SKIP_DAMAGED)) from error
+
+
+async def _salvage(
+    directories: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool
+) -> Salvaged:
+    skipped: list[DamagedDirectory] = []
+
+    @contextlib.contextmanager
+    def skipping(directory: Path, *kinds: type[Exception]) -> Iterator[None]:
+        try:
+            yield
+        except kinds as error:
+            if not skips_damage:
+                raise
+            problem = errors.without_remedy(error) if isinstance(error, StorageError) else f"{directory}: {error!r}"
+            skipped.append(DamagedDirectory(directory, [problem], is_skipped=True, has_unnamed=True))
+
     async with contextlib.AsyncExitStack() as stack:
+        locked, opened, survivors = [], [], []
         for directory in directories:
-            stack.enter_context(locking.lock_for_reading(directory))
+            with skipping(directory, OSError):
+                stack.enter_context(locking.lock_for_reading(directory))
+                locked.append(directory)
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=".paxoskv-salvage-", dir=path.parent)))
-        survivors = []
-        for index, directory in enumerate(directories):
+        for index, directory in enumerate(locked):
             report(f"copying {directory}")
-            survivors.append(await stack.enter_async_context(open_copy(directory, scratch / str(index))))
-        for first, second in combinations(survivors, 2):
+            with skipping(directory, StorageError):
+                copy = open_copy(directory, scratch / str(index), skips_damage, report)
+                opened.append(await stack.enter_async_context(copy))
+        for first, second in combinations(opened, 2):
             _check_same_cluster(first, second)
-        for survivor in survivors:
+        for survivor in opened:
             report(f"replaying the journal of {survivor.directory}")
-            await survivor.recover()
-        return await _write_backup(survivors, path, report)
+            # The engine's invariants need not hold once records are missing.
+            kinds = (StorageError, AssertionError) if survivor.damage.problems else (StorageError,)
+            with skipping(survivor.directory, *kinds):
+                await survivor.recover()
+                survivors.append(survivor)
+        if not survivors:
+            raise StorageError(f"no directory is readable: {'; '.join(each.problems[0] for each in skipped)}")
+        return await _write_backup(survivors, skipped, path, report)
 
 
-def _check_paths(directories: Sequence[Path], path: Path) -> None:
+def _check_paths(directories: Sequence[Path], path: Path, skips_damage: bool) -> None:
+    size = 0
     for directory in directories:
-        if not (directory / datafile.FILE).is_file():
-            raise ConfigurationError(f"{directory} is not a node's data directory: it has no {datafile.FILE}")
         if path.resolve().is_relative_to(directory.resolve()):
             raise ConfigurationError(f"{path} is inside {directory}, which must stay unchanged; write it elsewhere")
+        try:
+            sizes = {name: (directory / name).stat().st_size for name in os.listdir(directory) if "paxoskv." in name}
+        except OSError as error:
+            if skips_damage:
+                continue
+            raise ConfigurationError(f"{directory} cannot be read ({error.strerror}). {SKIP_DAMAGED}") from None
+        if datafile.FILE not in sizes and datafile.JOURNAL not in sizes:
+            raise ConfigurationError(f"{directory} is not a node's data directory: it has no {datafile.FILE}")
+        if datafile.FILE not in sizes and not skips_damage:
+            raise ConfigurationError(f"{directory} has lost its {datafile.FILE}. {SKIP_DAMAGED}")
+        size += sum(sizes.values())
     # Storage waits on a full disk instead of failing. The copies grow by their journals, and the backup needs room too.
-    needed = 2 * sum(each.stat().st_size for directory in directories for each in directory.glob("paxoskv.*"))
-    if shutil.disk_usage(path.parent).free < needed:
-        raise StorageError(f"salvage needs {needed / 1e6:,.0f} MB of free space beside {path}; write it elsewhere")
+    if shutil.disk_usage(path.parent).free < 2 * size:
+        raise StorageError(f"salvage needs {2 * size / 1e6:,.0f} MB of free space beside {path}; write it elsewhere")
 
 
 def _check_same_cluster(first: Survivor, second: Survivor) -> None:
@@ -87,50 +146,38 @@ def _cluster_facts(survivor: Survivor) -> dict[str, str]:
     }
 
 
-async def _write_backup(survivors: Sequence[Survivor], path: Path, report: Callable[[str], None]) -> Salvaged:
-    newest = max(survivors, key=lambda survivor: survivor.recency)
-    usable = {survivor: survivor.usable_slots(newest) for survivor in survivors}
-    covered = {slot for survivor, slots in usable.items() for slot in slots if survivor.has_synced(slot)}
-    identity, now_ms = newest.storage.identity, time.time_ns() // 1_000_000
-    header = file.Header(identity.cluster, identity.mode, now_ms, salvaged=True, missing_slots=_gaps(covered))
-    unfinished_restore = False
+async def _write_backup(
+    survivors: Sequence[Survivor], skipped: list[DamagedDirectory], path: Path, report: Callable[[str], None]
+) -> Salvaged:
+    merge = Merge(survivors, has_unreadable=bool(skipped))
+    damaged = skipped + [
+        DamagedDirectory(each.directory, each.damage.problems, is_skipped=False, has_unnamed=each.damage.has_unnamed)
+        for each in survivors
+        if each.damage.problems
+    ]
+    identity, now_ms = merge.newest.storage.identity, time.time_ns() // 1_000_000
+    missing_slots = _ranges(set(range(SLOTS)) - merge.covered_slots())
+    header = file.Header(
+        identity.cluster, identity.mode, now_ms, salvaged=True, missing_slots=missing_slots, damaged=bool(damaged)
+    )
+    last_restore = None
     with file.replace_atomically(path) as stream:
         writer = file.Writer(stream, header)
-        sources = [survivor.records(slots) for survivor, slots in usable.items()]
-        async for key, _, (value, version, expires_at) in _merge_newest(sources):
+        async for key, _, (value, version, expires_at) in merge.records():
             # Expired values are kept: the restoring cluster's clock decides, not this machine's.
             if value is not None:
                 if key == RESTORE_KEY:
-                    unfinished_restore = not msgspec.msgpack.decode(value, type=RestoreProgress).finished
+                    last_restore = msgspec.msgpack.decode(value, type=RestoreProgress)
                 writer.add([(key, value, version, expires_at)])
                 report(f"saved {writer.keys:,} keys")
         writer.finish(max([await survivor.highest_version() for survivor in survivors]))
     nodes = sorted(survivor.node for survivor in survivors)
-    missing_nodes = [node for node in newest.cluster_map.ids if node not in nodes]
-    return Salvaged(header, writer.keys, nodes, missing_nodes, unfinished_restore)
+    missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
+    uncertain = _ranges(merge.uncertain_slots())
+    return Salvaged(header, writer.keys, nodes, missing_nodes, last_restore, damaged, merge.damaged_keys, uncertain)
 
 
-async def _merge_newest(sources: Sequence[AsyncIterator[Record]]) -> AsyncIterator[Record]:
-    """Merge sorted sources, keeping the record with the highest rank for each key."""
-    heap: list[tuple[bytes, int, int, Record]] = []
-
-    async def advance(index: int) -> None:
-        if record := await anext(sources[index], None):
-            key, rank, _ = record
-            heapq.heappush(heap, (key, -rank, index, record))
-
-    for index in range(len(sources)):
-        await advance(index)
-    last_key = None
-    while heap:
-        key, _, index, record = heapq.heappop(heap)
-        if key != last_key:
-            last_key = key
-            yield record
-        await advance(index)
-
-
-def _gaps(covered: set[int]) -> tuple[tuple[int, int], ...]:
-    """Return the other slots as inclusive ranges."""
-    runs = [list(run) for is_covered, run in groupby(range(SLOTS), covered.__contains__) if not is_covered]
+def _ranges(slots: Collection[int]) -> tuple[tuple[int, int], ...]:
+    """Return the slots as inclusive ranges."""
+    runs = [list(run) for is_included, run in groupby(range(SLOTS), slots.__contains__) if is_included]
     return tuple((run[0], run[-1]) for run in runs)

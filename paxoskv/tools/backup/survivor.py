@@ -1,11 +1,12 @@
 """Opens a copy of a stopped node's data directory, and replays its journal through the real engine."""
 
 import contextlib
+import os
 import random
 import shutil
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +25,8 @@ from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
-from paxoskv.storage import datafile, errors
+from paxoskv.storage import datafile, schema
+from paxoskv.storage.rescue import Damage, rescue
 from paxoskv.storage.sqlite import SqliteStorage
 
 Record = tuple[bytes, int, tuple[bytes | None, int, int]]
@@ -43,7 +45,8 @@ _ENGINE_OPTIONS: Final[dict[str, Any]] = {
 class Survivor(ABC):
     """One node's data. After `recover`, all of it is in the copy's records."""
 
-    def __init__(self, directory: Path, storage: SqliteStorage) -> None:
+    def __init__(self, directory: Path, storage: SqliteStorage, damage: Damage) -> None:
+        self.damage = damage
         self.directory = directory
         self.storage = storage
         self.node = storage.identity.node
@@ -59,8 +62,11 @@ class Survivor(ABC):
         """Replay the journal, and update `cluster_map` and `recency`."""
 
     @abstractmethod
-    def usable_slots(self, newest: "Survivor") -> set[int]:
-        """Return the slots whose records belong in the backup, given the survivor with the highest `recency`."""
+    def usable_slots(self, newest: "Survivor", needs_spares: bool) -> set[int]:
+        """Return the slots whose records may go into the backup, given the survivor with the highest `recency`.
+
+        `needs_spares` means that some directory is damaged.
+        """
 
     @abstractmethod
     def has_synced(self, slot: int) -> bool:
@@ -110,7 +116,7 @@ class PaxosSurvivor(Survivor):
         self._stale_slots = engine.maps.stale_slots
         self._move_synced = engine.maps.latest.cursor is None
 
-    def usable_slots(self, newest: Survivor) -> set[int]:
+    def usable_slots(self, newest: Survivor, needs_spares: bool) -> set[int]:
         # Tombstones are collected without asking former replicas, whose records could bring deleted keys back.
         held = slots_held(newest.cluster_map, self.node, self.cluster_map.epoch) & ~self._stale_slots
         return {slot for slot in range(SLOTS) if held >> slot & 1}
@@ -139,8 +145,10 @@ class RaftSurvivor(Survivor):
         assert engine.machine.applied == engine.log.last_index
         await self._checkpoint(engine)
 
-    def usable_slots(self, newest: Survivor) -> set[int]:
-        return set(range(SLOTS)) if self is newest else set()
+    def usable_slots(self, newest: Survivor, needs_spares: bool) -> set[int]:
+        # Tombstones are purged without asking former members, whose records could bring deleted keys back.
+        is_spare = needs_spares and self.node in newest.cluster_map.ids
+        return set(range(SLOTS)) if self is newest or is_spare else set()
 
     def has_synced(self, slot: int) -> bool:
         return not self.storage.membership.joining and self.recency > (0, 0)
@@ -150,27 +158,58 @@ class RaftSurvivor(Survivor):
         return key, version, (value, version, expires_at)
 
 
-def _copy_files(directory: Path, copy: Path) -> None:
-    copy.mkdir()
+def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> None:
+    copy.mkdir(parents=True)
     for name in _FILES:
         # Opening the copy decides whether a missing file matters.
         with contextlib.suppress(FileNotFoundError):
-            shutil.copyfile(directory / name, copy / name)
+            (_copy_readable_blocks if skips_damage else shutil.copyfile)(directory / name, copy / name)
+
+
+def _copy_readable_blocks(source: Path, target: Path) -> None:
+    """Copy a file, with zeros for its bad sectors. The checksums then reveal what was there."""
+    try:
+        reading = source.open("rb", buffering=0)
+    except FileNotFoundError:
+        raise
+    except OSError as error:
+        raise StorageError(f"{source} cannot be read ({error.strerror})") from error
+    with reading, target.open("wb") as writing:
+        size = os.fstat(reading.fileno()).st_size
+        for offset in range(0, size, schema.PAGE_BYTES):
+            try:
+                block = os.pread(reading.fileno(), schema.PAGE_BYTES, offset)
+            except OSError:
+                block = bytes(min(schema.PAGE_BYTES, size - offset))
+            writing.write(block)
 
 
 @contextlib.asynccontextmanager
-async def open_copy(directory: Path, copy: Path) -> AsyncIterator[Survivor]:
-    """Copy the data files into the new directory `copy` and open them. Storage errors name the original."""
-    _copy_files(directory, copy)
+async def open_copy(
+    directory: Path, scratch: Path, skips_damage: bool, report: Callable[[str], None]
+) -> AsyncIterator[Survivor]:
+    """Copy the data files into the new directory `scratch` and open them. Storage errors name the original."""
+    copy, rebuilt = scratch / "copy", scratch / "rebuilt"
+
+    def name_original(message: str) -> str:
+        return message.replace(f"{copy}/", f"{directory}/").replace(f"{rebuilt}/", f"{directory}/")
+
     try:
-        identity = datafile.read_identity(copy / datafile.FILE)
-        storage = await SqliteStorage.open(copy, identity)
+        _copy_files(directory, copy, skips_damage)
+        damage = await rescue(copy, rebuilt, report) if skips_damage else Damage()
+        damage.problems = list(map(name_original, damage.problems))
+        if b"" in damage.keys:
+            # The engine's own record has the cluster map and, in Raft mode, the start of the log.
+            damage.keys.remove(b"")
+            damage.has_unnamed = True
+        if damage.problems:
+            shutil.rmtree(copy)
+        opened = rebuilt if damage.problems else copy
+        identity = datafile.read_identity(opened / datafile.FILE)
+        storage = await SqliteStorage.open(opened, identity)
         try:
-            yield RaftSurvivor(directory, storage) if identity.mode == "raft" else PaxosSurvivor(directory, storage)
+            yield (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage)
         finally:
             await storage.close()
     except StorageError as error:
-        message = str(error).replace(f"{copy}/", f"{directory}/")
-        raise StorageError(
-            message.replace(errors.RESTORE_OR_REPLACE, "Salvage the other directories without it.")
-        ) from error
+        raise StorageError(name_original(str(error))) from error

@@ -1,0 +1,177 @@
+"""`salvage --skip-damaged`. In the directories, node 3 has missed every write, including the delete of DELETED."""
+
+import contextlib
+import errno
+import json
+import os
+import shutil
+import sqlite3
+from pathlib import Path
+
+import pytest
+from compat.release import FIRST, LATEST, MODES, unpack_data
+from harness.backups import read_backup, run
+from harness.mutants import Mutant, planted
+
+from paxoskv.core.errors import StorageError
+from paxoskv.storage import checksum, datafile, journal
+
+pytestmark = pytest.mark.extended
+KEY, DELETED = b"checkpointed/overwritten", b"checkpointed/deleted"
+ALL_SLOTS = [[0, 16383]]
+
+
+class Nodes:
+    def __init__(self, root, mode):
+        self.root, self.runs = root, 0
+        commit = FIRST if mode == "raft" else LATEST  # These have changes that are only in the journal.
+        self.expected = {
+            key.encode(): bytes.fromhex(value)
+            for key, (value, _) in unpack_data(mode, "killed", root, commit)["entries"].items()
+        }
+
+    def path(self, node, name=datafile.FILE):
+        return self.root / f"node-{node}" / name
+
+    def execute(self, node, sql, *parameters):
+        """Change a database as a node would, which leaves its WAL in place."""
+        with contextlib.closing(sqlite3.connect(self.path(node), isolation_level=None)) as database:
+            assert database.execute(sql, parameters).rowcount == 1
+            edited = shutil.copytree(self.path(node).parent, self.root / "edited")
+        shutil.rmtree(self.path(node).parent)
+        edited.rename(self.path(node).parent)
+
+    def damage(self, node, key):
+        self.execute(node, "UPDATE records SET crc = crc + 1 WHERE key = ?", key)
+
+    def damage_journal(self, node):
+        """Flip a bit in the record before the newest."""
+        with contextlib.closing(sqlite3.connect(f"file:{self.path(node)}?immutable=1", uri=True)) as database:
+            [(uuid,)] = database.execute("SELECT value FROM meta WHERE name = 'uuid'")
+        path = self.path(node, datafile.JOURNAL)
+        data = bytearray(path.read_bytes())
+        data[journal.intact_records(path, journal.salt_of(uuid))[-2].offset] ^= 1
+        path.write_bytes(data)
+
+    def run(self, nodes, *options, code=0):
+        self.runs += 1
+        out = self.root / f"{self.runs}.backup"
+        return run(None, "salvage", *[self.path(node).parent for node in nodes], "-o", out, *options, code=code)
+
+    def salvage(self, *nodes):
+        """Return the values that differ from the expected ones, each damaged key's outcome, and the whole report."""
+        before = self._fingerprint()
+        report = json.loads(self.run(nodes, "--skip-damaged", "--json").stdout)
+        assert self._fingerprint() == before
+        saved = {key: entry[0] for key, entry in read_backup(Path(report["file"]))[0].items() if b"expired" not in key}
+        wrong = {key: saved.get(key) for key in {*saved, *self.expected} if saved.get(key) != self.expected.get(key)}
+        return wrong, {each["key"].encode(): each["outcome"] for each in report["damaged_keys"]}, report
+
+    def _fingerprint(self):
+        return {path: (hash(path.read_bytes()), path.stat().st_mtime_ns) for path in self.root.glob("node-*/*")}
+
+
+@pytest.fixture(params=MODES)
+def nodes(request, tmp_path):
+    return Nodes(tmp_path, request.param)
+
+
+def test_a_bad_row_is_recovered_from_the_other_directories(nodes):
+    nodes.damage(1, KEY)
+    nodes.damage(2, DELETED)
+    assert "--skip-damaged" in nodes.run((1, 2, 3), code=3).stderr
+    wrong, outcomes, report = nodes.salvage(1, 2, 3)
+    assert (wrong, outcomes, report["uncertain_slots"]) == ({}, {KEY: "recovered", DELETED: "recovered"}, [])
+    first, second = (str(nodes.path(node).parent) for node in (1, 2))
+    assert [(each["damaged_in"], each["saved_from"]) for each in report["damaged_keys"]] == [
+        ([second], None),
+        ([first], second),
+    ]
+    assert "skipped damaged data" in run(None, "restore", report["file"], "--dry-run").stderr
+
+
+def check_a_minority_is_not_trusted(nodes):
+    nodes.damage(1, KEY)
+    nodes.damage(1, DELETED)
+    assert nodes.salvage(1, 3)[:2] == ({KEY: None, DELETED: b"stale"}, {KEY: "lost", DELETED: "stale"})
+
+
+def test_a_delete_that_only_the_bad_row_had_is_reported_as_stale_and_a_value_as_lost(nodes):
+    check_a_minority_is_not_trusted(nodes)
+
+
+def test_a_mutant_that_trusts_a_minority_is_caught(tmp_path):
+    where = "paxoskv.tools.backup.merge:Merge._meet_every_quorum"
+    with planted(Mutant("minority", "", where, "blocking_size(group)", "1")), pytest.raises(AssertionError):
+        check_a_minority_is_not_trusted(Nodes(tmp_path, "paxos"))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "loss"),
+    [
+        *[("paxos", loss) for loss in ("journal record", "wal", "database")],
+        *[("raft", loss) for loss in ("journal record", "journal", "engine's record", "header")],
+    ],
+    indirect=["nodes"],
+)
+def test_damage_that_names_no_keys_makes_slots_uncertain_unless_a_majority_is_intact(nodes, loss):
+    {
+        "journal record": lambda: nodes.damage_journal(1),
+        "journal": nodes.path(1, datafile.JOURNAL).unlink,
+        "wal": nodes.path(1, "paxoskv.db-wal").unlink,
+        "engine's record": lambda: nodes.execute(1, "INSERT OR REPLACE INTO records VALUES (x'', 0, 1, x'', x'00')"),
+        "database": nodes.path(1).unlink,
+        "header": lambda: nodes.path(1).write_bytes(b"garbage"),
+    }[loss]()
+    assert "--skip-damaged" in nodes.run((1, 2, 3), code=2 if loss == "database" else 3).stderr
+    wrong, _, report = nodes.salvage(1, 2, 3)
+    assert (wrong, report["uncertain_slots"]) == ({}, [])
+    [directory] = report["damaged_directories"]
+    assert (directory["skipped"], directory["unnamed_keys"]) == (loss in ("database", "header"), True)
+    assert directory["problems"][0].startswith(directory["directory"])
+    assert nodes.salvage(1, 3)[2]["uncertain_slots"] == ALL_SLOTS
+
+
+def test_a_directory_that_has_lost_changes_cannot_bring_back_a_collected_key(tmp_path):
+    nodes = Nodes(tmp_path, "paxos")
+    for node in (1, 2):
+        nodes.execute(node, "DELETE FROM records WHERE key = ?", DELETED)
+    nodes.damage_journal(3)
+    assert DELETED not in nodes.salvage(1, 2, 3)[0]
+
+
+def test_a_raft_operation_is_not_replayed_into_a_value_without_its_record(tmp_path):
+    nodes, key = Nodes(tmp_path, "raft"), b"journaled/counter"
+    nodes.execute(1, "INSERT INTO records VALUES (?, ?, 1, x'', x'00')", key, checksum.of_key(key))
+    assert nodes.salvage(1)[:2] == ({key: None}, {key: "lost"})
+
+
+def test_bad_sectors_and_unreadable_files_are_skipped(tmp_path, monkeypatch):
+    nodes, pread, open_path = Nodes(tmp_path, "paxos"), os.pread, Path.open
+    failing = nodes.path(1, datafile.JOURNAL).stat().st_ino
+
+    def read_or_fail(descriptor, size, offset):
+        if os.fstat(descriptor).st_ino == failing:
+            raise OSError(errno.EIO, "Input/output error")
+        return pread(descriptor, size, offset)
+
+    def open_or_refuse(path, *arguments, **options):
+        if path == nodes.path(3):
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return open_path(path, *arguments, **options)
+
+    monkeypatch.setattr(os, "pread", read_or_fail)
+    monkeypatch.setattr(Path, "open", open_or_refuse)
+    report = json.loads(nodes.run((1, 2, 3), "--skip-damaged", "--json").stdout)
+    assert [each["skipped"] for each in report["damaged_directories"]] == [True, False]
+    assert (report["nodes"], report["uncertain_slots"]) == ([1, 2], ALL_SLOTS)
+    assert "no directory is readable" in nodes.run((3,), "--skip-damaged", code=3).stderr
+
+
+def test_keys_are_escaped_and_the_node_names_the_way_out(tmp_path):
+    nodes, key = Nodes(tmp_path, "paxos"), b"a\n\x1b[2J\xff"
+    nodes.execute(1, "INSERT INTO records VALUES (?, ?, 1, x'', x'00')", key, checksum.of_key(key))
+    assert "  a\\x0a\\x1b[2J\\xff\tdamaged in" in nodes.run((1,), "--skip-damaged").stderr
+    assert "key_base64" in json.loads(nodes.run((1,), "--skip-damaged", "--json").stdout)["damaged_keys"][0]
+    with pytest.raises(StorageError, match=r"replace-a-node.*paxoskv salvage --skip-damaged"):
+        datafile.read_identity(nodes.path(1))
