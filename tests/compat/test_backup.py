@@ -11,9 +11,8 @@ from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
 import paxoskv.sync
-from compat.release import FIRST, LATEST, MODES, command, unpack_data
+from compat.release import FIRST, LATEST, MODES, unpack_data
 from paxoskv.client.calls import call
-from paxoskv.storage import integrity
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import backup as wire
 
@@ -188,9 +187,13 @@ def test_copies_of_all_stopped_nodes_are_the_way_back_to_the_first_release(relea
             run(cluster, "put", "again", "value")
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("commit", [LATEST])
-def test_the_latest_release_opens_a_directory_of_the_first(release, tmp_path):
-    expected = unpack_data("paxos", "killed", tmp_path, FIRST)
-    release.run(command("open_storage", tmp_path / "node-1", expected["cluster"], "paxos"))
-    assert integrity.read_header_format(tmp_path / "node-1/paxoskv.db") == 10
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [FIRST])
+def test_the_latest_release_starts_on_a_data_directory_of_the_first(release, export_release, mode, tmp_path):
+    with release.running(new_cluster(tmp_path / "cluster", mode, nodes=1)) as cluster:
+        run(cluster, "put", "key", "value")
+        expected = contents(cluster)
+        stop_cleanly(cluster)
+        with export_release(LATEST).running(cluster):
+            assert contents(cluster) == expected
