@@ -240,6 +240,7 @@ def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
     rejoin=("replace-a-node", r"^paxoskv serve --config "),
     backup=("backup", r"^paxoskv (backup |compact|restore .*--dry-run)"),
     restore=("backup", r"^paxoskv restore [\w.]+$"),
+    start_over=("backup", r"^paxoskv (restore --abandon|delete )"),
     salvage=("recover", r"^paxoskv salvage "),
 )
 def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
@@ -260,13 +261,16 @@ def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
     for line in steps.backup:
         hosts.run(line)
     hosts.stop(*FOUNDERS)
-    hosts.run("mkdir data; mv node-1 data/node-1; mv node-3 data/node-4; rm -r node-2")
+    hosts.run("mkdir data; mv node-? data; cp -r data/node-3 data/node-4")
     for line in steps.salvage:
         hosts.run(line)
-    assert "has 3 keys" in hosts.run("paxoskv restore salvaged.backup --dry-run")
+        assert "has 3 keys" in hosts.run("paxoskv restore salvaged.backup --dry-run; rm salvaged.backup")
     start_cluster()
     hosts.run(restore)
     assert read_keys(hosts) == expected
+    for line in steps.start_over:
+        hosts.run(line)
+    assert read_keys(hosts) == {}
 
 
 @follows(
@@ -323,16 +327,21 @@ def test_a_secure_local_cluster_serves_both_kinds_of_client(steps, hosts):
 @follows(
     certs=("secure", r"^paxoskv certs "),
     serve=("secure", r"^paxoskv serve "),
+    scrape=("secure", r"^curl "),
     users=("secure", r"^paxoskv user |^export "),
 )
 def test_tls_and_users_are_enabled(steps, hosts):
-    [serve] = steps.serve
+    require_program("curl", "curl")
+    serve = [*dict.fromkeys(steps.serve)]
     for line in steps.certs:
         hosts.run(line)
     for host in FOUNDERS:
-        hosts.start(host, serve.replace("node 1", f"node {host + 1}").replace("node-1", f"node-{host + 1}"))
+        line = serve[(host + 1) % len(serve)]
+        hosts.start(host, line.replace("node 1", f"node {host + 1}").replace("node-1", f"node-{host + 1}"))
     hosts.shell["PAXOSKV_TLS_CA"] = str(hosts.folder / "certs/ca.crt")
     settle(hosts, 1, 2, 3)
+    for line in steps.scrape:
+        assert "paxoskv_members" in hosts.run(line)
     for line in steps.users:
         if line.startswith("export "):
             hosts.export(line.replace("...", "secret"))
