@@ -75,7 +75,6 @@ def test_a_dead_node_is_reported_with_its_error(paxoskv: Call, cluster: LocalClu
         "up": False,
         "cause": "unreachable",
         "error": f"{cluster.endpoints[1]}: Connection refused",
-        "cause": "unreachable",
     }
 
 
