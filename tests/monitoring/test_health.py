@@ -267,14 +267,16 @@ def test_without_takes_an_id_a_host_name_or_an_address(health_of):
 def test_load_figures_cover_only_the_recent_window():
     stats, vitals = RequestStats(), Vitals()
     window = LoadWindow(stats, 0)
-    stats.latency["get"].observe(0.002, 90)
-    stats.latency["put"].observe(60, 10)
-    stats.counts.update(
-        {("get", Unavailable.status): 6, ("put", OutcomeUnknown.status): 2, ("get", BadRequest.status): 9}
-    )
+    for count, name, status, seconds in [
+        (81, "get", 0, 0.002),
+        (9, "get", BadRequest.status, 0.002),
+        (10, "put", OutcomeUnknown.status, 60),
+        (20, "connection", Unavailable.status, None),
+    ]:
+        for _ in range(count):
+            stats.record(name, status, seconds)
     window.update(vitals, 2)
-    assert vitals.errors_per_s == 4
-    assert (vitals.requests_per_s, vitals.p99_ms) == (50, 10_000)
+    assert (vitals.requests_per_s, vitals.errors_per_s, vitals.p99_ms) == (60, 15, 10_000)
     assert 1 < vitals.p50_ms < 2.5
     for now in (3, 4):
         window.update(vitals, now)
