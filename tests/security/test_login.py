@@ -107,15 +107,39 @@ async def test_parallel_guesses_get_no_more_answers_than_sequential_ones(logins)
     assert [type(error) for error in errors].count(AuthenticationFailed) == len(logins.hashed_on) == FAILURES_MAX
 
 
+async def test_many_addresses_with_the_same_password_share_one_hash(logins):
+    logins.may_hash.clear()
+    waiting = [await logins.start(b"pw", str(address)) for address in range(100)]
+    waiting.pop(0).cancel()
+    logins.may_hash.set()
+    await asyncio.gather(*waiting)
+    assert len(logins.hashed_on) == 1
+
+
+async def test_a_shared_wrong_password_counts_for_each_address(logins):
+    for _ in range(FAILURES_MAX):
+        errors = await asyncio.gather(*[logins.attempt(b"wrong", each) for each in "ab"], return_exceptions=True)
+        assert {type(error) for error in errors} == {AuthenticationFailed}
+    assert len(logins.hashed_on) == FAILURES_MAX
+    for address in "ab":
+        with pytest.raises(Overloaded, match="too many failed logins"):
+            await logins.attempt(b"pw", address)
+
+
+async def test_unknown_users_share_no_hash_because_known_ones_do_not(logins):
+    await asyncio.gather(*[logins.attempt(b"pw", name, name) for name in "ab"], return_exceptions=True)
+    assert len(logins.hashed_on) == 2
+
+
 @pytest.mark.parametrize("addresses", [["a"] * WAITING_MAX, list(map(str, range(HASHES_MAX)))], ids=["one", "many"])
 async def test_a_full_queue_is_reported_as_busy_and_locks_nobody_out(logins, addresses):
     logins.may_hash.clear()
-    waiting = [await logins.start(b"pw", address) for address in addresses]
+    waiting = [await logins.start(b"pw", address, f"user {address}") for address in addresses]
     for _ in range(2 * FAILURES_MAX):
         with pytest.raises(Overloaded, match="busy"):
             await logins.attempt(b"pw")
     logins.may_hash.set()
-    await asyncio.gather(*waiting)
+    await asyncio.gather(*waiting, return_exceptions=True)
     await logins.attempt(b"pw")
 
 
@@ -123,7 +147,7 @@ async def test_a_full_queue_admits_known_passwords_but_gives_no_free_guesses(log
     await logins.attempt(b"pw")
     logins.may_hash.clear()
     for address in range(HASHES_MAX):
-        await logins.abandon(b"wrong", str(address))
+        await logins.abandon(b"%d" % address, str(address))
     await logins.attempt(b"pw")
     for _ in range(FAILURES_MAX):
         with pytest.raises(Overloaded, match="busy"):

@@ -8,7 +8,7 @@ import secrets
 import time
 import weakref
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded, Unavailable
@@ -24,8 +24,8 @@ FAILURES_MAX: Final = 10
 _FAILURE_S: Final = 3.0
 WAITING_MAX: Final = 1024
 """Logins in progress per address."""
-HASHES_MAX: Final = 64
-"""Passwords queued for hashing, each from another address. They take about 6 s, and clients wait for 10 s."""
+HASHES_MAX: Final = 32
+"""Different passwords queued for hashing. At 0.1 to 0.2 s each they take up to 6.4 s, and clients wait for 10 s."""
 _BUSY: Final = "the node is busy checking passwords; try again in a few seconds"
 _ENTRIES_MAX: Final = 10_000
 LOGIN_S_MAX: Final = 30.0
@@ -56,7 +56,8 @@ class Authenticator:
         self._clock = clock
         self._thread = ThreadPoolExecutor(1, "scrypt")
         self._queues: weakref.WeakValueDictionary[str, _LoginQueue] = weakref.WeakValueDictionary()
-        self._hashes = 0
+        self._hashes: dict[tuple[str, PasswordHash, bytes], Future[bool]] = {}
+        """Checks in progress, which logins share. Unknown users have one hash, so the name keeps them apart too."""
         self._failures_expire_at: dict[tuple[str, str], float] = {}
         """By address and user name: when all failures will have expired."""
         self._secret = secrets.token_bytes(32)
@@ -102,13 +103,15 @@ class Authenticator:
         digest = hmac.digest(self._secret, password, "sha256")
         if hmac.compare_digest(digest, self._verified.get(expected, b"")):
             return expected
-        if self._hashes >= HASHES_MAX:
+        # Joining a check in a full queue would confirm a guess without counting the wrong ones.
+        if len(self._hashes) >= HASHES_MAX:
             if expected in self._verified:  # The right password would have passed, so this reply answers a guess.
                 self._count_failure(source)
             raise Overloaded(_BUSY)
 
         def settle() -> None:
-            self._hashes -= 1
+            if self._hashes.get(check) is hashing:
+                del self._hashes[check]
             queue.is_settled.set()
             if hashing.exception() is not None:
                 return
@@ -121,8 +124,10 @@ class Authenticator:
             with contextlib.suppress(RuntimeError):  # The node has stopped.
                 loop.call_soon_threadsafe(settle)
 
-        loop, hashing = asyncio.get_running_loop(), self._thread.submit(expected.matches, password)
-        self._hashes += 1
+        check = (name, expected, digest)
+        if check not in self._hashes:
+            self._hashes[check] = self._thread.submit(expected.matches, password)
+        loop, hashing = asyncio.get_running_loop(), self._hashes[check]
         queue.is_settled.clear()
         hashing.add_done_callback(settle_on_loop)
         await queue.is_settled.wait()
