@@ -94,6 +94,11 @@ def certs(
     ]
     issued += [authority.issue(path, cluster.cluster, 0, peer, hosts, lifetime) for path, peer in joined.items()]
     ca = directory / tls.CA_FILE
+    if not authority.has_root:
+        warn(
+            f"{ca} is an intermediate CA without its root, so nodes will refuse each other's certificates; append the "
+            "CAs above it, up to the root, to that file and run this command again"
+        )
     if not authority.is_new and authority.expires_at < datetime.now(UTC) + lifetime:
         warn(
             f"the CA expires on {authority.expires_at:%Y-%m-%d}, and its certificates stop working then; replace it "

@@ -1,6 +1,7 @@
-"""A node's use of TLS: its ports, outgoing peer connections, peer identities and certificate reloads."""
+"""A node's use of TLS: its ports, outgoing peer connections and peer identities."""
 
 import asyncio
+import contextlib
 import ipaddress
 import ssl
 import time
@@ -11,10 +12,10 @@ from typing import Final, TypeVar
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
+from paxoskv.server.auth.reload import Reloader
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire import client, framing, peer
-from paxoskv.wire.security import tls
-from paxoskv.wire.security.node_certificate import CertificateFiles, NodeCertificate, PeerIdentity
+from paxoskv.wire.security.node_certificate import NodeCertificate, PeerIdentity, Role
 from paxoskv.wire.security.tls_stream import TlsStream
 
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
@@ -22,9 +23,9 @@ Factory = Callable[[], asyncio.Protocol]
 
 _RELOAD_INTERVAL_S: Final = 1.0
 _PROBE_S_MAX: Final = 2.0
+_PEER_MEMORY_S: Final = 30.0
+"""How long an address counts as a peer's after the last connection or attempt. Links redial much sooner."""
 _LOG_INTERVAL_S: Final = 10.0
-_INVALID: Final = "running with a certificate that peers refuse"
-_NOT_RELOADED: Final = "certificates not reloaded"
 PEER_HANDSHAKES_MAX: Final = 32
 _CLIENT_HANDSHAKES_MAX: Final = 1024
 HTTP_HANDSHAKES_MAX: Final = 32
@@ -34,23 +35,23 @@ HTTP_NEEDS_CERTIFICATE: Final = "--http-tls uses the node's certificate; give --
 class NodeTls:
     """Without a certificate directory, connections pass through in plain text."""
 
-    def __init__(self, directory: Path | None, log: Log, identify: Callable[[], PeerIdentity] | None = None) -> None:
-        """`identify` returns the name under which peers know this node, which a joining node does not have yet.
-
-        Raises ConfigurationError if the directory cannot be loaded. A certificate that peers would refuse is only
-        reported: the clock may be wrong at boot, and a node without peers can serve with it.
-        """
+    def __init__(self, directory: Path | None, log: Log, get_role: Callable[[], Role] = Role) -> None:
+        """Raises ConfigurationError if the directory cannot be loaded."""
         self._log = log
-        self._identify: Callable[[], PeerIdentity | None] = identify or (lambda: None)
-        self._certificate = NodeCertificate(CertificateFiles.read(directory)) if directory else None
-        self._flaws = self._certificate.find_flaws(self._identify()) if self._certificate else []
-        """The flaws with which the certificate in use was accepted."""
-        self.reload_error = ""
-        """Why the files on disk would not work after a restart. Empty if they are valid and in use."""
-        self._report(self._log.error, _INVALID, self._flaws)
+        self._reloader = Reloader(directory, log, get_role, self._probe_peers) if directory else None
         self._dialed: weakref.WeakKeyDictionary[TlsStream, Address] = weakref.WeakKeyDictionary()
+        self._peer_seen_at: dict[Address, float] = {}
         self._client_handshakes = _Handshakes("client", log)
         self._peer_handshakes = _Handshakes("peer", log)
+
+    @property
+    def _certificate(self) -> NodeCertificate | None:
+        return self._reloader.current if self._reloader else None
+
+    @property
+    def reload_error(self) -> str:
+        """Why the files on disk would not work after a restart. Empty if they are valid and in use."""
+        return self._reloader.error if self._reloader else ""
 
     @property
     def expires_at(self) -> float | None:
@@ -94,6 +95,7 @@ class NodeTls:
         if self._certificate is None:
             return (await asyncio.get_running_loop().create_connection(factory, host, port))[1]
         protocol, address = factory(), Address(host, port)
+        self._peer_seen_at[address] = time.monotonic()
         self._dialed[await _connect(self._certificate.dial, protocol, address)] = address
         return protocol
 
@@ -115,57 +117,21 @@ class NodeTls:
 
     async def reload_on_change(self) -> None:
         """Use replaced files for new connections, once they are valid."""
-        while self._certificate is not None:
+        while self._reloader is not None:
             await asyncio.sleep(_RELOAD_INTERVAL_S)
-            await self.reload()
+            await self.reload(back_off=True)
 
-    async def reload(self) -> None:
-        """Check the files once. Rejected files are checked again each time: the clock or a peer may have caught up."""
-        current = self._certificate
-        assert current is not None
-        try:
-            files = await asyncio.to_thread(CertificateFiles.read, current.files.directory)
-            if files == current.files and not self.reload_error:
-                return
-            candidate = current if files == current.files else await asyncio.to_thread(NodeCertificate, files)
-        except ConfigurationError as error:
-            self._report(self._log.warning, _NOT_RELOADED, [str(error)])
-            return
-        flaws = await asyncio.to_thread(candidate.find_flaws, self._identify())
-        if candidate is not current:
-            # A flaw that the node already runs with must not prevent a renewal.
-            new_flaws = [flaw for flaw in flaws if flaw not in self._flaws]
-            if reasons := new_flaws or await self._find_distrusted_peers(current, candidate):
-                self._report(self._log.warning, _NOT_RELOADED, reasons)
-                return
-            self._log.info("certificates reloaded", path=files.directory)
-        self._certificate, self._flaws = candidate, flaws
-        self._report(self._log.error, _INVALID, flaws)
+    async def reload(self, back_off: bool = False) -> None:
+        """Check the files once. With `back_off`, most calls skip files that were rejected and have not changed."""
+        assert self._reloader is not None
+        await self._reloader.poll(back_off)
 
-    async def _find_distrusted_peers(self, current: NodeCertificate, candidate: NodeCertificate) -> list[str]:
-        """Explain which connected peers a new CA file would cut off.
-
-        This takes new handshakes, because a peer may have replaced its certificate since it was connected.
-        """
-        if candidate.files.ca == current.files.ca:
-            return []
-
-        async def is_distrusted(address: Address) -> bool:
-            return await _probe(candidate, address) is False and await _probe(current, address) is True
-
-        peers = sorted({address for stream, address in self._dialed.items() if not stream.is_closing()})
-        answers = await asyncio.gather(*map(is_distrusted, peers))
-        distrusted = ", ".join([str(address) for address, answer in zip(peers, answers, strict=True) if answer])
-        reason = (
-            f"{candidate.files.directory / tls.CA_FILE} does not trust the peers at {distrusted}; list both the old "
-            "and the new CA in it until every node has a new certificate"
-        )
-        return [reason] if distrusted else []
-
-    def _report(self, log: Callable[..., None], event: str, reasons: Sequence[str]) -> None:
-        previous, self.reload_error = self.reload_error, ". ".join(reasons)
-        if reasons and self.reload_error != previous:
-            log(event, reason=self.reload_error)
+    async def _probe_peers(self, context: ssl.SSLContext) -> dict[Address, bool | None]:
+        now = time.monotonic()
+        self._peer_seen_at = {each: at for each, at in self._peer_seen_at.items() if now - at < _PEER_MEMORY_S}
+        self._peer_seen_at |= {address: now for stream, address in self._dialed.items() if not stream.is_closing()}
+        peers = sorted(self._peer_seen_at)
+        return dict(zip(peers, await asyncio.gather(*[_probe(context, each) for each in peers]), strict=True))
 
     def warn_if_exposed(self, bound: Sequence[Address], has_users: bool) -> None:
         """Warn if the node listens beyond loopback without TLS or without users."""
@@ -219,16 +185,32 @@ async def _connect(context: ssl.SSLContext, protocol: asyncio.Protocol, address:
     return stream
 
 
-async def _probe(certificate: NodeCertificate, address: Address) -> bool | None:
-    """Return whether a handshake with a peer port succeeds, or None if the port does not answer."""
+class _Verdict(asyncio.Protocol):
+    """Learns whether the server accepts the client's certificate, which TLS 1.3 checks after the client's handshake.
+
+    A server that does answers the end of the input with a clean close. One that does not sends an alert.
+    """
+
+    def __init__(self) -> None:
+        self.is_accepted: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if not self.is_accepted.done():
+            self.is_accepted.set_result(exc is None)
+
+
+async def _probe(context: ssl.SSLContext, address: Address) -> bool | None:
+    """Return whether this node and a peer accept each other, or None if the peer does not answer."""
+    verdict = _Verdict()
     try:
         async with asyncio.timeout(_PROBE_S_MAX):
-            (await _connect(certificate.dial, asyncio.Protocol(), address)).close()
+            with contextlib.closing(await _connect(context, verdict, address)) as stream:
+                stream.write_eof()
+                return await verdict.is_accepted
     except ProtocolError:
         return False
     except OSError:
         return None
-    return True
 
 
 def _reply_to_plain_client(data: bytes) -> bytes:

@@ -49,18 +49,28 @@ class Authority:
                 _create_authority(certificate_path, key_path)
             # During a CA rotation the file also lists the other CA, after this one.
             self._trusted = certificate_path.read_bytes()
-            self._certificate = x509.load_pem_x509_certificate(self._trusted)
+            self._certificate = chain.parse_first(self._trusted)
             key = serialization.load_pem_private_key(key_path.read_bytes(), None)
         except OSError as error:
             raise ConfigurationError(f"cannot read {error.filename}: {error.strerror}") from None
-        except (ValueError, TypeError):
+        except chain.PARSE_ERRORS:
             raise ConfigurationError(f"{certificate_path} and {key_path} must be unencrypted PEM files") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
             raise ConfigurationError(f"{key_path} must be an ECDSA or RSA key")
         if key.public_key() != self._certificate.public_key():
             raise ConfigurationError(f"{key_path} is not the key of {certificate_path}")
         self._key = key
-        self.expires_at = chain.valid_until(self._certificate, [], chain.parse(self._trusted))
+        try:
+            self._name = self._certificate.subject
+        except chain.PARSE_ERRORS:
+            raise ConfigurationError(
+                f"the name of the CA {certificate_path} has an unsupported encoding, such as T61String; issue the "
+                "certificates with the CA's own tools, as described in docs/guides/secure.md"
+            ) from None
+        trusted = chain.parse(self._trusted)
+        self.has_root = chain.has_root(self._certificate, trusted)
+        """False for an intermediate CA whose root is not in the file."""
+        self.expires_at = chain.valid_until(self._certificate, [], trusted)
         if self.expires_at < datetime.now(UTC):
             raise ConfigurationError(
                 f"the CA {certificate_path} expired on {self.expires_at:%Y-%m-%d}; create a new one in another "
@@ -85,7 +95,7 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = (
             _builder(_subject("paxoskv node"), key, lifetime, is_ca=False)
-            .issuer_name(self._certificate.subject)
+            .issuer_name(self._name)
             .add_extension(self._key_identifier(), critical=False)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -101,7 +111,7 @@ class Authority:
         """OpenSSL finds the issuer by this identifier, and CAs derive theirs from their key in different ways."""
         try:
             own = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
-        except x509.ExtensionNotFound:
+        except (x509.ExtensionNotFound, *chain.PARSE_ERRORS):
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
@@ -109,7 +119,7 @@ class Authority:
 def issued_peer(directory: Path, cluster: str) -> Address | None:
     """Return the peer address that a directory's certificate names in this cluster, or None if there is none."""
     certificate, prefix = _read_certificate(directory), tls.address_uri(cluster, "")
-    for uri in chain.uris(certificate) if certificate else []:
+    for uri in (chain.uris(certificate) if certificate else None) or []:
         if uri.startswith(prefix):
             with contextlib.suppress(ValueError):
                 return Address.parse(unquote(uri.removeprefix(prefix)))
@@ -124,7 +134,7 @@ def _read_certificate(directory: Path) -> x509.Certificate | None:
 
 
 def _hosts(certificate: x509.Certificate) -> list[str]:
-    names = chain.alternative_names(certificate)
+    names = chain.alternative_names(certificate) or x509.SubjectAlternativeName([])
     return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
 
 

@@ -1,4 +1,7 @@
-"""Reads names and validity periods from PEM certificates. OpenSSL, not this module, decides what is trusted."""
+"""Reads names and validity periods from PEM certificates. OpenSSL, not this module, decides what is trusted.
+
+`cryptography` is stricter than OpenSSL, and parses names and extensions only when they are read. Any read may fail.
+"""
 
 import contextlib
 import re
@@ -10,28 +13,52 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 _PEM_BLOCK: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+PARSE_ERRORS: Final = (
+    ValueError,
+    TypeError,
+    KeyError,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
 
 
 def parse(pem: bytes) -> list[x509.Certificate]:
     """Return a file's certificates. Malformed ones are skipped, because OpenSSL tolerates some in CA bundles."""
     certificates = []
     for block in _PEM_BLOCK.findall(pem):
-        with contextlib.suppress(ValueError, x509.InvalidVersion):
+        with contextlib.suppress(*PARSE_ERRORS):
             certificates.append(x509.load_pem_x509_certificate(block))
     return certificates
 
 
-def alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
-    """Return the subject alternative names, which are empty if the extension is missing or malformed."""
+def parse_first(pem: bytes) -> x509.Certificate:
+    """Return a file's first certificate. Raises one of PARSE_ERRORS."""
+    return x509.load_pem_x509_certificate(pem)
+
+
+def alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName | None:
+    """Return the subject alternative names, or None if the extensions cannot be parsed."""
     try:
         return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except x509.ExtensionNotFound:
         return x509.SubjectAlternativeName([])
+    except PARSE_ERRORS:
+        return None
 
 
-def uris(certificate: x509.Certificate) -> list[str]:
-    """Return the URIs among the subject alternative names."""
-    return alternative_names(certificate).get_values_for_type(x509.UniformResourceIdentifier)
+def uris(certificate: x509.Certificate) -> list[str] | None:
+    """Return the URIs among the subject alternative names, or None if they are unknown."""
+    names = alternative_names(certificate)
+    return None if names is None else names.get_values_for_type(x509.UniformResourceIdentifier)
+
+
+def has_root(certificate: x509.Certificate, trusted: Sequence[x509.Certificate]) -> bool:
+    """Whether the certificate is self-signed, or leads to one of `trusted` that is."""
+    rest = [each for each in trusted if each != certificate]
+    return _has_signed(certificate, certificate) or any(
+        _has_signed(each, certificate) and has_root(each, rest) for each in rest
+    )
 
 
 def valid_until(
@@ -39,7 +66,7 @@ def valid_until(
 ) -> datetime:
     """Return when the first certificate on the path to a root expires. Of several paths, the longest-lived counts."""
     end = certificate.not_valid_after_utc
-    if certificate.issuer == certificate.subject and _has_signed(certificate, certificate):
+    if _has_signed(certificate, certificate):
         return end
     for candidates in (trusted, intermediates):  # OpenSSL also prefers a trusted issuer.
         if issuers := [each for each in candidates if _has_signed(each, certificate)]:
@@ -55,5 +82,7 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     except InvalidSignature:
         return False
     except (ValueError, TypeError, UnsupportedAlgorithm):  # The names differ, or the signature cannot be checked here.
-        return certificate.issuer == issuer.subject
+        with contextlib.suppress(*PARSE_ERRORS):
+            return certificate.issuer == issuer.subject
+        return False
     return True
