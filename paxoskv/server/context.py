@@ -12,7 +12,7 @@ from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.peers.clocks import Clocks
 from paxoskv.wire import peer
 from paxoskv.wire.net.machine import current_machine
-from paxoskv.wire.security.node_certificate import PeerIdentity
+from paxoskv.wire.security.node_certificate import PeerIdentity, Role
 from paxoskv.wire.vitals import Vitals
 
 TASK_FAILED: Final = "a task of the node failed"
@@ -42,7 +42,7 @@ class NodeContext:
         self.vitals = Vitals()
         self.log = log
         self.data_path = config.node(number).data
-        self.tls = NodeTls(config.node(number).tls_dir, log, self._own_identity)
+        self.tls = NodeTls(config.node(number).tls_dir, log, self._own_role)
         self.loop = asyncio.get_running_loop()
         self.machine = current_machine()
         self.exit: asyncio.Future[Exit] = self.loop.create_future()
@@ -71,9 +71,10 @@ class NodeContext:
         addresses = {member.id: member.peer for member in self.cluster_map.members}
         self.tls.check_peer(transport, self.config.cluster, node, addresses.get(node) or None)
 
-    def _own_identity(self) -> PeerIdentity:
-        addresses = {member.id: member.peer for member in self.cluster_map.members}
-        return PeerIdentity(self.config.cluster, self.id, addresses.get(self.id) or str(self.config.node(self.id).peer))
+    def _own_role(self) -> Role:
+        own, addresses = self.config.node(self.id), {member.id: member.peer for member in self.cluster_map.members}
+        identity = PeerIdentity(self.config.cluster, self.id, addresses.pop(self.id, "") or str(own.peer))
+        return Role(identity, own.client.host, has_peers=bool(addresses))
 
     def request_exit(self, reason: Exit) -> None:
         """Begin a graceful shutdown. The first reason counts."""
