@@ -325,7 +325,7 @@ def test_a_secure_local_cluster_serves_both_kinds_of_client(steps, hosts):
 
 
 @follows(
-    certs=("secure", r"^paxoskv certs "),
+    certs=("secure", r"^paxoskv certs (?!.*--dir)"),
     serve=("secure", r"^paxoskv serve "),
     scrape=("secure", r"^curl "),
     users=("secure", r"^paxoskv user |^export "),
@@ -348,3 +348,17 @@ def test_tls_and_users_are_enabled(steps, hosts):
         else:
             hosts.run(line, stdin="secret\n")
     assert "read 'config/'" in hosts.run("paxoskv user list")
+
+
+@follows(
+    certs=("secure", r"^paxoskv certs (?!.*--dir)"),
+    create=("secure", r"^paxoskv certs .*--dir next"),
+    retire=("secure", r"^mv "),
+)
+def test_renewals_use_the_ca_that_replaced_the_old_one(steps, hosts):
+    for line in steps.certs + steps.create:
+        hosts.run(line)
+    new_ca = (hosts.folder / "next/ca.crt").read_text()
+    for line in steps.retire + steps.certs:
+        hosts.run(line)
+    assert (hosts.folder / "certs/node-1/ca.crt").read_text() == new_ca
