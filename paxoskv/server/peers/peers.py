@@ -101,6 +101,8 @@ class Peers:
         context, current = self._context, self._driver.engine.cluster_map
         if current.epoch > context.cluster_map.epoch:
             context.cluster_map = current
+            # The stored map is loaded after startup, and may still have this node's previous address.
+            context.client_addresses.record(current, context.id, self._hello.client_address)
             self.maps.pin()
             self._apply_map()
             self.send_heartbeats()
