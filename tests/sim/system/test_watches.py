@@ -144,6 +144,7 @@ def fast_network(monkeypatch):
 @pytest.mark.parametrize("phase", ["first state", "change", "stale event"])
 def test_a_wait_that_is_cancelled_at_any_await_loses_nothing(target, phase):
     async def script(stage, kv):
+        interrupted = []
         for iterations in itertools.count():
             version = await kv.put("p/k", "old")
             async with kv.watch(**target) as watch:
@@ -159,8 +160,10 @@ def test_a_wait_that_is_cancelled_at_any_await_loses_nothing(target, phase):
                 assert await watch.next(0.02) is None
                 assert status(watch) == (True, True, True)
             await assert_nothing_left(stage, kv)
-            if not was_running:
-                assert iterations > 3
+            interrupted.append(was_running)
+            # The event races with the reply to the put, so one short wait does not mean that every await was tried.
+            if not any(interrupted[-5:]):
+                assert sum(interrupted) > 3
                 return
 
     run(script)
