@@ -316,7 +316,7 @@ def connect(
     addresses. `linger` is accepted for compatibility and has no effect.
 
     `tls` is a CA file, an `ssl.SSLContext`, True for the system's CAs, or False. It defaults to PAXOSKV_TLS_CA, and
-    `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD. A CA file is read again for each new connection.
+    `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD. A CA file can be replaced while the client runs.
 
     Raises NotReached if no node responds, and BadRequest for invalid endpoints or endpoints of different clusters.
     """

@@ -140,14 +140,16 @@ class Connection(ReceivingProtocol):
         cluster_id: str = "",
         credentials: Credentials | None = None,
         server_name: str = "",
+        is_discovered: bool = False,
     ) -> "Connection":
         """Connect, negotiate the protocol version and log in. Raises NotReached or AuthenticationFailed.
 
         `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
         `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
+        `is_discovered` means that the user did not give this address, so the node must show `cluster_id` for a login.
         """
         credentials = credentials or Credentials.resolve()
-        tls = credentials.tls_context()
+        tls = await credentials.tls_context()
         loop = asyncio.get_running_loop()
         address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
 
@@ -200,6 +202,9 @@ class Connection(ReceivingProtocol):
         assert connection.hello is not None
         # A node of another cluster never gets the password.
         if credentials.user and (not cluster_id or connection.hello.cluster_id in ("", cluster_id)):
+            if is_discovered and not connection.hello.cluster_id:
+                connection.close()
+                raise ConnectionFailed(f"{address}: the node has no cluster id yet, so no login was sent", "refused")
             await connection._log_in(credentials)
         return connection
 

@@ -42,6 +42,6 @@ class Credentials:
             return cls(client_context(None) if tls else None, user, password)
         return cls(tls if isinstance(tls, ssl.SSLContext | CaFile) else CaFile(tls), user, password)
 
-    def tls_context(self) -> ssl.SSLContext | None:
+    async def tls_context(self) -> ssl.SSLContext | None:
         """Return the context for a new connection, or None for plain text."""
-        return self.tls.context() if isinstance(self.tls, CaFile) else self.tls
+        return await self.tls.context() if isinstance(self.tls, CaFile) else self.tls

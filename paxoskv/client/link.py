@@ -315,6 +315,7 @@ class Link:
                     self._pin.cluster_id,
                     self._credentials,
                     self.host,
+                    self.is_discovered,
                 )
             except NotReached as error:
                 # A rejection says more than a later address at which nothing listens.

@@ -68,6 +68,7 @@ class FakeNode:
         """The SCAN frames without their type."""
         self.status_json: object = json.dumps({"node": node, "mode": "fake"})
         self.seen: list[wire.Request] = []
+        self.logins_seen = 0
         self.statuses_seen = 0
         """The number of status requests received."""
         self.frames: list[int] = []
@@ -294,6 +295,10 @@ class _Session(asyncio.Protocol):
                     self.write(
                         framing.pack((body[0], body[1], node.status_json if body[0] == wire.STATUS else node.wall_ms))
                     )
+            elif body[0] == wire.CALL and body[2] == "login":
+                node.logins_seen += 1
+                node.changed()
+                self.write(framing.pack((wire.REPLY, body[1], 0, framing.encode(None))))
             elif body[0] == wire.CALL:
                 self.write(framing.pack((wire.REPLY, body[1], 0, framing.encode(node.cluster_map.encode()))))
             elif body[0] == wire.FAULT:

@@ -3,6 +3,8 @@
 import asyncio
 import os
 import ssl
+import subprocess
+import sys
 import threading
 from unittest.mock import Mock
 
@@ -14,6 +16,12 @@ import paxoskv.sync
 from paxoskv.client import trust
 from paxoskv.client.trust import CaFile
 from paxoskv.core.errors import ConfigurationError
+
+
+@pytest.fixture(autouse=True)
+def no_interval(monkeypatch):
+    monkeypatch.setattr(trust, "_CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr(trust, "_WAIT_S", 30)
 
 
 @pytest.fixture
@@ -31,6 +39,10 @@ def file(node, tmp_path):
 
 def pem(node, *names):
     return b"".join(node.ca_file(name).read_bytes() for name in names)
+
+
+async def cas(trusted):
+    return (await trusted.context()).get_ca_certs(binary_form=True)
 
 
 async def reconnect(node, ca):
@@ -80,23 +92,94 @@ async def test_requests_do_not_read_the_file(node, file, monkeypatch):
 
 async def test_a_missing_invalid_or_cut_off_file_keeps_the_previous_trust(node, file, caplog):
     trusted, first, both = CaFile(file), pem(node, "next"), pem(node, "next", "ca")
-    before = trusted.context()
-    cuts = [0, 5, 100, *range(len(first) + 1, len(first) + 40), len(both) - 100, len(both) - 3]
+    before = await trusted.context()
+    cuts = [0, 5, 100, len(first) + 40, len(both) - 100, len(both) - 3]
     for content in (b"not a certificate", b"\xff\x00", *[both[:size] for size in cuts]):
         file.write_bytes(content)
-        assert trusted.context() is before, content
+        assert await trusted.context() is before, content
     file.unlink()
     caplog.clear()
-    assert trusted.context() is trusted.context() is before
+    assert await trusted.context() is await trusted.context() is before
     assert caplog.text.count("still trusting the previous CAs") == 1
     file.write_bytes("# Zürich\n".encode() + both + b"# The end\n")
-    assert len(trusted.context().get_ca_certs()) == 2
+    assert len(await cas(trusted)) == 2
+
+
+@pytest.mark.parametrize("extra", [0, 3, 20])
+async def test_a_bundle_that_is_still_growing_keeps_the_previous_trust(node, file, monkeypatch, extra):
+    trusted, both = CaFile(file), pem(node, "next", "ca")
+    before = await trusted.context()
+    file.write_bytes(both[: len(pem(node, "next")) + extra])
+    with monkeypatch.context() as patch:
+        patch.setattr(trust, "time", Mock(sleep=lambda _: file.write_bytes(both)))
+        assert await trusted.context() is before
+    assert len(await cas(trusted)) == 2
+
+
+async def test_a_file_that_a_new_client_accepts_replaces_the_old_ca(node, file):
+    async with paxoskv.connect(node.address, tls=file, timeout=30) as kv:
+        file.write_bytes(pem(node, "next") + b"---\n")
+        await reconnect(node, "next")
+        await kv.get("k", timeout=10)
+        await reconnect(node, "ca")
+        await wait_for_cause(kv, "tls")
+
+
+async def test_the_file_is_checked_once_per_interval(file, monkeypatch):
+    monkeypatch.setattr(trust, "_CHECK_INTERVAL_S", 1)
+    monkeypatch.setattr(trust, "current_machine", lambda: machine)
+    machine = Mock()
+    machine.monotonic.return_value = 0
+    trusted = CaFile(file)
+    monkeypatch.setattr(trusted, "_read", read := Mock(wraps=trusted._read))
+    for machine.monotonic.return_value, reads in ((0.9, 0), (1, 1), (1.9, 1), (2, 2)):
+        await asyncio.gather(trusted.context(), trusted.context())
+        assert read.call_count == reads
+
+
+async def test_a_read_that_hangs_stalls_neither_requests_nor_new_connections(node, file, monkeypatch):
+    monkeypatch.setattr(trust, "_WAIT_S", 0.01)
+    readers, released = [], threading.Event()
+
+    def hang(_):
+        readers.append(threading.current_thread())
+        released.wait(2 if readers[-1] is threading.main_thread() else 60)
+
+    async with paxoskv.connect(node.address, tls=file, timeout=30) as kv:
+        monkeypatch.setattr(CaFile, "_read", hang)
+        for _ in range(2):
+            await reconnect(node, "ca")
+            await kv.get("k")
+    released.set()
+    assert len(readers) == 1
+    assert readers[0] is not threading.main_thread()
+    readers[0].join()
+
+
+@pytest.mark.extended
+async def test_a_read_that_hangs_holds_up_neither_a_forked_child_nor_the_exit(node, file):
+    script = """
+import asyncio, os, sys, threading
+from paxoskv.client import trust
+trust._CHECK_INTERVAL_S, trust._WAIT_S = 0, 0.01
+trusted = trust.CaFile(sys.argv[1])
+trusted._read = threading.Event().wait
+before = asyncio.run(trusted.context())
+del trusted._read
+os.replace(sys.argv[2], sys.argv[1])
+if os.fork() == 0:
+    trust._WAIT_S = 30
+    os._exit(asyncio.run(trusted.context()) is before)
+sys.exit(bool(os.wait()[1]))
+"""
+    command = [sys.executable, "-c", script, file, node.ca_file("next")]
+    await asyncio.to_thread(subprocess.run, command, check=True, timeout=60)
 
 
 async def test_an_unchanged_file_is_not_parsed_again(file, monkeypatch):
     trusted = CaFile(file)
     monkeypatch.setattr(trust, "client_context", parse := Mock())
-    trusted.context()
+    await trusted.context()
     parse.assert_not_called()
 
 
@@ -106,15 +189,19 @@ async def test_a_replaced_symbolic_link_is_followed(node, file, tmp_path):
     trusted = CaFile(link)
     link.unlink()
     link.symlink_to(node.ca_file("next"))
-    assert trusted.context().get_ca_certs() == CaFile(node.ca_file("next")).context().get_ca_certs()
+    assert await cas(trusted) == await cas(CaFile(node.ca_file("next")))
 
 
 async def test_a_pipe_is_read_once(node, tmp_path):
     os.mkfifo(pipe := tmp_path / "pipe")
     writer = threading.Thread(target=pipe.write_bytes, args=(pem(node, "ca"),))
     writer.start()
-    assert len(CaFile(pipe).context().get_ca_certs()) == 1
+    trusted = CaFile(pipe)
     writer.join()
+    assert await cas(trusted) == await cas(CaFile(node.ca_file("ca")))
+    # A path such as /dev/fd/63 can come to name an unrelated file.
+    node.ca_file("next").replace(pipe)
+    assert await cas(trusted) == await cas(CaFile(node.ca_file("ca")))
 
 
 def test_a_missing_file_is_an_error_at_the_start(tmp_path):

@@ -2,7 +2,6 @@
 
 import asyncio
 from datetime import timedelta
-from unittest.mock import Mock
 
 import pytest
 from client.fake_node import FakeNode
@@ -109,7 +108,6 @@ async def test_a_refused_login_raises_unless_another_node_is_connected(real_node
         with pytest.raises(errors.AuthenticationFailed, match="authentication required"):
             await causes(endpoint)
         async with FakeNode() as other:
-            other.cluster_map = Mock(encode=lambda: None)  # Every call returns this, and a login returns nothing.
             assert await causes([endpoint, other.address], **login) == ["login", None]
 
 

@@ -5,6 +5,7 @@ import warnings
 
 import pytest
 from client.fake_node import FakeNode
+from client.tls_node import TlsNode
 from harness.native import wait_until
 from harness.processes import running_cluster
 
@@ -32,6 +33,39 @@ async def test_another_cluster_at_the_new_address_gets_no_request(pair):
             assert (await kv.status())[0]["cause"] == "refused"
             await kv.put("k", "v")
     assert not foreign.seen
+
+
+@pytest.mark.parametrize("cluster_id", ["", None, "b" * 32], ids=["unformed", "legacy", "foreign"])
+async def test_a_learned_address_gets_the_password_only_after_showing_the_cluster_id(node, cluster_id):
+    async with FakeNode(node=2) as other:
+        other.cluster_id, node.capabilities = cluster_id, (features.CLUSTER_MAP,)
+        node.cluster_map = ClusterMap.initial([Member(1, node.address), Member(2, other.address)])
+        async with paxoskv.connect(node.address, user="app", password="secret", timeout=30) as kv:
+            await kv._router._topology.fetch
+            await kv._router.links[1].first_attempt(30)
+            assert other.accepted
+            assert not other.logins_seen
+            other.cluster_id = node.cluster_id
+            await other.stop()
+            await other.start()
+            await other.until(lambda: other.logins_seen)
+
+
+@pytest.mark.parametrize(("host", "cause"), [("127.0.0.1", None), ("localhost", "tls")])
+async def test_the_certificate_must_name_the_new_host(tmp_path, host, cause):
+    async with TlsNode(tmp_path) as old, TlsNode(tmp_path) as other, TlsNode(tmp_path) as new:
+        other.node = 2
+        for node in (old, other):
+            node.capabilities = (features.CLUSTER_MAP,)
+            node.cluster_map = ClusterMap.initial([Member(1, old.address), Member(2, other.address)])
+        async with paxoskv.connect([old.address, other.address], tls=old.ca_file("ca"), timeout=30) as kv:
+            await kv._router.wait_settled(30)
+            await old.stop()
+            other.announce(other.cluster_map.begin_move([Member(1, f"{host}:{new.port}"), Member(2, other.address)], 0))
+            await kv.put("k", "v")
+            await kv._router._topology.fetch
+            status = (await kv.status())[0]
+            assert (status["address"], status.get("cause")) == (f"{host}:{new.port}", cause)
 
 
 @pytest.mark.extended
