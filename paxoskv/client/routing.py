@@ -88,6 +88,7 @@ class Router:
         self._leader: Link | None = None
         self._conflict = ""
         """Set permanently if the endpoints turn out to span clusters before the first request."""
+        self._has_inherited = False
 
     def inherit(self, parent: "Router") -> None:
         """In a forked child, before `start`: take over the parent's addresses if it depends on them.
@@ -95,7 +96,9 @@ class Router:
         The endpoints may all be out of date by now. The addresses are valid only for the parent's cluster.
         """
         links = list(parent.links)
-        if any(link.is_discovered and link.usable for link in links) and not all(link.connection for link in links):
+        has_learned = parent._has_inherited or any(link.is_discovered and link.was_verified for link in links)
+        if has_learned and not all(link.usable for link in links):
+            self._has_inherited = True
             self._pin.inherit(parent._pin)
             self._topology.inherit(parent._topology)
 

@@ -134,17 +134,25 @@ class Topology:
         return orders
 
     def _record_handshakes(self) -> None:
-        for link in self.links:
+        self._book.record_hellos([hello for link in self.links if (hello := _hello_of(link)) is not None])
+        if self._placement is None:
+            return
+        for link in self.endpoints:
             if (hello := _hello_of(link)) is None:
-                continue
-            advertised = self._book.record_hello(hello)
-            if link.is_discovered:
-                continue
-            if advertised is not None:
-                self._covered[link] = (link.node, set(advertised))
-            elif self._placement is not None and self._covered.get(link, (0,))[0] != link.node:
+                if link not in self._covered:
+                    self._identify(link, self._placement.map)
+            elif (advertised := self._book.advertised_by(hello)) is not None:
+                self._covered[link] = (link.node, advertised)
+            elif self._covered.get(link, (0,))[0] != link.node:
                 # The node's own report is still to come. Until then, assume that it agrees with the others.
                 self._covered[link] = (link.node, self._book.addresses_of(link.node))
+
+    def _identify(self, endpoint: Link, cluster_map: ClusterMap) -> None:
+        """Let an endpoint that has not answered stand for the member that is said to be at its address."""
+        address = Address(endpoint.host, endpoint.port)
+        for node in cluster_map.ids:
+            if address in self._book.addresses_of(node):
+                self._covered[endpoint] = (node, {address})
 
     def _follow_members(self, cluster_map: ClusterMap, discover: Callable[[Address], Link]) -> None:
         """Link to the addresses that no endpoint stands for, and drop other discovered links once they are idle."""
@@ -160,19 +168,23 @@ class Topology:
                 link.stop()
         known = {(link.host, link.port) for link in self.links}
         self.links += [discover(address) for address in sorted(wanted) if address not in known]
-        self._successors = {
+        successors = {
             endpoint: link
             for link in sorted(self.links[len(self.endpoints) :], key=lambda link: link.connection is not None)
-            for endpoint in self.endpoints
-            if (link.host, link.port) in uncovered.get(endpoint.node, ()) and _supersedes(link, endpoint)
+            for endpoint, (node, _) in self._covered.items()
+            if (link.host, link.port) in uncovered.get(node, ())
+            and link.node in (0, node)
+            and _supersedes(link, endpoint)
         }
+        for endpoint in successors:
+            if endpoint not in self._successors and endpoint.connection is not None:
+                endpoint.suspect(endpoint.connection)  # An idle client would not notice that it is half-open.
+        self._successors = successors
 
 
 def _supersedes(link: Link, endpoint: Link) -> bool:
     """Whether to use a link to another address of the endpoint's node in place of the endpoint."""
     new, old = _hello_of(link), _hello_of(endpoint)
-    if link.node not in (0, endpoint.node):
-        return False
     # A node repeats its handshake on every connection, so one that has missed a change is probably dead.
     return old is None or (
         new is not None and (new.map_epoch, new.address_digest) != (old.map_epoch, old.address_digest)

@@ -8,6 +8,7 @@ from harness.mutants import Mutant, planted
 
 import paxoskv
 from paxoskv.client import members
+from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire.members import Remove
@@ -263,7 +264,115 @@ def test_a_node_that_missed_a_move_does_not_take_the_client_back(source):
 
 
 def test_the_test_of_a_missed_move_catches_a_client_that_believes_the_last_report():
-    keep, forget = "{**self._reports, hello.node:", "{hello.node:"
-    where = "paxoskv.client.address_book:AddressBook.record_map"
+    keep, forget = "addresses.update(", "addresses = set("
+    where = "paxoskv.client.address_book:AddressBook.addresses_of"
     with planted(Mutant("last report wins", "", where, keep, forget)), pytest.raises(AssertionError):
         test_a_node_that_missed_a_move_does_not_take_the_client_back("file")
+
+
+def test_a_half_open_old_connection_is_closed_and_causes_no_more_fetches(monkeypatch):
+    async def script(stage, kv):
+        first, _, last = stage.cluster.servers
+        last.kill()
+        await asyncio.sleep(1)
+        edit_file(stage, 7401, *stage.cluster.servers)
+        await restart(first, "power cut")
+        monkeypatch.setattr(Topology, "_fetch_map", lambda *_: pytest.fail("the map was fetched again"))
+        await asyncio.sleep(30)
+        assert kv._router.links[0].connection is None
+        assert (await shown(kv))[0] == (first.client_address, 1)
+
+    scripted.run(script)
+
+
+@pytest.mark.parametrize("cuts_power", [False, True])
+def test_the_report_of_a_dead_node_does_not_bypass_a_forwarded_port(cuts_power):
+    async def script(stage, kv):
+        servers = stage.cluster.servers
+        ports = [await Forwarder(stage, server, 9000 + n).start() for n, server in enumerate(servers)]
+        endpoints = [port.address for port in ports]
+        async with new_client(endpoints) as forwarded:
+            await asyncio.sleep(1)
+            servers[2].kill(cuts_power=cuts_power)
+            await asyncio.sleep(1)
+            edit_file(stage, 7401, servers[0])
+            await restart(servers[0])
+            ports[0].stop()
+            await asyncio.sleep(3)
+            assert [link.address for link in forwarded._router.links] == endpoints
+            assert (await shown(forwarded))[0] == (endpoints[0], None)
+
+    scripted.run(script)
+
+
+def test_children_that_are_forked_during_an_outage_inherit_the_new_addresses():
+    def fork(stage, parent):
+        child = paxoskv.Client(stage.cluster.first_endpoints, timeout=20, prefer=None, linger=True)
+        child._router.inherit(parent._router)
+        child._start()
+        return child
+
+    async def script(stage, kv):
+        await move_all(stage, 7401)
+        with stage.killed(1, 2, 3):
+            await asyncio.sleep(1)
+            child = fork(stage, kv)
+            await asyncio.sleep(1)
+            grandchild = fork(stage, child)
+        await asyncio.sleep(5)
+        for client in (child, grandchild):
+            await client.put("k", "v")
+            await client.close()
+
+    scripted.run(script)
+
+
+def test_a_node_that_is_down_at_first_keeps_its_place_when_it_returns_elsewhere():
+    async def script(stage, kv):
+        first = stage.cluster.servers[0]
+        first.kill()
+        await asyncio.sleep(1)
+        async with new_client(advertised(stage), prefer=0) as late:
+            edit_file(stage, 7401, first)
+            first.start()
+            await asyncio.sleep(5)
+            assert await shown(late) == list(zip(advertised(stage), (1, 2, 3), strict=True))
+            assert {late._router.pick(b"%d" % n, (), False).node for n in range(20)} == {1}
+
+    scripted.run(script)
+
+
+def test_an_endpoint_that_leads_to_another_node_stands_for_that_node():
+    async def script(stage, kv):
+        first, second, _ = stage.cluster.servers
+        port = await Forwarder(stage, first, 9000).start()
+        async with new_client([port.address], prefer=0) as forwarded:
+            port.stop()
+            await Forwarder(stage, second, 9000).start()
+            await asyncio.sleep(3)
+            assert await shown(forwarded) == [(port.address, 2)]
+            assert forwarded._router.pick(b"k", (), False).node == 2
+            assert forwarded._router.link_to(1).usable
+
+    scripted.run(script)
+
+
+@pytest.mark.parametrize("moment", ["handshake", "map", "dial"])
+def test_closing_during_a_move_leaves_no_connection_or_task(moment):
+    async def script(stage, kv):
+        first, topology = stage.cluster.servers[0], kv._router._topology
+        has_come = {
+            "map": lambda: not topology.fetch.done(),
+            "dial": lambda: len(topology.links) == 4,
+            "handshake": lambda: len(topology.links) == 4 and len(connections(stage)) == 3,
+        }[moment]
+        first.kill()
+        await asyncio.sleep(1)
+        edit_file(stage, 7401, first)
+        first.start()
+        assert await stage.world.wait_until(has_come, 5, poll_s=0.0001)
+        await kv.close()
+        await asyncio.sleep(2)
+        assert (connections(stage), asyncio.all_tasks()) == ([], {asyncio.current_task()})
+
+    scripted.run(script)
