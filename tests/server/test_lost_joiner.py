@@ -167,7 +167,7 @@ async def test_a_dry_run_says_that_removing_a_lost_joiner_aborts_its_move():
 
 async def test_the_client_may_not_repeat_a_replacement_whose_abort_is_undecided(monkeypatch):
     """If the abort took effect meanwhile, the repeat would find the node gone, and succeed without a replacement."""
-    monkeypatch.setattr(member_calls, "_find_standby", AsyncMock(return_value=Candidate("a:1", "a:2", "", "disk")))
+    monkeypatch.setattr(member_calls.standby, "find", AsyncMock(return_value=Candidate("a:1", "a:2", "", "disk")))
     with pytest.raises(paxoskv.OutcomeUnknown, match=r"no replacement was admitted.*serve --join"):
         await change_with_undecided_abort(Replace(4, ""), 3, up=(1, 2, 3))
     assert (await change_with_undecided_abort(Replace(4, ""), 3, up=(1,))).outcome == "busy"
