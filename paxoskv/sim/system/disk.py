@@ -111,6 +111,10 @@ class SimulatedDirectory(DataDirectory):
     def locked(self) -> Iterator[None]:
         yield
 
+    def has_unused_database(self) -> bool:
+        membership = self._drive.database.membership
+        return membership is not None and membership.joining
+
     def set_aside_database(self) -> None:
         if self._loop.is_alive:
             self._drive.discard_database()
