@@ -53,7 +53,7 @@ async def ask_to_join(
 
     A rejoining node relies on that certificate. Otherwise, the login comes from the client's environment variables.
     """
-    tls, refusal = os.environ.get(CA_VARIABLE) or ca, ""
+    tls, refusal, may_pass_later = os.environ.get(CA_VARIABLE) or ca, "", False
     async with connect(endpoints, tls=tls, user="", discover=False) as anonymous:
         if (reply := await resume_join(anonymous, request.candidate)).admission:
             return reply
@@ -61,7 +61,8 @@ async def ask_to_join(
             try:
                 return await call(anonymous, wire.REJOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
             except PermissionDenied as error:
-                refusal = f"{error}; "
+                # The member does not say why. It may only have yet to notice that the old node is gone.
+                refusal, may_pass_later = f"{error}; without that, ", True
             except BadRequest as error:
                 if "unknown call" not in str(error):
                     raise
@@ -70,9 +71,11 @@ async def ask_to_join(
         async with connect(endpoints, tls=tls) as kv:
             return await request_join(kv, request)
     except (AuthenticationFailed, PermissionDenied) as error:
-        raise type(error)(
-            f"{refusal}joining needs an admin's login in {USER_VARIABLE} and {PASSWORD_VARIABLE} ({error})"
-        ) from None
+        reason = f"{refusal}joining needs an admin's login in {USER_VARIABLE} and {PASSWORD_VARIABLE} ({error})"
+        # Repeating a wrong password would lock the user out.
+        if may_pass_later and not os.environ.get(USER_VARIABLE):
+            return wire.JoinReply(reason=reason)
+        raise type(error)(reason) from None
 
 
 async def begin_change(
