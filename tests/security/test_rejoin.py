@@ -5,13 +5,14 @@ import contextlib
 import shutil
 import uuid
 from datetime import timedelta
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from harness.members import close_server, read_keys, settled, write_keys
 from harness.mutants import MethodMutant, Mutant, planted
 
 import paxoskv
+from paxoskv.client import members as client_members
 from paxoskv.client.calls import call
 from paxoskv.client.members import ask_to_join
 from paxoskv.core.address import Address
@@ -19,14 +20,16 @@ from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied, Unavailable
 from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.auth.tls import NodeTls
+from paxoskv.server.membership import standby
 from paxoskv.server.membership.standby import StandbyProtocol
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, free_ports, prepare
 from paxoskv.wire import users
-from paxoskv.wire.members import Candidate, JoinRequest
+from paxoskv.wire.members import Candidate, JoinReply, JoinRequest
 from paxoskv.wire.security.certificates import Authority
 from paxoskv.wire.security.users import Rights
 
 DAY = timedelta(days=1)
+REFUSAL = 'the node was not admitted by its certificate (for the reason, find "rejoin refused" in the members\' logs)'
 
 
 class Scene:
@@ -38,7 +41,8 @@ class Scene:
         self.members = {1: self.first, 2: self.address}
         self.up = [1]
         self.has_tls = True
-        self.targets = []
+        self.log = Mock()
+        self.cluster_in_file = ""
 
     def _tls(self, cluster, node, address, ca="ca"):
         directory = self._folder / str(uuid.uuid4())
@@ -48,7 +52,7 @@ class Scene:
     async def rejoin(self, cluster="c", node=2, named=None, ca="ca", asks_for=0, is_own_request=True, **fields):
         """Return the ids of the members that the request leads to. The first arguments describe the certificate."""
         current = ClusterMap.initial([Member(n, f"client:{n}", str(peer)) for n, peer in self.members.items()])
-        context = Mock(id=1, cluster_map=current, tls=self._tls("c", 1, self.first))
+        context = Mock(id=1, cluster_map=current, tls=self._tls("c", 1, self.first), log=self.log)
         context.config.cluster = "c"
         planned = []
 
@@ -63,7 +67,7 @@ class Scene:
             lambda: tls.accept_peer(lambda: StandbyProtocol(waiting)), *self.address
         )
         try:
-            request = JoinRequest(waiting if is_own_request else stranger, **fields)
+            request = JoinRequest(waiting if is_own_request else stranger, cluster=self.cluster_in_file, **fields)
             reply = await MemberCalls(context, Mock(), Mock(), members)._rejoin(Mock(), request)
         finally:
             await close_server(server)
@@ -71,6 +75,15 @@ class Scene:
         if not planned:
             raise Unavailable(reply.reason)
         return planned
+
+    @contextlib.contextmanager
+    def refused(self, reason):
+        """Expect the one refusal that strangers get, and this reason in the member's log."""
+        with pytest.raises(PermissionDenied) as refusal:
+            yield
+        assert str(refusal.value) == REFUSAL
+        assert self.log.warning.call_args.args == ("rejoin refused",)
+        assert reason in self.log.warning.call_args.kwargs["reason"]
 
 
 @pytest.fixture
@@ -84,46 +97,106 @@ async def test_a_certificate_replaces_the_member_at_its_address_whatever_the_req
 
 
 async def test_another_nodes_certificate_is_refused(scene):
-    with pytest.raises(BadRequest, match="belongs to another cluster or node"):
+    with scene.refused("belongs to another cluster or node"):
         await scene.rejoin(node=1, named=scene.first)
 
 
 async def test_a_certificate_for_an_unused_id_is_refused(scene):
-    with pytest.raises(PermissionDenied, match="choose its id"):
+    with scene.refused("choose its id"):
         await scene.rejoin(node=9, named=scene.other, asks_for=9)
 
 
 async def test_another_clusters_certificate_is_refused(scene):
-    with pytest.raises(BadRequest, match="belongs to another cluster or node"):
+    with scene.refused("belongs to another cluster or node"):
         await scene.rejoin(cluster="other")
-    with pytest.raises(BadRequest, match="not signed by the trusted CA"):
+    with scene.refused("not signed by the trusted CA"):
         await scene.rejoin(ca="other")
 
 
 async def test_a_certificate_adds_no_member(scene):
     scene.members[2] = scene.other
-    with pytest.raises(PermissionDenied, match="cannot add one"):
+    with scene.refused("cannot add one"):
         await scene.rejoin()
 
 
 async def test_a_request_from_anyone_but_the_certificates_holder_is_refused(scene):
-    with pytest.raises(Unavailable, match="another node answers"):
+    with scene.refused("another node answers"):
         await scene.rejoin(is_own_request=False)
 
 
 async def test_a_connected_member_is_not_replaced(scene):
     scene.up.append(2)
-    with pytest.raises(Unavailable, match="still connected"):
+    with scene.refused("still connected"):
         await scene.rejoin()
 
 
 async def test_nothing_is_proven_without_tls(scene):
     scene.has_tls = False
-    with pytest.raises(PermissionDenied, match="does not use TLS"):
+    with scene.refused("does not use TLS"):
         await scene.rejoin()
 
 
-VERIFY = "paxoskv.server.membership.rejoin:CertificateCheck.verify"
+async def test_only_a_proven_node_learns_the_clusters_name(scene):
+    scene.cluster_in_file = "other"
+    with scene.refused("another node answers"):
+        await scene.rejoin(is_own_request=False)
+    with pytest.raises(BadRequest, match="belongs to 'c'"):
+        await scene.rejoin()
+
+
+def request_from(peer):
+    return JoinRequest(Candidate("client:9", peer, "", str(uuid.uuid4())), rejoin=True)
+
+
+def handler_with_members_down(log):
+    current = ClusterMap.initial([Member(n, f"client:{n}", f"peer:{n}") for n in (1, 2, 3)])
+    members = Mock()
+    members.describe().members = []
+    calls = MemberCalls(Mock(cluster_map=current, log=log, now=lambda: 0.0), Mock(), Mock(), members)
+    return lambda peer: calls._rejoin(Mock(), request_from(peer))
+
+
+@pytest.mark.interpreted
+async def test_a_silent_member_delays_no_other_request(monkeypatch):
+    async def probe(context, address):
+        if address.port == 2:
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr(standby, "probe", probe)
+    rejoin = handler_with_members_down(Mock())
+    for _ in range(2):  # A cancelled probe makes room for the next.
+        first = asyncio.ensure_future(rejoin("peer:2"))
+        await asyncio.sleep(0)
+        async with asyncio.timeout(5):
+            assert "busy" in (await rejoin("peer:2")).reason
+            with pytest.raises(PermissionDenied):
+                await rejoin("peer:3")
+        assert first.cancel()
+        await asyncio.wait([first])
+
+
+async def test_strangers_cannot_flood_the_log():
+    rejoin = handler_with_members_down(log := Mock())
+    for port in range(10, 20):
+        with pytest.raises(PermissionDenied):
+            await rejoin(f"peer:{port}")
+    assert log.warning.call_count == 1
+
+
+async def test_a_refused_node_asks_again_unless_its_login_is_wrong(monkeypatch, tmp_path):
+    def ask():
+        answers = [JoinReply(), PermissionDenied(REFUSAL), paxoskv.AuthenticationFailed("no")]
+        monkeypatch.setattr(client_members, "call", AsyncMock(side_effect=answers))
+        return ask_to_join([], request_from("peer:2"), tmp_path, lambda *_, **__: contextlib.nullcontext())
+
+    monkeypatch.delenv("PAXOSKV_USER", raising=False)
+    assert REFUSAL in (await ask()).reason
+    monkeypatch.setenv("PAXOSKV_USER", "root")
+    with pytest.raises(paxoskv.AuthenticationFailed):
+        await ask()
+
+
+VERIFY = "paxoskv.server.membership.rejoin:CertificateCheck._check"
 MUTANTS = [
     (
         Mutant("rejoin works without TLS", "", VERIFY, "context.tls.dial_context is None", "False"),

@@ -197,10 +197,10 @@ class MemberCalls:
 
     async def _rejoin(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
         """Replace the member at the candidate's peer address, on the strength of the candidate's certificate."""
-        self._check_cluster(request)
         candidate = request.candidate
         try:
             await self._certificates.verify(candidate, self._reachable())
+            self._check_cluster(request)
             return await self._admit(candidate, lambda current: require_predecessor(current, candidate))
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))

@@ -4,16 +4,24 @@ The request is anonymous, and names a peer address and a random disk name. The m
 mutual TLS. If the certificate there names this cluster and this address, and its holder reports the same disk name,
 the request came from a node that peers trust at that address. It may replace the member that has the address, and do
 nothing else. Peers accept the same certificate for the new id, because they also match it by address.
+
+Until that proof, the caller is a stranger. Every refusal therefore has the same text, and the member logs the reason.
 """
 
-import asyncio
 from collections.abc import Collection
+from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import PermissionDenied, Unavailable
+from paxoskv.core.errors import PaxosKVError, PermissionDenied, Unavailable
 from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import standby
+from paxoskv.server.membership.move_plan import Busy
 from paxoskv.wire.members import Candidate
+
+_REFUSAL: Final = (
+    'the node was not admitted by its certificate (for the reason, find "rejoin refused" in the members\' logs)'
+)
+_LOG_INTERVAL_S: Final = 10.0
 
 
 def predecessor(current: ClusterMap, candidate: Candidate) -> int:
@@ -29,14 +37,29 @@ def require_predecessor(current: ClusterMap, candidate: Candidate) -> int:
 
 
 class CertificateCheck:
-    """Anyone can ask for a check, so it connects only to members that are down, and to one at a time."""
+    """Anyone can ask for a check, so it connects only to members that are down, and to each once at a time."""
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._probing = asyncio.Lock()
+        self._probing: set[int] = set()
+        self._logged_at: dict[int, float] = {}
+        """When a refusal was last logged, by member. 0 stands for all other addresses."""
 
     async def verify(self, candidate: Candidate, reachable: Collection[int]) -> None:
-        """Raise PermissionDenied, BadRequest or Unavailable unless the candidate may replace its predecessor."""
+        """Raise PermissionDenied unless the candidate may replace its predecessor, or Busy if it must ask again."""
+        node = predecessor(self._context.cluster_map, candidate)
+        if node in self._probing:
+            raise Busy("the member is busy with another request to rejoin")
+        self._probing.add(node)
+        try:
+            await self._check(candidate, reachable)
+        except PaxosKVError as error:
+            self._log_refusal(node, candidate, error)
+            raise PermissionDenied(_REFUSAL) from None
+        finally:
+            self._probing.remove(node)
+
+    async def _check(self, candidate: Candidate, reachable: Collection[int]) -> None:
         context = self._context
         if context.tls.dial_context is None:
             raise PermissionDenied("this cluster does not use TLS, so a node cannot prove who it is")
@@ -45,5 +68,10 @@ class CertificateCheck:
             raise PermissionDenied("a certificate does not allow a node to choose its id")
         if (node := require_predecessor(context.cluster_map, candidate)) in reachable:
             raise Unavailable(f"node {node} is still connected from {candidate.peer}")
-        async with self._probing:
-            await standby.check_reachable(context, candidate)
+        await standby.check_reachable(context, candidate)
+
+    def _log_refusal(self, node: int, candidate: Candidate, error: PaxosKVError) -> None:
+        now = self._context.now()
+        if node not in self._logged_at or now - self._logged_at[node] >= _LOG_INTERVAL_S:
+            self._logged_at[node] = now
+            self._context.log.warning("rejoin refused", peer=candidate.peer, reason=str(error))
