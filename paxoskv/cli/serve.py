@@ -109,6 +109,12 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     help="Directory with ca.crt, tls.crt and tls.key. Enables TLS on the client and peer ports.",
 )
 @click.option(
+    "--no-tls",
+    is_flag=True,
+    envvar="PAXOSKV_NO_TLS",
+    help="Forget the --tls-dir that the node has saved from an earlier start, and use plain text.",
+)
+@click.option(
     "--cache-bytes",
     type=Size(),
     default="256m",
@@ -196,6 +202,7 @@ def serve(
     advertise_client: str | None,
     advertise_peer: str | None,
     tls_dir: Path | None,
+    no_tls: bool,
     cache_bytes: int,
     journal_bytes: int,
     operations_max: int,
@@ -235,7 +242,6 @@ def serve(
     from paxoskv.client.members import ask_to_join
     from paxoskv.server.auth.tls import HTTP_NEEDS_CERTIFICATE
     from paxoskv.server.lifecycle import process, resources
-    from paxoskv.server.lifecycle.file_entry import find_node
     from paxoskv.server.lifecycle.startup import Startup
 
     if not (node if config_path else data):
@@ -246,6 +252,8 @@ def serve(
         raise click.UsageError("give only one of --replace, --standby and --rejoin")
     if rejoin and not (config_path or join):
         raise click.UsageError("--rejoin needs --config or --join to find the cluster")
+    if no_tls and tls_dir:
+        raise click.UsageError("give either --tls-dir or --no-tls")
     if http_tls and not listen_http:
         raise click.UsageError("--http-tls needs --listen-http")
     file = config.load(config_path) if config_path else None
@@ -255,8 +263,7 @@ def serve(
     except ValueError:
         if file is None:
             raise click.UsageError("--node must be a number unless --config is given") from None
-        number = find_node(file, str(node).strip())
-        host = "" if number else str(node).strip()
+        number, host = 0, str(node).strip()
 
     given = {
         "data": data,
@@ -279,17 +286,17 @@ def serve(
         redis_serial,
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         http_tls=http_tls,
-        # A service that was restarted on an empty disk has left a database under the old id, which never voted.
-        rejoin=rejoin or standby or bool(replace),
+        rejoin=rejoin,
         peer_routes=dict(peer_route),
     )
     overrides = {name: value for name, value in given.items() if value is not None}
     endpoints = [str(address) for address in parse_endpoints(join)] if join else []
-    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin, host=host)
+    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin, host=host, no_tls=no_tls)
+    must_join = startup.must_join()
     # An admitted node that cannot start would cost the cluster a vote.
-    if http_tls and startup.must_join() and startup.joining_node().tls_dir is None:
+    if http_tls and must_join and startup.joining_node().tls_dir is None:
         raise ConfigurationError(HTTP_NEEDS_CERTIFICATE)
-    if join and not startup.must_join():
+    if join and not must_join:
         warn(f"--join is ignored, because {startup.data} already holds a node")
     if warning := startup.data_setting.expand().warning:
         warn(warning)

@@ -131,10 +131,12 @@ def install(hosts, lines, *machines):
     replace=("replace-a-node", r"^printf "),
     restart=("replace-a-node", r"^systemctl restart "),
     add=("scale", r"^(printf|systemctl) "),
+    tidy_added=("scale", r"^sed "),
+    tidy_replaced=("replace-a-node", r"^sed "),
     members=("scale", r"^paxoskv member (list|abort|set-replicas)"),
     remove=("scale", r"^paxoskv member remove 4"),
 )
-def test_systemd_machines_are_added_replaced_and_removed(steps, hosts):
+def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     install(hosts, steps.install, 0, 1, 2, 3)
     assert hosts.exit_code(3) == 2
     settle(hosts, 1, 2, 3)
@@ -149,14 +151,23 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts):
     on_machine(hosts, 2, steps.replace + steps.restart[:1])
     settle(hosts, 1, 2, 4, 5)
 
+    assert "--join is ignored" not in capfd.readouterr().err
+
     hosts.stop(2, 3)
-    for host in (2, 3):
+    for host, tidy in ((2, steps.tidy_replaced), (3, steps.tidy_added)):
+        variables = hosts.path(host, "/etc/paxoskv/paxoskv.env")
+        variables.write_text(variables.read_text() + "PAXOSKV_USER=root\nPAXOSKV_PASSWORD=secret\n")
+        on_machine(hosts, host, tidy)
+        assert all(line.startswith("PAXOSKV_ADVERTISE_") for line in variables.read_text().splitlines())
         on_machine(hosts, host, steps.restart[:1])
     hosts.wait_ready()
     settle(hosts, 1, 2, 4, 5)
     for line in steps.members + steps.remove:
         hosts.run(line)
     assert hosts.exit_code(3) == 0
+    shutil.rmtree(hosts.path(3, "/var/lib/paxoskv/data"))
+    on_machine(hosts, 3, steps.restart[:1])
+    assert hosts.exit_code(3) == 2
     assert read_keys(hosts) == expected
 
 
@@ -164,6 +175,7 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts):
     install=INSTALL,
     join=("scale", r"^paxoskv serve --join 10\."),
     serve_again=("scale", r"^paxoskv serve --data "),
+    set_id=("scale", r"^echo PAXOSKV_NODE="),
     replace=("replace-a-node", r"^paxoskv serve --join "),
     admit=("replace-a-node", r"^paxoskv member replace "),
     restart=("replace-a-node", r"^systemctl restart "),
@@ -189,6 +201,8 @@ def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, stand
     hosts.wait_ready(3)
 
     on_machine(hosts, 2, steps.restart[-1:])
+    hosts.path(3, "/etc/paxoskv").mkdir(parents=True)
+    on_machine(hosts, 3, [line.replace("=4", "=5") for line in steps.set_id])
     install(hosts, steps.install, 3)
     hosts.wait_ready()
     hosts.stop(0)

@@ -1,18 +1,25 @@
 """Which node `paxoskv serve` runs, given the shared cluster.toml, `--node` and a data directory."""
 
+from types import SimpleNamespace
+
 import pytest
 from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files
-from paxoskv.server.lifecycle.file_entry import find_node
+from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.membership import join
 from paxoskv.storage import datafile
 
 FOUNDERS = {1: "kv-0", 2: "kv-1", 3: "kv-2"}
+BY_IP = {1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.3"}
+JOIN = ["10.0.0.1:7401"]
 
 
 def table(node, host):
@@ -33,16 +40,30 @@ def fill(data, node, host, **fields):
     node_files.write(data / node_files.SETTINGS, replace(saved, **fields))
 
 
-def startup(data, node, hosts=FOUNDERS, **options):
-    document = {"cluster": "c", "nodes": [table(*each) for each in hosts.items()]}
+def startup(data, node, hosts=FOUNDERS, flags=None, in_entries=None, **options):
+    document = {"cluster": "c", "nodes": [table(*each) | (in_entries or {}) for each in hosts.items()]}
     file = config.from_document(document, data.parent / "cluster.toml")
-    number = node if isinstance(node, int) else find_node(file, node)
-    return Startup(file, number, {"data": str(data)}, host="" if number else node, **options)
+    number, host = (node, "") if isinstance(node, int) else (0, node)
+    return Startup(file, number, {"data": str(data)} | (flags or {}), host=host, **options)
 
 
-def start(data, node, hosts=FOUNDERS):
+def addresses(host, prefix=""):
+    return {f"{prefix}client": f"{host}:7401", f"{prefix}peer": f"{host}:7501"}
+
+
+def admit(joining, node):
+    """Leave the files that a join with these arguments writes."""
+    limits = {"key_bytes_max": 100, "value_bytes_max": 100}
+    admission = SimpleNamespace(
+        node=node, cluster="c", mode="paxos", cluster_map=ClusterMap.of([node]).encode(), **limits
+    )
+    fill(joining.data, node, "unused")
+    node_files.write(joining.data / node_files.SETTINGS, join._settings(joining, joining.joining_node(), admission))
+
+
+def start(data, node, hosts=FOUNDERS, **options):
     """Return the id and peer host with which the node runs, and the ids in its configuration."""
-    cluster, settings = startup(data, node, hosts).resolve()
+    cluster, settings = startup(data, node, hosts, **options).resolve()
     node_files.write(data / node_files.SETTINGS, settings)
     assert (
         Startup(None, 0, {"data": str(data)}).resolve()[0].node(settings.node).peer == cluster.node(settings.node).peer
@@ -66,7 +87,7 @@ def test_a_replacement_with_another_address_keeps_it(data):
 
 @pytest.mark.parametrize("host", ["kv-3", "kv-3.example.test", "10.0.0.4"])
 def test_an_added_node_starts_with_a_file_that_does_not_list_it(data, host):
-    fill(data, 4, host)
+    fill(data, 4, host, name="kv-3" if host == "10.0.0.4" else "")
     for name in ("kv-3", 4, "kv-3"):
         assert start(data, name) == (4, host, [1, 2, 3, 4])
 
@@ -109,8 +130,9 @@ def test_a_mutant_that_starts_any_joined_directory_is_caught(data):
 
 
 @pytest.mark.parametrize("name", ["kv-7", 7])
-def test_another_machine_cannot_start_a_joined_node_without_giving_its_id(data, name):
-    fill(data, 4, "kv-3")
+@pytest.mark.parametrize("host", ["kv-3", "10.0.0.4"])
+def test_another_machine_cannot_start_a_joined_node_without_giving_its_id(data, name, host):
+    fill(data, 4, host)
     with pytest.raises(ConfigurationError, match="holds node 4, which starts with --node 4"):
         start(data, name)
     assert start(data, 4)[0] == 4
@@ -148,3 +170,111 @@ def test_an_empty_directory_inside_a_joined_nodes_is_refused(data):
     with pytest.raises(StorageError, match=f"--data {data} "):
         startup(data / "data", "kv-2").resolve()
     assert start(data, "kv-2")[0] == 4
+
+
+def tls_dir(data, node, **options):
+    cluster, settings = startup(data, node, **options).resolve()
+    node_files.write(data / node_files.SETTINGS, settings)
+    return str(cluster.node(settings.node).tls_dir or "")
+
+
+@pytest.mark.parametrize(("name", "hosts"), [(3, FOUNDERS), (4, {1: "kv-0", 2: "kv-1", 4: "kv-2"})])
+def test_a_replacement_keeps_its_certificates_when_it_takes_over_an_entry(data, name, hosts):
+    fill(data, 4, "kv-2", replaced=3, overrides={"tls_dir": "/joined"})
+    assert [tls_dir(data, name, hosts=hosts) for _ in range(2)] == ["/joined"] * 2
+    assert tls_dir(data, name, hosts=hosts, flags={"tls_dir": "/flag"}) == "/flag"
+    assert tls_dir(data, name, hosts=hosts, in_entries={"tls_dir": "/entry"}) == "/entry"
+    assert tls_dir(data, name, hosts=hosts) == ""
+
+
+@pytest.mark.parametrize("host", ["kv-2", "kv-3"])
+def test_no_tls_forgets_the_saved_certificates_but_does_not_overrule_the_file(data, host):
+    fill(data, 4, host, overrides={"tls_dir": "/joined"})
+    with pytest.raises(ConfigurationError, match=r"--no-tls conflicts with .* 'tls_dir'"):
+        tls_dir(data, 4, hosts={4: host}, in_entries={"tls_dir": "/entry"}, no_tls=True)
+    assert tls_dir(data, host, no_tls=True) == ""
+    assert tls_dir(data, host) == ""
+
+
+def test_a_founder_uses_tls_only_while_its_flag_or_entry_says_so(data):
+    data.mkdir()
+    assert tls_dir(data, 3, flags={"tls_dir": "/flag"}) == "/flag"
+    assert tls_dir(data, 3) == ""
+
+
+@pytest.mark.parametrize("prefix", ["", "listen_"])
+def test_an_added_machine_does_not_take_the_entry_at_its_ordinal(data, prefix):
+    options = {"flags": addresses("10.0.0.4", prefix), "join": JOIN}
+    admit(startup(data, "newkv-1", BY_IP, **options), 4)
+    for each in (options, {}, {}):
+        assert start(data, "newkv-1", BY_IP, **each) == (4, "10.0.0.4", [1, 2, 3, 4])
+    assert startup(data, "other-1", BY_IP).resolve()[1].node == 2
+    assert startup(data, "newkv-1", {1: "10.0.0.1", 5: "10.0.0.4"}).resolve()[1].node == 5
+
+
+@pytest.mark.parametrize("flags", [{}, addresses("10.0.0.2"), addresses("0.0.0.0", "listen_")])
+def test_a_joining_pod_without_other_addresses_takes_the_entry_at_its_ordinal(data, flags):
+    assert startup(data, "pod-1", BY_IP, flags, join=JOIN).entry.id == 2
+
+
+def test_a_copy_of_an_added_nodes_directory_does_not_run_on_the_next_machine(data):
+    admit(startup(data, "M4", BY_IP, addresses("10.0.0.4"), join=JOIN), 4)
+    with pytest.raises(ConfigurationError, match="holds node 4"):
+        start(data, "m5", BY_IP, flags=addresses("10.0.0.5"), join=JOIN)
+    assert [start(data, name, BY_IP)[0] for name in (4, "m4")] == [4, 4]
+
+
+async def create_database(data, has_voted):
+    storage = await DataDirectory(data).open_storage(Identity("c", 2, "paxos", (1, 2, 3)))
+    if has_voted:
+        await storage.remember(lambda membership: membership.joined(founding=True))
+    await storage.close()
+    start(data, 2, BY_IP)
+
+
+@pytest.mark.parametrize("has_voted", [False, True])
+async def test_join_supersedes_only_a_database_that_never_voted(data, has_voted):
+    await create_database(data, has_voted)
+    assert startup(data, "newkv-1", BY_IP, addresses("10.0.0.4"), join=JOIN).must_join() != has_voted
+    assert not startup(data, 2, BY_IP).must_join()
+
+
+@pytest.mark.interpreted
+async def test_a_mutant_that_supersedes_any_database_is_caught(data):
+    where = "paxoskv.server.lifecycle.data_directory:DataDirectory.has_unused_database"
+    with planted(MethodMutant("--join discards votes", "", where, lambda _: True)), pytest.raises(AssertionError):
+        await test_join_supersedes_only_a_database_that_never_voted(data, has_voted=True)
+
+
+async def test_join_does_not_supersede_a_database_that_is_in_use_damaged_or_lost(data):
+    await create_database(data, has_voted=False)
+    joining = startup(data, 2, BY_IP, join=JOIN)
+    with DataDirectory(data).locked(), pytest.raises(StorageError, match="is in use"):
+        joining.must_join()
+    (data / datafile.FILE).write_text("damaged")
+    with pytest.raises(StorageError, match="is damaged"):
+        joining.must_join()
+    (data / datafile.FILE).unlink()
+    assert not joining.must_join()
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+def test_the_replaced_id_in_node_asks_for_no_id_and_starts_the_replacement(data, has_file):
+    flags = {"data": str(data)} | addresses("10.0.0.6")
+    joining = Startup(startup(data, 6).file if has_file else None, 6, flags, JOIN, replaces=6)
+    assert joining.joining_node().id == 0
+    admit(joining, 7)
+    assert joining.resolve()[1].node == 7
+
+
+def test_a_replacement_of_an_unlisted_node_starts_by_that_nodes_id(data):
+    fill(data, 7, "10.0.0.6", replaced=6)
+    assert start(data, 6)[0] == 7
+
+
+@pytest.mark.parametrize("fields", [{"replaced": 3}, {"file_id": 3}])
+@pytest.mark.parametrize("name", [3, 4, "kv-2"])
+def test_a_replacement_starts_when_a_file_that_listed_it_is_taken_back(data, fields, name):
+    fill(data, 4, "kv-2", **fields)
+    assert start(data, 4, {1: "kv-0", 2: "kv-1", 4: "kv-2"})[0] == 4
+    assert start(data, name) == (4, "kv-2", [1, 2, 4])

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from paxoskv.core.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.server.lifecycle import node_files
-from paxoskv.storage import datafile, locking
+from paxoskv.storage import datafile, integrity, locking
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
@@ -58,6 +58,15 @@ class DataDirectory:
             yield
         finally:
             locking.unlock(lock)
+
+    def has_unused_database(self) -> bool:
+        """Whether the database is intact and has never voted. The caller holds the lock."""
+        path = self.path / datafile.FILE
+        if not os.path.isfile(path) or not (size := path.stat().st_size):
+            return False
+        datafile.check_sqlite_version()
+        integrity.read_header_format(path)
+        return Membership.from_metadata(integrity.check_content(path, size, None)).joining
 
     def set_aside_database(self) -> None:
         """Move a database that has never voted out of the way. It is kept, in case an operator has put it there."""

@@ -4,26 +4,32 @@ The cluster chooses the id of a node that joins, so the file does not list it. A
 the machine's name, which then selects the entry of the node's predecessor, or no entry.
 """
 
-import ipaddress
 import re
+from collections.abc import Mapping
 from typing import Any
 
+from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import named
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle.node_files import SavedSettings
 
 
-def find_node(file: ClusterConfig, name: str) -> int:
-    """Return the node that a host name stands for: by its peer address, or else by a StatefulSet ordinal. 0 if none."""
+def find_node(file: ClusterConfig, name: str, addresses: Mapping[str, Address] | None = None) -> int:
+    """Return the node that a host name stands for: by its peer address, or else by a StatefulSet ordinal. 0 if none.
+
+    The ordinal is a guess, so it selects no entry that differs from the machine's "client" or "peer" in `addresses`.
+    """
     matches = [node.id for node in file.nodes.values() if _is_named(node, name)]
     if len(matches) == 1:
         return matches[0]
     # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
     pod = re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
     hosts = [node.peer.host.lower() for node in file.nodes.values()]
-    if pod and int(pod[2]) < len(hosts) and not any(host.startswith(pod[1]) for host in hosts):
-        return list(file.nodes)[int(pod[2])]
-    return 0
+    if not pod or int(pod[2]) >= len(hosts) or any(host.startswith(pod[1]) for host in hosts):
+        return 0
+    guess = list(file.nodes.values())[int(pod[2])]
+    listed = {"client": (guess.client, guess.listen_client), "peer": (guess.peer, guess.listen_peer)}
+    return guess.id if all(address in listed[port] for port, address in (addresses or {}).items()) else 0
 
 
 def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
@@ -40,24 +46,16 @@ def _is_named(node: NodeConfig, name: str) -> bool:
     return f"{node.peer.host.lower()}.".startswith(f"{name.lower()}.")
 
 
-def _has_host_name(node: NodeConfig) -> bool:
-    try:
-        ipaddress.ip_address(node.peer.host)
-    except ValueError:
-        return True
-    return False
-
-
 def selects_joined_node(selected: NodeConfig | int | str, saved: SavedSettings, own: NodeConfig) -> bool:
     """Whether `--node` means the joined node `own`. `selected` is an entry, or an id or host name that has none."""
     if isinstance(selected, int):
-        return selected == own.id
-    if saved.file_id:
-        return isinstance(selected, NodeConfig) and selected.id == saved.file_id
+        return selected in (own.id, saved.replaced or own.id) or str(selected) == saved.name
     if isinstance(selected, str):
-        return _is_named(own, selected) or not _has_host_name(own)
+        return selected.lower() == saved.name or _is_named(own, selected)
+    if selected.id in (own.id, saved.file_id or saved.replaced):
+        return True
     # An entry with this address and a higher id is the node's successor, which needs an empty directory.
-    return selected.id == saved.replaced or (selected.id < own.id and selected.peer == own.peer)
+    return not saved.file_id and selected.id < own.id and selected.peer == own.peer
 
 
 def table_of(document: dict[str, Any], node: int) -> dict[str, Any]:

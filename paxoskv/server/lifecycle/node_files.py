@@ -27,9 +27,11 @@ class SavedSettings(Struct, frozen=True):
     departed: tuple[int, ...] = ()
     """The nodes in `config` that have left the cluster. Includes this one once it is no longer needed."""
     file_id: int = 0
-    """The id of this node's entry in cluster.toml, or 0. It differs from `node` after a rejoin."""
+    """The id of a founder's entry in cluster.toml. For a joined node: that of the entry it took over, or 0."""
     replaced: int = 0
     """The member whose place this node took when it joined, or 0."""
+    name: str = ""
+    """The value of `--node` with which this node joined, in lower case."""
 
     @property
     def has_joined(self) -> bool:

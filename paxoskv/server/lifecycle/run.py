@@ -55,8 +55,8 @@ async def serve(startup: Startup, options: Options, ask: join.Ask, process: Proc
             continue
         config, settings = startup.resolve()
         log = process.open_log(settings.node)
-        namesake = startup.file.nodes.get(settings.node) if startup.file and settings.node != startup.node else None
-        if namesake is not None and namesake.peer != config.node(settings.node).peer:
+        namesake = startup.file.nodes.get(settings.node) if startup.file else None
+        if namesake is not None and namesake is not startup.entry and namesake.peer != config.node(settings.node).peer:
             log.warning(
                 "node id in use",
                 reason=f"this node joined as node {settings.node}, but cluster.toml lists that id at {namesake.peer}",

@@ -8,6 +8,7 @@ from typing import NoReturn
 
 from msgspec import structs
 
+from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
@@ -24,7 +25,7 @@ class Startup:
 
     file: ClusterConfig | None
     node: int
-    """The id in `file`. If it has no entry there: the id of a joined node or the one to ask for, or 0."""
+    """The value of `--node` if it is an id, or 0. An id with no entry is a joined node's, or the one to ask for."""
     overrides: dict[str, str] = field(default_factory=dict)
     join: Sequence[str] = ()
     """Client addresses of the cluster to join."""
@@ -34,12 +35,33 @@ class Startup:
     rejoin: bool = False
     directory_at: Callable[[Path], DataDirectory] = DataDirectory
     host: str = ""
-    """The value of `--node`, if it is a name that selects no entry of `file`."""
+    """The value of `--node` if it is a host name."""
+    no_tls: bool = False
+    """Forget the certificate directory in the saved settings."""
+
+    @property
+    def name(self) -> str:
+        """The value of `--node` as it is saved, or ""."""
+        return self.host.lower() or str(self.node or "")
 
     @property
     def entry(self) -> NodeConfig | None:
-        """The entry of cluster.toml that `--node` selects."""
-        return self.file.nodes.get(self.node) if self.file else None
+        """The entry of cluster.toml that `--node` selects. Raises ConfigurationError."""
+        return self._entry_at(self._given_addresses() if self.join else {})
+
+    def _entry_at(self, addresses: dict[str, Address]) -> NodeConfig | None:
+        if self.file is None:
+            return None
+        return self.file.nodes.get(file_entry.find_node(self.file, self.host, addresses) if self.host else self.node)
+
+    def _given_addresses(self) -> dict[str, Address]:
+        """Return the "client" and "peer" addresses at which, according to the flags, others reach this node."""
+        found = {}
+        for port in ("client", "peer"):
+            name = port if port in self.overrides else f"listen_{port}"
+            if name in self.overrides:
+                found[port] = config.flag_address(name, self.overrides[name])
+        return {port: address for port, address in found.items() if address.host not in ("0.0.0.0", "::")}
 
     @property
     def data_setting(self) -> config.DataSetting:
@@ -60,14 +82,24 @@ class Startup:
         """The path of the data directory. Raises ConfigurationError."""
         return self.data_setting.expand().path
 
-    def must_join(self) -> bool:
-        """Whether the node has to be admitted before it can start. Raises StorageError."""
-        if self.directory.has(node_files.TICKET):
+    def must_join(self, is_locked: bool = False) -> bool:
+        """Whether the node has to be admitted before it can start. Raises StorageError.
+
+        For `--join`, a database that has never voted is as good as none. A service leaves one if it is started early.
+        """
+        directory = self.directory
+        if directory.has(node_files.TICKET):
             if not (self.join or self.rejoin):
                 raise refusal(self.data, "holds an unfinished join", "Repeat the command with --join to finish it.")
             return True
-        names = (datafile.FILE, datafile.JOURNAL, node_files.SETTINGS)
-        return bool(self.join) and not any(map(self.directory.has, names))
+        if not self.join:
+            return False
+        if not any(map(directory.has, (datafile.FILE, datafile.JOURNAL, node_files.SETTINGS))):
+            return True
+        if (saved := directory.read(node_files.SETTINGS, SavedSettings)) and saved.has_joined:
+            return False
+        with contextlib.nullcontext() if is_locked else directory.locked():
+            return directory.has_unused_database()
 
     def resolve(self) -> tuple[ClusterConfig, SavedSettings]:
         """Return the configuration to run with and the settings to save. Raises ConfigurationError and StorageError."""
@@ -79,14 +111,23 @@ class Startup:
                 "Delete the directory. To add this machine again, use `paxoskv serve --join` with an empty one.",
             )
         flags = {name: value for name, value in self.overrides.items() if name != "data"}
+        if saved is not None and self.no_tls:
+            saved = structs.replace(saved, overrides={k: v for k, v in saved.overrides.items() if k != "tls_dir"})
         if self.file is None:
             saved = self._require(saved)
             settings = structs.replace(saved, overrides=saved.overrides | flags)
         else:
             settings = self._settings_with_file(self.file, saved, flags)
         cluster, own = self._parse(settings)
+        self._check_no_tls(own)
         cluster.nodes[own.id] = replace(own, data_setting=self.data_setting)
         return replace(cluster, is_copy=self.file is None), settings
+
+    def _check_no_tls(self, own: NodeConfig) -> None:
+        if self.no_tls and own.tls_setting is not None:
+            raise ConfigurationError(
+                f"--no-tls conflicts with {own.tls_setting.origin}; remove that setting, and start with --config"
+            )
 
     def _parse(self, settings: SavedSettings) -> tuple[ClusterConfig, NodeConfig]:
         try:
@@ -100,26 +141,35 @@ class Startup:
     ) -> SavedSettings:
         """Return the settings of the node that `--node` selects. Storage refuses the database of any other node."""
         path = str(file.path.absolute())
-        if saved is not None and saved.has_joined and not (self.entry and self.node == saved.node):
-            own = self._parse(saved)[1]
-            if file_entry.selects_joined_node(self.entry or self.host or self.node, saved, own):
-                return self._joined_settings(file, structs.replace(self._require(saved), config_path=path), own, flags)
-        if self.entry is None:
+        entry = self.entry
+        if saved is not None and saved.has_joined:
+            own, selected = self._parse(saved)[1], entry
+            if self.name == saved.name and not saved.file_id and entry is not None and entry.id != own.id:
+                selected = self._entry_at({"peer": own.peer})  # The flags with which it joined may be gone.
+            if file_entry.selects_joined_node(selected or self.host or self.node, saved, own):
+                saved = structs.replace(self._require(saved), config_path=path)
+                return self._joined_settings(file, selected or file.nodes.get(saved.file_id), saved, own, flags)
+        if entry is None:
             self._refuse_unlisted(self._remedy_for_unlisted(saved))
         if not self.directory.has(datafile.FILE):
             self._check_parent()
-        document = file_entry.with_table(file, file_entry.table_of(file.document, self.node), set())
-        return SavedSettings(self.node, document, path, flags, saved.departed if saved else (), self.node)
+        document = file_entry.with_table(file, file_entry.table_of(file.document, entry.id), set())
+        return SavedSettings(entry.id, document, path, flags, saved.departed if saved else (), entry.id)
 
+    @staticmethod
     def _joined_settings(
-        self, file: ClusterConfig, saved: SavedSettings, own: NodeConfig, flags: dict[str, str]
+        file: ClusterConfig, entry: NodeConfig | None, saved: SavedSettings, own: NodeConfig, flags: dict[str, str]
     ) -> SavedSettings:
-        """A joined node takes over its predecessor's entry, or keeps its own settings if its address is another."""
-        entry = self.entry or file.nodes.get(saved.file_id)
-        if entry is not None and (entry.id == saved.file_id or entry.peer == own.peer):
+        """A joined node follows its own entry or its predecessor's, or keeps its settings if its address is another."""
+        if entry is not None and (entry.id in (own.id, saved.file_id) or entry.peer == own.peer):
             table = file_entry.table_of(file.document, entry.id) | {"id": own.id}
             document = file_entry.with_table(file, table, {entry.id})
-            return structs.replace(saved, config=document, overrides=flags, file_id=entry.id)
+            # The file was not written for this node, so its silence about TLS must not open a plain port.
+            if "tls_dir" in saved.overrides and entry.tls_setting is None:
+                flags = {"tls_dir": saved.overrides["tls_dir"]} | flags
+            # The node stays a joined one while the file lists it, because the previous file may come back.
+            file_id = saved.file_id if entry.id == own.id else entry.id
+            return structs.replace(saved, config=document, overrides=flags, file_id=file_id)
         listed = config.from_document(saved.config, file.path).node(own.id)
         taken = {own.client, own.peer, listed.client, listed.peer}
         displaced = {each.id for each in file.nodes.values() if each is entry or taken & {each.client, each.peer}}
@@ -158,7 +208,7 @@ class Startup:
                 f"{self.data} has no {node_files.SETTINGS}; start the node with --config and --node, or give --join "
                 "and an empty directory to add a new one"
             )
-        if self.file is None and self.node not in (0, saved.node):
+        if self.file is None and self.name not in ("", str(saved.node), saved.name):
             raise ConfigurationError(f"{self.data} belongs to node {saved.node}, not node {self.node}; omit --node")
         if not self.directory.has(datafile.FILE):
             raise refusal(self.data / datafile.FILE, "is missing")
@@ -167,26 +217,18 @@ class Startup:
     def joining_node(self) -> NodeConfig:
         """Return the addresses and zone with which to join. Raises ConfigurationError."""
         if self.entry is not None:
+            self._check_no_tls(self.entry)
             return replace(config.override(self.entry, self.overrides), id=0, zone=self.zone or self.entry.zone)
-        names = self.overrides.keys() - {"data", "tls_dir"}
-        given = {name: config.flag_address(name, self.overrides[name]) for name in sorted(names)}
+        given = self._given_addresses()
         for port in ("client", "peer"):
-            address = given.get(port) or given.get(f"listen_{port}")
-            if address is None or address.host in ("0.0.0.0", "::"):
+            if port not in given:
                 raise ConfigurationError(
                     f"--join needs --advertise-{port} (PAXOSKV_ADVERTISE_{port.upper()}), an address at which others "
                     "reach this node"
                 )
-            given = {port: address, f"listen_{port}": address} | given
         if given["client"] == given["peer"]:
             raise ConfigurationError(f"the client and peer addresses are both {given['peer']}; use two ports")
-        node = NodeConfig(
-            self.node,
-            given["client"],
-            given["peer"],
-            given["listen_client"],
-            given["listen_peer"],
-            self.data_setting,
-            self.zone,
-        )
+        client, peer = given["client"], given["peer"]
+        wanted_id = 0 if self.node == self.replaces else self.node
+        node = NodeConfig(wanted_id, client, peer, client, peer, self.data_setting, self.zone)
         return config.override(node, self.overrides)

@@ -52,13 +52,13 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
     own, directory = startup.joining_node(), startup.directory
     tls = NodeTls(own.tls_dir, log)
     with directory.locked():
-        if not startup.must_join():
+        if not startup.must_join(is_locked=True):
             return  # Another process finished the join before this one had the lock.
         candidate = Candidate(str(own.client), str(own.peer), own.zone, issue_ticket(directory).disk, own.id)
         cluster = startup.file.cluster if startup.file else ""
         request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster)
         listed = startup.file.nodes.values() if startup.file else ()
-        endpoints = startup.join or [str(node.client) for node in listed if node.id != startup.node]
+        endpoints = startup.join or [str(node.client) for node in listed if node is not startup.entry]
         ca = own.tls_dir / CA_FILE if own.tls_dir else None
         directory.set_aside_database()
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
@@ -66,7 +66,7 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer")
         with contextlib.closing(port):
             admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log)
-    await _create_member(directory, own, candidate.disk, admission, startup.node if startup.entry else 0)
+    await _create_member(directory, candidate.disk, admission, _settings(startup, own, admission))
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 
 
@@ -88,21 +88,19 @@ async def _wait_for_admission(ask: Callable[[], Awaitable[JoinReply]], log: Log)
         retry_s = min(1.5 * retry_s, _RETRY_S_MAX)
 
 
-async def _create_member(
-    directory: DataDirectory, own: NodeConfig, disk: str, admission: Admission, file_id: int
-) -> None:
+async def _create_member(directory: DataDirectory, disk: str, admission: Admission, settings: SavedSettings) -> None:
     identity = Identity(admission.cluster, admission.node, admission.mode, admission.founders)
     storage = await directory.open_storage(identity)
     try:
         await store_cluster_state(storage, admission.cluster_id, admission.features)
         await storage.remember(lambda membership: membership.admitted(admission.cluster_map, admission.founders, disk))
-        directory.write(node_files.SETTINGS, _settings(own, admission, file_id))
+        directory.write(node_files.SETTINGS, settings)
         directory.delete(node_files.TICKET)
     finally:
         await storage.close()
 
 
-def _settings(own: NodeConfig, admission: Admission, file_id: int) -> SavedSettings:
+def _settings(startup: Startup, own: NodeConfig, admission: Admission) -> SavedSettings:
     addresses = {name: str(getattr(own, name)) for name in ("client", "peer", "listen_client", "listen_peer")}
     document = {
         "cluster": admission.cluster,
@@ -114,4 +112,5 @@ def _settings(own: NodeConfig, admission: Admission, file_id: int) -> SavedSetti
     move = ClusterMap.decode(admission.cluster_map).move
     replaced = move.leaving[0] if move and move.leaving and admission.node in move.joining else 0
     path = str(own.data.absolute() / node_files.SETTINGS)
-    return SavedSettings(admission.node, document, path, flags, file_id=file_id, replaced=replaced)
+    file_id = startup.entry.id if startup.entry else 0
+    return SavedSettings(admission.node, document, path, flags, file_id=file_id, replaced=replaced, name=startup.name)

@@ -76,7 +76,10 @@ def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> 
     if replaces and replaces not in current.ids:
         raise BadRequest(f"node {replaces} has already been removed; join without replacing it")
     if 0 < candidate.id <= current.last_id:
-        raise BadRequest(f"node ids are never reused; omit --node, or give an id above {current.last_id}")
+        raise BadRequest(
+            f"node ids are never reused; give --node an id above {current.last_id}, or ask for none: omit --node or, "
+            "with --config, give it this machine's host name"
+        )
     others = [member for member in current.members if member.id != replaces]
     for member in others:
         if shared := {member.client, member.peer} & {candidate.client, candidate.peer}:

@@ -1,6 +1,7 @@
 """`member replace` succeeds only if its standby was admitted, and a joined node restarts with the shared file."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -53,6 +54,25 @@ def test_an_aborted_replacement_of_a_lost_joiner_is_no_success(mode):
         found = await members.wait_for_move(kv, plan.epoch)
         assert [member.id for member in found.members] == [1, 2, 3]
         assert not members.is_applied(change, plan, found)
+
+    run(script, mode)
+
+
+def test_join_supersedes_the_database_of_a_start_under_the_lost_id(mode):
+    async def script(stage, kv):
+        cluster, server = stage.cluster, stage.cluster.servers[2]
+        await kv.put("k", "v")
+        server.kill()
+        server.drive.discard_database()
+        server.start()
+        await asyncio.sleep(3)
+        server.kill()
+        server.startup = replace(server.startup, join=[cluster.servers[0].client_address], replaces=3)
+        server.start()
+        assert await stage.world.wait_until(lambda: [*cluster.map.ids] == [1, 2, 4] and not cluster.map.move, 30)
+        with stage.killed(1):
+            await kv.put("other", "v", timeout=30)
+            assert await stage.read("k") == b"v"
 
     run(script, mode)
 
