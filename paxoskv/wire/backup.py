@@ -25,7 +25,8 @@ VERSION_FLOOR_MAX: Final = 2**63 - 2**58
 Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 RunId = Annotated[bytes, Meta(max_length=16)]
-"""Identifies one run of the command. Release e889a799 neither sends nor stores it."""
+"""Identifies one run of the command. Release e889a799 neither sends nor stores it, so it is empty if the command or a
+node runs that release."""
 Entry = tuple[Annotated[bytes, Meta(min_length=1)], bytes, Natural, Natural]
 """Key, value, version, and expiry in Unix milliseconds (0 for none)."""
 Block = Annotated[list[Entry], Meta(min_length=1, max_length=BLOCK_KEYS_MAX)]

@@ -2,14 +2,17 @@
 
 import asyncio
 import contextlib
+from functools import partial
 
 import pytest
+from harness.backups import write_backup
 from harness.mutants import Mutant, planted
 from sim.system.scripted import run
 
 from paxoskv import BadRequest, PaxosKVError
 from paxoskv.client.calls import call
 from paxoskv.tools.backup.abandon import abandon_restore
+from paxoskv.tools.backup.restore import Restore
 from paxoskv.wire import backup as wire
 
 DIGEST = b"d" * 32
@@ -54,6 +57,57 @@ def test_an_abandoned_run_can_neither_write_nor_finish_even_if_its_file_is_resto
         await finish(kv, b"second")
         assert not (await abandon_restore(kv, print)).abandoned
         assert (await kv.get("a")).version > FLOOR
+
+    run(script, mode)
+
+
+def check_a_run_without_an_id_matches_no_other(mode, first, second):
+    """Release e889a799 sends no id."""
+
+    async def script(stage, kv):
+        await begin(kv, first)
+        await write(kv, b"a", first)
+        await abandon_restore(kv, print)
+        await kv.delete("a")
+        await begin(kv, second)
+        for step in (partial(write, kv, b"b"), partial(finish, kv)):
+            try:
+                await step(first)
+            except BadRequest as error:
+                refusals.append("taken over" in str(error))
+        with contextlib.suppress(BadRequest):
+            await write(kv, b"a", second)
+            await finish(kv, second)
+        found.extend(await keys(kv))
+
+    refusals, found = [], []
+    run(script, mode)
+    assert (refusals, found) == ([True, True], [b"a"])
+
+
+@MODES
+@pytest.mark.parametrize("ids", [(b"first", b""), (b"", b"second")])
+def test_a_run_without_an_id_matches_no_other(mode, ids):
+    check_a_run_without_an_id_matches_no_other(mode, *ids)
+
+
+@pytest.mark.parametrize(
+    ("ids", "condition"),
+    [((b"first", b""), "progress.run and progress.run != run"), ((b"", b"second"), "run and progress.run != run")],
+)
+def test_a_mutant_that_lets_an_empty_id_match_is_caught(ids, condition):
+    where = "paxoskv.server.admin.restore_calls:RestoreCalls._read_claim"
+    with planted(Mutant("empty id", "", where, "progress.run != run", condition)), pytest.raises(AssertionError):
+        check_a_run_without_an_id_matches_no_other("paxos", *ids)
+
+
+@MODES
+def test_the_command_keeps_its_id_while_a_node_is_down(mode, tmp_path):
+    async def script(stage, kv):
+        with stage.killed(3), write_backup(tmp_path / "backup", [(b"a", b"v", 1, 0)]).open("rb") as stream:
+            await asyncio.sleep(3)
+            await Restore(stream, "backup", print).run(kv)
+        assert (await abandon_restore(kv, print)).run
 
     run(script, mode)
 

@@ -68,6 +68,12 @@ def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, 
             cluster.start(node)
             cluster.wait_ready(node)
         check_round_trip(cluster, tmp_path / "backup", lambda name, path: run(cluster, name, path))
+        # Blocks go to every node, whichever one has stored the claim.
+        entries = [(b"%03d" % number, b"", 1, 0) for number in range(60)]
+        for endpoint in cluster.endpoints[:2] if upgraded else ():
+            delete_all_keys(cluster)
+            run(cluster, "restore", write_backup(tmp_path / "backup", entries), PAXOSKV_ENDPOINTS=endpoint)
+            assert len(contents(cluster)) == len(entries)
 
 
 def new_cluster(folder, mode="paxos", nodes=3):

@@ -151,8 +151,8 @@ class RestoreCalls:
             raise errors.BadRequest(_ABANDONED)
         if progress is None or progress.digest != digest:
             raise errors.BadRequest("no restore of this file has begun, or it was abandoned")
-        # The keys that an earlier run counts as written may have been deleted since.
-        if progress.run and progress.run != run:
+        # The keys that an earlier run counts as written may have been deleted since. An empty id is no wildcard.
+        if progress.run != run:
             raise errors.BadRequest("a later `paxoskv restore` of this file has taken over")
         return progress, version
 
