@@ -84,8 +84,8 @@ def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool)
     The backup is consistent per key; it is not a snapshot. Users and their rights are not included. You need the read
     right for all keys. An existing FILE is replaced only once the new backup is complete.
 
-    If the cluster is empty and FILE has keys, the command asks first on a terminal. Otherwise it warns, and keeps the
-    old file as FILE.previous.
+    If the cluster is empty and FILE has keys, the command asks first on a terminal. Otherwise, and with --json, it
+    warns and keeps the old file as FILE.previous.
 
     \b
     Examples:
@@ -97,7 +97,7 @@ def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool)
             return
         name = click.format_filename(file)
         problem = f"the cluster is empty, but the backup in {name} is not"
-        if can_ask():
+        if can_ask() and not as_json:
             require_consent(f"{problem}. Replace it?", f"{name} is unchanged")
         else:
             warn(f"{problem}; it is kept as {click.format_filename(keep_previous(file))}")

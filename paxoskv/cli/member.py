@@ -76,8 +76,8 @@ def list_members(endpoints: str, timeout: float, as_json: bool) -> None:
 def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Remove live or dead members. A live one exits once the others have its keys.
 
-    Removing a node that was lost while joining aborts its move. If each key would have fewer copies afterwards, the
-    command asks first on a terminal, and warns otherwise.
+    Removing a node that was lost while joining aborts its move. If the cluster would tolerate fewer failures
+    afterwards, the command asks first on a terminal. In a script, or with --json, it warns instead.
 
     \b
     Examples:
@@ -123,7 +123,8 @@ def _parse_replicas(context: click.Context, parameter: click.Parameter, text: st
 def set_replicas(replicas: int, endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Store each key on N nodes, or on every node if N is "all". Paxos mode only.
 
-    A lower number deletes the other copies. The command then asks first on a terminal, and warns otherwise.
+    A lower number deletes the other copies. The command then asks first on a terminal. In a script, or with --json, it
+    warns instead.
 
     \b
     Examples:
@@ -184,8 +185,16 @@ class _Reduction(NamedTuple):
     before: int
     after: int
 
+    def _tolerated_failures(self) -> list[int]:
+        return [copies - majority(range(copies)) for copies in self]
+
+    def needs_consent(self, change: Remove | Replace | SetReplicas) -> bool:
+        """Whoever removes a node expects to lose its copies, but not to tolerate fewer failures."""
+        before, after = self._tolerated_failures()
+        return isinstance(change, SetReplicas) or after < before
+
     def __str__(self) -> str:
-        tolerated = [copies - majority(range(copies)) for copies in self]
+        tolerated = self._tolerated_failures()
         return (
             f"copies of each key: {self.before} -> {self.after}; failures tolerated: {tolerated[0]} -> {tolerated[1]}; "
             "the other copies are deleted"
@@ -216,30 +225,33 @@ def _change_with_consent(
     endpoints: str, timeout: float, change: Remove | SetReplicas, yes: bool, dry_run: bool, as_json: bool
 ) -> None:
     async def preview(kv: Client) -> _Reduction | None:
-        if reduction := await _predict_reduction(kv, change):
-            # Do not ask about a change that is invalid. One that only has to wait is still worth a question.
-            with contextlib.suppress(Unavailable):
-                for line in _describe_transfers(await members.begin_change(kv, change, dry_run=True)):
-                    say(line, err=True)
+        reduction = await _predict_reduction(kv, change)
+        if reduction is None or not reduction.needs_consent(change):
+            return None
+        # Do not ask about a change that is invalid. One that only has to wait is still worth a question.
+        with contextlib.suppress(Unavailable):
+            for line in _describe_transfers(await members.begin_change(kv, change, dry_run=True)):
+                say(line, err=True)
         return reduction
 
-    asks = can_ask() and not (yes or dry_run)
-    if asks and (found := _run(endpoints, timeout, preview)):
+    has_consent = yes
+    if can_ask() and not (yes or dry_run or as_json) and (found := _run(endpoints, timeout, preview)):
         say(str(found), err=True)
         require_consent("Continue?", "nothing was changed")
-    _run(endpoints, timeout, lambda kv: _change(kv, change, dry_run, as_json, is_unasked=not (asks or yes or dry_run)))
+        has_consent = True
+    _run(endpoints, timeout, lambda kv: _change(kv, change, dry_run, as_json, has_consent))
 
 
 async def _change(
-    kv: Client, change: Remove | Replace | SetReplicas, dry_run: bool, as_json: bool, is_unasked: bool = False
+    kv: Client, change: Remove | Replace | SetReplicas, dry_run: bool, as_json: bool, has_consent: bool = False
 ) -> None:
     progress = _Progress()
     plan = await members.begin_change(kv, change, dry_run, progress.waiting)
     reduction = _reduction_of(plan)
-    if reduction and is_unasked:
-        warn(f"{reduction} (not asked, because there is no terminal; --yes silences this)")
+    if reduction and reduction.needs_consent(change) and not has_consent:
+        warn(str(reduction) if dry_run else f"{reduction} (--yes silences this warning)")
     elif reduction and not as_json:
-        click.echo(str(reduction))
+        say(str(reduction), err=True)
     if not as_json:
         _show_plan(plan, dry_run)
     if dry_run:

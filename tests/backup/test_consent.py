@@ -22,8 +22,8 @@ def cluster(tmp_path_factory):
 
 
 def on_terminal(cluster, arguments, question=b"", answer=b""):
-    """Return the exit code and the JSON on standard output, which is a pipe."""
-    words = [sys.executable, "-m", "paxoskv", *map(str, arguments), "--json", "--endpoints", cluster.endpoints[0]]
+    """Return the exit code and standard output, which is a pipe."""
+    words = [sys.executable, "-m", "paxoskv", *map(str, arguments), "--endpoints", cluster.endpoints[0]]
     with (
         opened_terminal() as (user, device),
         started([*ON_TERMINAL, *words], stdin=device, stdout=subprocess.PIPE) as process,
@@ -31,18 +31,26 @@ def on_terminal(cluster, arguments, question=b"", answer=b""):
         read_until(user, question)
         user.write(answer)
         output = process.communicate(timeout=WAIT_S)[0]
-    assert output.startswith("{")
-    return process.returncode, json.loads(output)
+    return process.returncode, output
 
 
 def test_an_empty_backup_replaces_one_with_keys_only_with_consent(cluster, tmp_path):
     delete_all_keys(cluster)
     path = write_backup(tmp_path / "backup", [(b"key", b"", 1, 0)])
     for answer in (b"\n", CTRL_C):
-        code, error = on_terminal(cluster, ["backup", path], b"Replace it? [y/N] ", answer)
-        assert (code, error["definite"], list(read_backup(path)[0])) == (130, True, [b"key"])
-    assert on_terminal(cluster, ["backup", path], b"Replace it? [y/N] ", b"y\n")[1]["keys"] == 0
+        assert on_terminal(cluster, ["backup", path], b"Replace it? [y/N] ", answer) == (130, "")
+        assert list(read_backup(path)[0]) == [b"key"]
+    assert on_terminal(cluster, ["backup", path], b"Replace it? [y/N] ", b"y\n")[1].startswith("saved 0 keys")
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_an_empty_backup_with_json_does_not_ask_and_keeps_the_target_of_a_link(cluster, tmp_path):
+    delete_all_keys(cluster)
+    target, link = write_backup(tmp_path / "target", [(b"key", b"", 1, 0)]), tmp_path / "link"
+    link.symlink_to(target)
+    assert json.loads(on_terminal(cluster, ["backup", link, "--json"], b"target.previous")[1])["keys"] == 0
+    assert (link.readlink(), read_backup(link)[0]) == (target, {})
+    assert list(read_backup(tmp_path / "target.previous")[0]) == [b"key"]
 
 
 def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_keys(cluster, tmp_path):
@@ -74,12 +82,21 @@ def test_fewer_copies_need_consent_on_a_terminal_and_cause_a_warning_in_a_script
     assert on_terminal(cluster, ["member", "set-replicas", 1], question(1), b"n\n")[0] == 130
     assert on_terminal(cluster, ["member", "remove", 3], question(2), CTRL_D)[0] == 130
     assert on_terminal(cluster, ["member", "remove", 3, 9])[0] == 2
-    assert plan(1) in run(cluster, "member", "set-replicas", 1, "--dry-run").stdout
+    preview = run(cluster, "member", "set-replicas", 1, "--dry-run")
+    assert (f"warning: {plan(1)}" in preview.stderr, preview.stdout[:5]) == (True, "node ")
+    assert on_terminal(cluster, ["member", "remove", 3, "--dry-run"], f"warning: {plan(2)}".encode())[0] == 0
     assert replicas() == 0
-    assert on_terminal(cluster, ["member", "set-replicas", 2], question(2), b"yes\n")[1]["replicas"] == 2
-    assert on_terminal(cluster, ["member", "set-replicas", 1, "--yes"])[1]["replicas"] == 1
-    assert "copies of each key:" not in run(cluster, "member", "remove", 3, "--dry-run").stdout
-    assert on_terminal(cluster, ["member", "set-replicas", 3])[1]["replicas"] == 3
-    result = run(cluster, "member", "set-replicas", 2, "--json")
-    assert f"warning: {plan(2)}" in result.stderr
-    assert json.loads(result.stdout)["replicas"] == 2
+    assert "replicas: 2" in on_terminal(cluster, ["member", "set-replicas", 2], question(2), b"yes\n")[1]
+    assert on_terminal(cluster, ["member", "set-replicas", 1, "--yes"])[1].startswith("node ")
+    assert "copies of each key:" not in run(cluster, "member", "remove", 3, "--dry-run").stderr
+    assert "replicas: 3" in on_terminal(cluster, ["member", "set-replicas", 3])[1]
+    output = on_terminal(cluster, ["member", "set-replicas", 2, "--json"], f"warning: {plan(2)}".encode())[1]
+    assert json.loads(output)["replicas"] == 2
+    assert "warning: copies of each key: 2 -> 1" in run(cluster, "member", "set-replicas", 1).stderr
+
+
+def test_a_removal_that_keeps_the_tolerated_failures_needs_no_consent(tmp_path):
+    with running_cluster(tmp_path, 4) as cluster:
+        assert on_terminal(cluster, ["member", "set-replicas", 3], b"Continue? [y/N] ", b"n\n")[0] == 130
+        code, output = on_terminal(cluster, ["member", "remove", 4], b"copies of each key: 4 -> 3")
+    assert (code, output[:5]) == (0, "node ")
