@@ -246,6 +246,11 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
         warn("the last restore into this cluster was abandoned, so it may have had only part of that backup")
     if is_unfinished:
         warn("keys may be missing: a restore into this cluster had not finished; prefer the original backup")
+    if not result.is_restore_known:
+        warn(
+            "it is unknown whether a restore into this cluster was unfinished, because the record of restores is "
+            "damaged or lost; if one was, keys are missing, so prefer the original backup"
+        )
     _warn_if_salvaged(result.header)
     _print_saved(
         out,
@@ -255,6 +260,7 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
         missing_nodes=result.missing_nodes,
         unfinished_restore=is_unfinished,
         abandoned_restore=is_abandoned,
+        unknown_restore=not result.is_restore_known,
         missing_slots=result.header.missing_slots,
         **damage_fields(result),
     )

@@ -41,12 +41,13 @@ class Damage:
     """Whether any other key may have lost its record or its latest changes too."""
 
 
-async def rescue(copy: Path, rebuilt: Path, report: Callable[[str], None]) -> Damage:
+async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[str], None]) -> None:
     """Verify a disposable copy of a data directory in full. If it is damaged, create the directory `rebuilt`.
 
-    Raises StorageError if its schema or metadata is unreadable, and OSError if `rebuilt` cannot be written.
+    `damage` has what was lost in copying, and receives the findings. Raises StorageError if the schema or metadata is
+    unreadable, and OSError if `rebuilt` cannot be written.
     """
-    path, damage = copy / datafile.FILE, Damage()
+    path = copy / datafile.FILE
     integrity.read_header_format(path)
     # Only the first open can detect lost WAL commits, so a bad row must not end that check early.
     for size in (integrity.CHECKED_BYTES_MAX + 1, 0):
@@ -54,7 +55,7 @@ async def rescue(copy: Path, rebuilt: Path, report: Callable[[str], None]) -> Da
             integrity.check_content(path, size, None)
         except StorageError as error:
             damage.problems.append(errors.without_remedy(error))
-            damage.has_unnamed = size > 0
+            damage.has_unnamed |= size > 0
             break
     with contextlib.closing(_open_damaged(path)) as source:
         meta = _read_meta(path, source)
@@ -71,7 +72,6 @@ async def rescue(copy: Path, rebuilt: Path, report: Callable[[str], None]) -> Da
                 await _write_database(source, rebuilt / datafile.FILE, meta, damage, report)
             except sqlite3.Error as error:
                 raise OSError(errno.EIO, str(error), str(rebuilt)) from error
-    return damage
 
 
 def _open_damaged(path: Path) -> sqlite3.Connection:

@@ -14,6 +14,7 @@ from harness.backups import read_backup, run
 from harness.mutants import Mutant, planted
 
 from paxoskv.core.errors import StorageError
+from paxoskv.core.system_keys import MAP_KEY, RESTORE_KEY, USERS_KEY
 from paxoskv.storage import checksum, datafile, journal
 
 pytestmark = pytest.mark.extended
@@ -44,13 +45,17 @@ class Nodes:
     def damage(self, node, key):
         self.execute(node, "UPDATE records SET crc = crc + 1 WHERE key = ?", key)
 
-    def damage_journal(self, node):
-        """Flip a bit in the record before the newest."""
+    def journal_offsets(self, node):
         with contextlib.closing(sqlite3.connect(f"file:{self.path(node)}?immutable=1", uri=True)) as database:
             [(uuid,)] = database.execute("SELECT value FROM meta WHERE name = 'uuid'")
+        records = journal.intact_records(self.path(node, datafile.JOURNAL), journal.salt_of(uuid))
+        return [record.offset for record in records]
+
+    def damage_journal(self, node):
+        """Flip a bit in the record before the newest."""
         path = self.path(node, datafile.JOURNAL)
         data = bytearray(path.read_bytes())
-        data[journal.intact_records(path, journal.salt_of(uuid))[-2].offset] ^= 1
+        data[self.journal_offsets(node)[-2]] ^= 1
         path.write_bytes(data)
 
     def run(self, nodes, *options, code=0):
@@ -144,6 +149,63 @@ def test_a_raft_operation_is_not_replayed_into_a_value_without_its_record(tmp_pa
     nodes, key = Nodes(tmp_path, "raft"), b"journaled/counter"
     nodes.execute(1, "INSERT INTO records VALUES (?, ?, 1, x'', x'00')", key, checksum.of_key(key))
     assert nodes.salvage(1)[:2] == ({key: None}, {key: "lost"})
+
+
+def fail_reads(monkeypatch, offsets, readable_bytes=0):
+    """Make the blocks at each path's offsets unreadable, after their first `readable_bytes`."""
+    pread, by_inode = os.pread, {path.stat().st_ino: bad for path, bad in offsets.items()}
+
+    def read_or_fail(descriptor, size, offset):
+        if offset not in by_inode.get(os.fstat(descriptor).st_ino, ()):
+            return pread(descriptor, size, offset)
+        if readable_bytes:
+            return pread(descriptor, readable_bytes, offset)
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(os, "pread", read_or_fail)
+
+
+@pytest.mark.parametrize("readable_bytes", [0, 8])
+def test_bad_sectors_at_the_end_of_a_journal_are_reported(nodes, readable_bytes, monkeypatch):
+    offsets = {nodes.path(node, datafile.JOURNAL): nodes.journal_offsets(node)[-5:] for node in (1, 2)}
+    fail_reads(monkeypatch, offsets, readable_bytes)
+    wrong, _, report = nodes.salvage(1, 2, 3)
+    assert wrong
+    assert report["uncertain_slots"] == ALL_SLOTS
+    for path, directory in zip(offsets, report["damaged_directories"], strict=True):
+        assert directory["problems"][0].startswith(f"{path} has unreadable blocks: 5")
+        assert (directory["skipped"], directory["unnamed_keys"]) == (False, True)
+
+
+@pytest.mark.parametrize("suffix", ["", "-wal", "-shm"])
+def test_a_bad_sector_that_no_checksum_reveals_is_reported(tmp_path, suffix, monkeypatch):
+    nodes = Nodes(tmp_path, "paxos")
+    path = nodes.path(1, datafile.FILE + suffix)
+    fail_reads(monkeypatch, {path: [(path.stat().st_size - 1) // 4096 * 4096]})
+    wrong, _, report = nodes.salvage(1, 2, 3)
+    [directory] = report["damaged_directories"]
+    assert directory["problems"][0].startswith(f"{path} has unreadable blocks: 1")
+    assert (wrong, directory["unnamed_keys"]) == ({}, bool(suffix))
+
+
+def test_a_bad_restore_record_makes_the_restore_state_unknown_unless_others_make_up_for_it(nodes):
+    def warns(*given):
+        result = nodes.run(given, "--skip-damaged", "--json")
+        report = json.loads(result.stdout)
+        assert report["damaged_keys"] == []
+        assert report["unknown_restore"] == ("whether a restore" in result.stderr)
+        return report["unknown_restore"]
+
+    def insert_bad_row(key):
+        nodes.execute(1, "INSERT OR REPLACE INTO records VALUES (?, ?, 1, x'', x'00')", key, checksum.of_key(key))
+
+    insert_bad_row(USERS_KEY)
+    insert_bad_row(MAP_KEY)
+    assert not warns(1)
+    insert_bad_row(RESTORE_KEY)
+    assert (warns(1), warns(1, 2, 3)) == (True, False)
+    nodes.damage_journal(2)
+    assert warns(2)
 
 
 def test_bad_sectors_and_unreadable_files_are_skipped(tmp_path, monkeypatch):

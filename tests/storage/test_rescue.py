@@ -10,7 +10,7 @@ import pytest
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import datafile, journal
-from paxoskv.storage.rescue import rescue
+from paxoskv.storage.rescue import Damage, rescue
 from paxoskv.storage.schema import PAGE_BYTES
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -37,7 +37,8 @@ async def create(directory, mode="paxos"):
 async def rescued(directory):
     """Return the damage, the records and the journal rows."""
     rebuilt = directory.with_name(directory.name + "-rebuilt")
-    damage = await rescue(directory, rebuilt, print)
+    damage = Damage()
+    await rescue(directory, rebuilt, damage, print)
     opened = rebuilt if damage.problems else directory
     storage = await SqliteStorage.open(opened, datafile.read_identity(opened / datafile.FILE))
     rows = [row async for rows in storage.replay() for row in rows]

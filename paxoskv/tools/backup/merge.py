@@ -54,6 +54,13 @@ class Merge:
             return set()
         return {slot for slot in range(SLOTS) if not self._meet_every_quorum(self._witnesses(slot, b""), slot)}
 
+    def is_unaffected(self, key: bytes) -> bool:
+        """Whether the key's slot survives and damage has made no difference. This also covers system keys."""
+        slot = key_slot(key)
+        holders = self._holders(slot)
+        is_covered = any(each.has_synced(slot) for each in holders)
+        return is_covered and self._is_certain(holders, self._witnesses(slot, key), slot)
+
     async def records(self) -> AsyncIterator[Record]:
         """Yield the chosen record of each key in order, including tombstones."""
         unseen = set(self._named)
@@ -67,7 +74,7 @@ class Merge:
 
     def _decide(self, key: bytes, copies: Mapping[Survivor, Record]) -> Survivor | None:
         slot = key_slot(key)
-        holders = [each for each, slots in self._usable.items() if slot in slots]
+        holders = self._holders(slot)
         witnesses = self._witnesses(slot, key)
         is_certain = self._is_certain(holders, witnesses, slot)
         source = self._choose(key, witnesses if is_certain else holders, copies)
@@ -78,12 +85,11 @@ class Merge:
             self.damaged_keys.append(DamagedKey(key, outcome, damaged_in, saved))
         return source
 
+    def _holders(self, slot: int) -> list[Survivor]:
+        return [each for each, slots in self._usable.items() if slot in slots]
+
     def _witnesses(self, slot: int, key: bytes) -> list[Survivor]:
-        return [
-            each
-            for each, slots in self._usable.items()
-            if slot in slots and not each.damage.has_unnamed and key not in each.damage.keys
-        ]
+        return [each for each in self._holders(slot) if not each.damage.has_unnamed and key not in each.damage.keys]
 
     def _is_certain(self, holders: list[Survivor], witnesses: list[Survivor], slot: int) -> bool:
         """Whether the witnesses give a result that is as good as that of a salvage without the damage."""

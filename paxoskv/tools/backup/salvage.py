@@ -42,6 +42,8 @@ class Salvaged(NamedTuple):
     nodes: list[int]
     missing_nodes: list[int]
     last_restore: RestoreProgress | None
+    is_restore_known: bool
+    """False if `last_restore` may be missing or outdated. No other system record decides what the backup holds."""
     damaged_directories: list[DamagedDirectory]
     damaged_keys: list[DamagedKey]
     uncertain_slots: tuple[tuple[int, int], ...]
@@ -174,7 +176,10 @@ async def _write_backup(
     nodes = sorted(survivor.node for survivor in survivors)
     missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
     uncertain = _ranges(merge.uncertain_slots())
-    return Salvaged(header, writer.keys, nodes, missing_nodes, last_restore, damaged, merge.damaged_keys, uncertain)
+    is_known = merge.is_unaffected(RESTORE_KEY)
+    return Salvaged(
+        header, writer.keys, nodes, missing_nodes, last_restore, is_known, damaged, merge.damaged_keys, uncertain
+    )
 
 
 def _ranges(slots: Collection[int]) -> tuple[tuple[int, int], ...]:

@@ -158,16 +158,25 @@ class RaftSurvivor(Survivor):
         return key, version, (value, version, expires_at)
 
 
-def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> None:
+def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> Damage:
+    """Copy the data files, and return what was lost to read errors."""
     copy.mkdir(parents=True)
+    damage = Damage()
     for name in _FILES:
         # Opening the copy decides whether a missing file matters.
         with contextlib.suppress(FileNotFoundError):
-            (_copy_readable_blocks if skips_damage else shutil.copyfile)(directory / name, copy / name)
+            if not skips_damage:
+                shutil.copyfile(directory / name, copy / name)
+            elif bad := _copy_readable_blocks(directory / name, copy / name):
+                damage.problems.append(f"{directory / name} has unreadable blocks: {len(bad):,}, from byte {bad[0]:,}")
+                # Zeros in a database page break its B-tree or a checksum. In a log they can pass for its end.
+                damage.has_unnamed |= name != datafile.FILE
+    return damage
 
 
-def _copy_readable_blocks(source: Path, target: Path) -> None:
-    """Copy a file, with zeros for its bad sectors. The checksums then reveal what was there."""
+def _copy_readable_blocks(source: Path, target: Path) -> list[int]:
+    """Copy a file, with zeros for its bad sectors. Return the offsets of the blocks that could not be read in full."""
+    bad = []
     try:
         reading = source.open("rb", buffering=0)
     except FileNotFoundError:
@@ -177,11 +186,15 @@ def _copy_readable_blocks(source: Path, target: Path) -> None:
     with reading, target.open("wb") as writing:
         size = os.fstat(reading.fileno()).st_size
         for offset in range(0, size, schema.PAGE_BYTES):
+            length = min(schema.PAGE_BYTES, size - offset)
             try:
-                block = os.pread(reading.fileno(), schema.PAGE_BYTES, offset)
+                block = os.pread(reading.fileno(), length, offset)
             except OSError:
-                block = bytes(min(schema.PAGE_BYTES, size - offset))
-            writing.write(block)
+                block = b""
+            if len(block) < length:
+                bad.append(offset)
+            writing.write(block.ljust(length, b"\0"))
+    return bad
 
 
 @contextlib.asynccontextmanager
@@ -195,8 +208,9 @@ async def open_copy(
         return message.replace(f"{copy}/", f"{directory}/").replace(f"{rebuilt}/", f"{directory}/")
 
     try:
-        _copy_files(directory, copy, skips_damage)
-        damage = await rescue(copy, rebuilt, report) if skips_damage else Damage()
+        damage = _copy_files(directory, copy, skips_damage)
+        if skips_damage:
+            await rescue(copy, rebuilt, damage, report)
         damage.problems = list(map(name_original, damage.problems))
         if b"" in damage.keys:
             # The engine's own record has the cluster map and, in Raft mode, the start of the log.
