@@ -86,6 +86,8 @@ async def test_a_bulk_load_goes_no_faster_than_checkpoints(
 ) -> None:
     for patience in ("STALL_S_MAX", "SLICE_S_MAX"):
         monkeypatch.setattr(f"paxoskv.server.clients.stall.{patience}", 1e6)
+    # The polls of the restore record would count as operations.
+    monkeypatch.setattr("paxoskv.server.admin.restore_state.RestoreState._reaches_quorum", lambda self: False)
     path = tmp_path / "cluster.toml"
     path.write_text(config.render("c", mode, [(1, "127.0.0.1:1", "127.0.0.1:2", "node-1")]))
     cluster, options = config.load(path), config.Options(cache_bytes=1 << 20)
