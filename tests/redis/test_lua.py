@@ -58,10 +58,42 @@ def test_any_json_is_decoded_and_encoded_as_by_redis(port_of_7_0, text):
     assert_same_answer(port_of_7_0, script("return cjson.encode(cjson.decode(ARGV[1]))", text.encode()))
 
 
-@pytest.mark.parametrize("function", ["call", "pcall"])
-def test_an_integer_reply_that_is_returned_directly_keeps_64_bits(function):
-    step = script(f"return redis.{function}('incr', KEYS[1])")
-    assert respond(request(step, value=b"%d" % 2**60)).replies == [b":%d\r\n" % (2**60 + 1)]
+INCR = "local n = redis.call('incr', KEYS[1]) "
+
+
+@pytest.mark.parametrize("start", [2**53, 2**60, -(2**60), 2**63 - 2])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "return redis.call('incr', KEYS[1])",
+        "return redis.pcall('incr', KEYS[1])",
+        INCR + "return n",
+        "redis.call('exists', KEYS[1]) " + INCR + "redis.call('get', KEYS[1]) return ({n})[1]",
+        "local before = tonumber(redis.call('get', KEYS[1])) " + INCR + "assert(n >= before) return n",
+        "local before = redis.call('get', KEYS[1]) " + INCR + "return before == ARGV[1] and n",
+    ],
+)
+def test_the_last_integer_reply_keeps_64_bits_and_the_script_takes_effect_once(source, start):
+    response = respond(request(script(source, b"%d" % start), value=b"%d" % start))
+    assert (response.replies, response.written.value) == ([b":%d\r\n" % (start + 1)], b"%d" % (start + 1))
+
+
+def test_each_script_of_a_transaction_keeps_64_bits():
+    response = respond(request(*[script(INCR + "return n")] * 2, value=b"%d" % 2**60))
+    assert response.replies == [b"*2\r\n:%d\r\n:%d\r\n" % (2**60 + 1, 2**60 + 2)]
+
+
+def test_random_numbers_do_not_hide_where_an_integer_came_from():
+    step = script(INCR + "return math.random(2) == 1 and n or 2^60")
+    answers = {respond(request(step, value=b"%d" % 2**60)).replies[0] for _ in range(60)}
+    assert answers == {b":%d\r\n" % 2**60, b":%d\r\n" % (2**60 + 1)}
+
+
+@pytest.mark.parametrize("result", ["n >= 2^60 and 2^60 or n", "n == 2^60 and n or 0"])
+def test_an_integer_of_unclear_origin_is_refused_without_effect(result):
+    response = respond(request(script(f"{INCR} return {result}"), value=b"%d" % 2**60))
+    assert "cannot tell whether" in response.replies[0].reason
+    assert response.written is None
 
 
 def test_large_replies_end_a_batch():

@@ -5,7 +5,7 @@ import resource
 import signal
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, cast
 
@@ -120,7 +120,17 @@ class Draft:
             check_syntax(step.source, out)
         else:
             call = partial(self._call_from_script, step, program)
-            run_script(step.source, step.keys, step.arguments, call, program.protocol, out)
+            trial = partial(self._trial, self.state)
+            run_script(step.source, step.keys, step.arguments, call, trial, program.protocol, out)
+
+    @contextlib.contextmanager
+    def _trial(self, start: KeyState) -> Iterator[None]:
+        """Let commands run on an earlier state, and discard their effects."""
+        current, self.state = self.state, start
+        try:
+            yield
+        finally:
+            self.state = current
 
     def _call_from_script(self, script: Script, program: Program, command: list[bytes], room: int) -> bytes:
         try:

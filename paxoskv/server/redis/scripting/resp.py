@@ -31,6 +31,10 @@ class ReplyBuffer:
             raise ReplyTooLarge
         self.data.write(part)
 
+    def write_integer(self, number: float) -> None:
+        """Append a number, converted as C does from double to a 64-bit integer."""
+        self.write(b":%d\r\n" % (int(number) if INTEGER_MIN <= number <= INTEGER_MAX else INTEGER_MIN))
+
     def write_line(self, kind: bytes, *texts: bytes) -> None:
         """Append a reply that is one line, such as an error. As in C, a text ends at its first NUL."""
         self.write(kind)
@@ -92,7 +96,7 @@ class Encoder:
         if type(value) is bytes:
             out.write_bulk(value)
         elif value is True or type(value) in (int, float):
-            out.write(b":%d\r\n" % (int(value) if INTEGER_MIN <= value <= INTEGER_MAX else INTEGER_MIN))
+            out.write_integer(value)
         elif lua_type(value) == "table":
             self._write_table(*self._unwrap(value))
         else:

@@ -1,7 +1,7 @@
 -- Builds a script's environment and runs the script in it. The Lua state is discarded afterwards. Returns one of:
 --
 --   "ok", the result, reply.lua's `unwrap`   "error", the message, its line   "syntax", the message
---   "integer": the result is the last integer reply          "abort", the reason or nil for the memory limit
+--   "abort", the reason or nil for the memory limit
 local source, keys, arguments, host, instructions_max, bytes_max = ...
 local format, getinfo, select, type = string.format, debug.getinfo, select, type
 
@@ -87,7 +87,6 @@ local redis = {
     status_reply = deferred("status_reply"), error_reply = deferred("error_reply"),
     replicate_commands = function() return true end,
 }
-local returns_integer_reply = false
 
 local function run_command(...)
     local command, count = { ... }, select("#", ...)
@@ -100,14 +99,7 @@ local function run_command(...)
             return { err = "ERR Lua redis lib command arguments must be strings or integers" }
         end
     end
-    local reply = call_host("call", command)
-    if type(reply) == "number" and (reply >= 2 ^ 53 or reply <= -2 ^ 53) then
-        -- The double may be rounded. If only tail calls led here, the exact reply is the script's result.
-        local level = 3
-        while getinfo(level, "S").what == "tail" do level = level + 1 end
-        returns_integer_reply = getinfo(level, "f").func == xpcall
-    end
-    return reply
+    return call_host("call", command)
 end
 
 function redis.pcall(...)
@@ -187,5 +179,4 @@ local ok, result = xpcall(setfenv(script, globals._G), locate)
 debug.sethook()
 if not pcall(check_limits, ok, result) then return "abort", abort_reason, nil end
 if not ok then return "error", result, error_line or api_line end
-if returns_integer_reply then return "integer", nil, nil end
 return "ok", result, type(result) == "table" and load_file("reply", contents_of)

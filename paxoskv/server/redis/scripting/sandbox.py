@@ -3,9 +3,11 @@
 Lua cannot interrupt its C functions, such as pattern matching. The caller must limit the CPU time of the process.
 """
 
+import math
 import random
 from collections.abc import Callable
-from functools import cache
+from contextlib import AbstractContextManager, suppress
+from functools import cache, partial
 from hashlib import sha1
 from importlib.resources import files
 from io import BytesIO
@@ -20,6 +22,10 @@ MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Covers the Lua state, and the arguments and reply of the command that it is calling."""
 OUT_OF_MEMORY: Final = f"ERR the script exceeded its memory limit of {MEMORY_BYTES_MAX >> 20} MiB"
 _UNLIMITED: Final = 0
+_AMBIGUOUS_INTEGER: Final = (
+    "ERR cannot tell whether the script returns its last integer reply, which Lua has rounded, or an equal number: "
+    "return the key's value as a string"
+)
 
 RunCommand = Callable[[list[bytes], int], bytes]
 """Executes a command and returns its RESP2 reply. May raise Aborted, or ReplyTooLarge beyond the given size."""
@@ -39,11 +45,45 @@ def check_syntax(source: bytes, out: resp.ReplyBuffer) -> None:
 
 
 def run_script(
-    source: bytes, keys: list[bytes], arguments: list[bytes], run: RunCommand, protocol: int, out: resp.ReplyBuffer
+    source: bytes,
+    keys: list[bytes],
+    arguments: list[bytes],
+    run: RunCommand,
+    trial: Callable[[], AbstractContextManager[None]],
+    protocol: int,
+    out: resp.ReplyBuffer,
 ) -> None:
-    """Write the script's reply, which may be an error. Raises Aborted or ReplyTooLarge."""
-    lua = _new_state()
-    api = _Api(lua, run)
+    """Write the script's reply, which may be an error. Raises Aborted or ReplyTooLarge.
+
+    Inside `trial()`, commands must see the key as it was before the script, and have no lasting effect.
+    """
+    seed = random.getrandbits(32)
+    evaluate = partial(_evaluate, source, keys, arguments, protocol)
+    api = _Api(run, seed)
+    number = evaluate(api, out)
+    if number is None:
+        return
+    if number == float(api.last_integer) and number != api.last_integer:
+        # The script has returned either its last integer reply, rounded, or a number that happens to equal that.
+        # Only the reply moves when the script gets a neighboring double instead.
+        follows = stays = False
+        for direction in (-math.inf, math.inf):
+            neighbor = math.nextafter(number, direction)
+            with trial(), suppress(Aborted, resp.ReplyTooLarge):
+                result = evaluate(_Api(run, seed, (api.integer_count, neighbor)), resp.ReplyBuffer(0))
+                follows, stays = follows or result == neighbor, stays or result == number
+        if follows == stays:
+            raise Aborted(_AMBIGUOUS_INTEGER)
+        if follows:
+            number = api.last_integer
+    out.write_integer(number)
+
+
+def _evaluate(
+    source: bytes, keys: list[bytes], arguments: list[bytes], protocol: int, api: "_Api", out: resp.ReplyBuffer
+) -> float | None:
+    """Return the script's result if it is a number. Otherwise write its reply."""
+    lua = api.lua = _new_state()
     try:
         lua.set_max_memory(_UNLIMITED)  # See `_Api`.
         tables = lua.table_from(keys), lua.table_from(arguments)
@@ -53,10 +93,10 @@ def run_script(
         status, result, detail = lua.execute(
             _bytecode(b"sandbox"), source, *tables, api, INSTRUCTIONS_MAX, MEMORY_BYTES_MAX
         )
+        if status == b"ok" and type(result) in (int, float):
+            return float(result)
         if status == b"ok":
             resp.Encoder(out, protocol, detail).write(result)
-        elif status == b"integer":
-            out.write(api.last_integer)
         elif status == b"error":
             out.write_line(b"-", result, b" script: %b, on @user_script:%d." % (_sha1hex(source), detail))
         elif status == b"syntax":
@@ -70,6 +110,7 @@ def run_script(
     finally:
         # This cycle passes through Lua, where Python's garbage collector cannot see it.
         api.lua = None
+    return None
 
 
 def _new_state() -> Any:
@@ -109,11 +150,15 @@ class _Api:
     in that table with the memory limit lifted, because a failed allocation in Lua would jump over Python's frames.
     """
 
-    def __init__(self, lua: Any, run: RunCommand) -> None:
-        self.lua = lua
-        self.last_integer = b""
+    def __init__(self, run: RunCommand, seed: int, substitute: tuple[int, float] | None = None) -> None:
+        """`substitute` is the position of an integer reply, from 1, and the number that the script gets instead."""
+        self.lua: Any = None
+        self.integer_count = 0
+        self.last_integer = 0
         """The latest integer reply, before Lua rounded it to a double."""
         self._run = run
+        self._seed = seed
+        self._substitute = substitute
 
     def __call__(self, name: bytes, arguments: Any) -> bool:
         """Return False if the script must be aborted. The result is then the reason."""
@@ -133,7 +178,7 @@ class _Api:
         if name == b"sha1hex":
             return _sha1hex(arguments[1])
         if name == b"seed":
-            return random.getrandbits(32)
+            return self._seed
         return _bytecode(arguments[1])
 
     def _call(self, arguments: Any) -> object:
@@ -148,5 +193,8 @@ class _Api:
         if len(reply) > room:
             raise Aborted(OUT_OF_MEMORY)
         if reply.startswith(b":"):
-            self.last_integer = reply
+            self.integer_count += 1
+            self.last_integer = int(reply[1:])
+            if self._substitute and self._substitute[0] == self.integer_count:
+                return self._substitute[1]
         return resp.decode(self.lua, BytesIO(reply))
