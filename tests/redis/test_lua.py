@@ -14,6 +14,7 @@ from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic import process
 from paxoskv.server.redis.atomic.messages import KeyState, Program, Refusal, Request, Script
 from paxoskv.server.redis.atomic.worker import respond
+from paxoskv.server.redis.scripting import sandbox
 
 MIB = 1024 * 1024
 _, *SECTIONS = re.split(r"^\[(\w+)]$", Path(__file__).with_name("scripts.txt").read_text(), flags=re.MULTILINE)
@@ -43,6 +44,7 @@ def test_scripts_are_answered_as_by_redis(port_of_7_0, group, protocol):
         assert_same_answer(port_of_7_0, script(source), protocol)
 
 
+ROUND_TRIP = "return cjson.encode(cjson.decode(ARGV[1]))"
 DOCUMENTS = st.recursive(
     st.none() | st.booleans() | st.floats() | st.integers() | st.text(max_size=5),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=3), inner, max_size=4),
@@ -55,7 +57,68 @@ FRAGMENTS = st.sampled_from([*'{}[],:"\\ \0-+.01exXpu', "true", "null", "inf", "
 @settings(deadline=None)
 @given(text=DOCUMENTS.map(json.dumps) | st.lists(FRAGMENTS, max_size=8).map("".join))
 def test_any_json_is_decoded_and_encoded_as_by_redis(port_of_7_0, text):
-    assert_same_answer(port_of_7_0, script("return cjson.encode(cjson.decode(ARGV[1]))", text.encode()))
+    for ending in (b"", b"\0"):  # Python's parser is not given a text with a NUL.
+        assert_same_answer(port_of_7_0, script(ROUND_TRIP, text.encode() + ending))
+
+
+@pytest.mark.parametrize("ending", [b"", b"\0"])
+@pytest.mark.parametrize("last", [b"", b"\\udc80", b"\\\\ud83d\\ude00", b"\\ud83d\\\\\\ude00", b"\\x"])
+def test_long_strings_are_converted_as_by_redis(port_of_7_0, last, ending):
+    content = (json.dumps("я😀\\u/\0\x7f\n")[1:-1].encode() + "я😀".encode() * 50 + b"\xff\x80\t") * 300
+    assert_same_answer(port_of_7_0, script(ROUND_TRIP, b'{"a":"%b","a":["%b"]}%b' % (last, content, ending)))
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("source", "document", "instructions_max"),
+    [
+        (ROUND_TRIP, "привет мир " * 2000, 5000),
+        (ROUND_TRIP, json.dumps([{"a": "b"}] * 5000), 5000),
+        ("return #cjson.decode(ARGV[1])", [1, "2024-01-01T00:00:00Z", {"a": None}] * 2000, 5000),
+        (ROUND_TRIP, [1] * 10_000, 70 * 10_000),
+        ("for i = 1, 10000 do local n = math.random(10) end return 1", None, 80 * 10_000),
+    ],
+    ids=["escapes", "nested", "decoding", "numbers", "random"],
+)
+def test_library_functions_run_few_lua_instructions(monkeypatch, source, document, instructions_max):
+    lua = sandbox._new_state()
+    lua.execute(b"""
+        local sethook, create = debug.sethook, coroutine.create
+        local function count() total = (total or 0) + 100 end
+        function debug.sethook() sethook(count, "", 100) end
+        function coroutine.create(body) local thread = create(body) sethook(thread, count, "", 100) return thread end
+    """)
+    fresh, states = sandbox._new_state, [lua]
+    monkeypatch.setattr(sandbox, "_new_state", lambda: states.pop() if states else fresh())
+    [reply] = respond(request(script(source, json.dumps(document).encode()))).replies
+    assert reply[:1] in b"$:"
+    assert lua.globals()[b"total"] <= instructions_max
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    "call",
+    [
+        "math.random(10)",
+        "math.randomseed(i)",
+        "next(t)",
+        "pairs(t)",
+        "rawget(t, 1)",
+        "rawset(t, 1, 1)",
+        "pcall(type, 1)",
+        "cjson.encode(1)",
+        "cjson.decode('1')",
+        "redis.log(0, 'a')",
+        "redis.sha1hex('a')",
+        "redis.error_reply('a')",
+        "redis.call('ping')",
+    ],
+)
+def test_only_the_scripts_own_instructions_count(monkeypatch, call):
+    monkeypatch.setattr(sandbox, "INSTRUCTIONS_MAX", 120_000)
+    loop = f"local t = {{1}} for i = 1, ARGV[1] do {call} end return 1"
+    assert respond(request(script(loop, b"10000"))).replies == [b":1\r\n"]
+    assert "instruction limit" in respond(request(script(loop, b"120000"))).replies[0].reason
 
 
 INCR = "local n = redis.call('incr', KEYS[1]) "

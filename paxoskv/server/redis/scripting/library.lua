@@ -61,37 +61,34 @@ end
 
 -- The cjson library.
 
-local codec
+local encode
 
-local function convert(name, ...)
-    if select("#", ...) ~= 1 then bad_argument(1, name, "expected 1 argument") end
-    local value = ...
-    if name == "decode" then
-        if type(value) ~= "string" and type(value) ~= "number" then bad_type(1, name, "string", ...) end
-        value = value .. ""
-    end
-    codec = codec or load_file("cjson", sandbox.null, sandbox.contents_of, sandbox.bytes_max)
-    -- A coroutine has its own instruction count, so a conversion costs the script as little as in Redis.
-    local ok, result = check_limits(coroutine.resume(coroutine.create(codec[name]), value))
+function library.encode(...)
+    if select("#", ...) ~= 1 then bad_argument(1, "encode", "expected 1 argument") end
+    encode = encode or load_file("cjson", sandbox.null, sandbox.contents_of, call_host)
+    local ok, result = check_limits(pcall(encode, ...))
     if not ok then raise(result) end
     return result
 end
 
-function library.encode(...)
-    return (convert("encode", ...))
-end
-
 function library.decode(...)
-    return (convert("decode", ...))
+    if select("#", ...) ~= 1 then bad_argument(1, "decode", "expected 1 argument") end
+    local kind = type((...))
+    if kind ~= "string" and kind ~= "number" then bad_type(1, "decode", "string", ...) end
+    local values = { kind == "string" and ... or ... .. "", sandbox.null }
+    local result = call_host("decode", values)
+    if result == nil then raise(values.problem) end
+    return result
 end
 
--- Random numbers.
+-- Random numbers. The generator is POSIX lrand48, so that a seed gives the same sequence as in Redis. Its 48-bit state
+-- is kept in two halves, whose products a double holds exactly.
 
-local generator
+local upper, lower
 
-local function random_generator()
-    generator = generator or load_file("random", call_host("seed", {}))
-    return generator
+local function seed(number)
+    number = number % 2 ^ 32
+    upper, lower = (number - number % 256) / 256, number % 256 * 65536 + 0x330e
 end
 
 -- Converts an argument as C does from double to int.
@@ -103,18 +100,35 @@ local function integer_argument(index, name, ...)
 end
 
 function library.randomseed(...)
-    random_generator().seed(integer_argument(1, "randomseed", ...))
+    seed(integer_argument(1, "randomseed", ...))
 end
 
-function library.random(...)
-    local fraction, count = random_generator().draw(), select("#", ...)
-    if count == 0 then return fraction end
+local function bounds(...)
+    local count = select("#", ...)
     if count > 2 then raise("wrong number of arguments") end
     local low = count == 2 and integer_argument(1, "random", ...) or 1
     local high = integer_argument(count, "random", ...)
     if low > high then bad_argument(count, "random", "interval is empty") end
-    return floor(fraction * (high - low + 1)) + low
+    return low, high
 end
 
+function library.random(...)
+    if not lower then seed(call_host("seed", {})) end
+    local product = lower * 0xece66d + 0xb
+    local rest = product % 2 ^ 24
+    upper, lower = (upper * 0xece66d + lower * 0x5de + (product - rest) / 2 ^ 24) % 2 ^ 24, rest
+    local fraction = (upper * 128 + (rest - rest % 2 ^ 17) / 2 ^ 17) % (2 ^ 31 - 1) / (2 ^ 31 - 1)
+
+    local count, low, high = select("#", ...), ...
+    if count == 0 then return fraction end
+    if count == 1 then low, high = 1, low end
+    local is_plain = count <= 2 and type(high) == "number" and (low == 1 or type(low) == "number")
+        and low % 1 + high % 1 == 0 and -2 ^ 31 <= low and low <= high and high < 2 ^ 31
+    if not is_plain then low, high = bounds(...) end
+    local offset = fraction * (high - low + 1)
+    return offset - offset % 1 + low
+end
+
+math.random = library.random -- Later calls skip the stand-in.
 library.bad_type = bad_type
 return library

@@ -22,7 +22,16 @@ local function flatten(fields, with_values)
     return items, count
 end
 
+local function array(fields)
+    local count = 0
+    while fields[count + 1] ~= nil do count = count + 1 end
+    return "*", fields, count
+end
+
 local function classify(fields)
+    local is_tagged = fields.err or fields.ok or fields.double or fields.big_number or fields.verbatim_string
+        or fields.map or fields.set
+    if not is_tagged then return array(fields) end
     local content = field(fields, "err", "string")
     if content then return "-", trim_line_breaks(content), nil end
     content = field(fields, "ok", "string")
@@ -39,9 +48,7 @@ local function classify(fields)
     if content then return "%", flatten(content, true) end
     content = field(fields, "set", "table")
     if content then return "~", flatten(content, false) end
-    local count = 0
-    while fields[count + 1] ~= nil do count = count + 1 end
-    return "*", fields, count
+    return array(fields)
 end
 
 -- Returns the table's address, its type as a RESP prefix, its text or array, and its format or length.

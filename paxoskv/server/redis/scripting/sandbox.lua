@@ -2,7 +2,7 @@
 --
 --   "ok", the result, reply.lua's `unwrap`   "error", the message, its line   "syntax", the message
 --   "abort", the reason or nil for the memory limit
-local source, keys, arguments, host, instructions_max, bytes_max = ...
+local source, keys, arguments, host, instructions_max = ...
 local format, getinfo, select, type = string.format, debug.getinfo, select, type
 
 local is_aborted, abort_reason -- The script must stop without effect. pcall cannot catch this.
@@ -40,7 +40,7 @@ end
 local function deferred(name)
     return function(...)
         functions = functions or load_file("library", {
-            call_host = call_host, check_limits = check_limits, load_file = load_file, bytes_max = bytes_max,
+            call_host = call_host, check_limits = check_limits, load_file = load_file,
             null = null, contents_of = contents_of, api_line = function() return api_line end,
         })
         return pass(functions[name](...))
@@ -71,11 +71,6 @@ local function library(members)
         api_line = getinfo(2, "l").currentline
         return members[name]
     end)
-end
-
-local function contents(name, ...)
-    if type((...)) ~= "table" then deferred("bad_type")(1, name, "table", ...) end
-    return contents_of[...] or ...
 end
 
 -- The redis library.
@@ -127,13 +122,34 @@ local globals = {
     assert = assert, collectgarbage = collectgarbage, error = error, getmetatable = getmetatable, ipairs = ipairs,
     rawequal = rawequal, select = select, setmetatable = setmetatable, tonumber = tonumber, tostring = tostring,
     gcinfo = gcinfo, type = type, unpack = unpack,
-    next = function(...) return next(contents("next", ...), (select(2, ...))) end,
-    pairs = function(...) return next, contents("pairs", ...), nil end,
-    rawget = function(...) return rawget(contents("rawget", ...), select(2, ...)) end,
 }
 
+-- These run in inner loops, so they make no call that they can avoid.
+local bad_type, next, rawget, rawset = deferred("bad_type"), next, rawget, rawset
+
+function globals.next(...)
+    local fields, key = ...
+    if type(fields) ~= "table" then bad_type(1, "next", "table", ...) end
+    return next(contents_of[fields] or fields, key)
+end
+
+function globals.pairs(...)
+    local fields = ...
+    if type(fields) ~= "table" then bad_type(1, "pairs", "table", ...) end
+    return next, contents_of[fields] or fields, nil
+end
+
+function globals.rawget(...)
+    local fields, key = ...
+    if type(fields) ~= "table" then bad_type(1, "rawget", "table", ...) end
+    if contents_of[fields] then return rawget(contents_of[fields], key) end
+    return rawget(...)
+end
+
 function globals.rawset(...)
-    if contents("rawset", ...) ~= ... then error(READ_ONLY, 0) end
+    local fields = ...
+    if type(fields) ~= "table" then bad_type(1, "rawset", "table", ...) end
+    if contents_of[fields] then error(READ_ONLY, 0) end
     return rawset(...)
 end
 
@@ -152,10 +168,11 @@ function globals.pcall(...)
     return handle(function(raised) return error_text(raised) or raised end, check_limits(pcall(...)))
 end
 
-globals._G = read_only(globals, function(_, name)
-    if globals[name] then return globals[name] end
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-end)
+globals._G = read_only(setmetatable(globals, {
+    __index = function(_, name)
+        error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+    end,
+}))
 
 -- The leading space keeps loadstring from accepting bytecode.
 local script, problem = loadstring(" " .. source, "@user_script")
@@ -174,9 +191,19 @@ local function locate(raised)
     return error_text(raised) or "ERR " .. tostring(raised)
 end
 
-debug.sethook(function() abort("ERR the script exceeded its instruction limit") end, "", instructions_max)
+-- Only the script's own instructions count, so a library function costs the same in Lua as in C. The hook charges an
+-- interval to the code that runs at its end. The intervals vary, so that they cannot keep step with a loop.
+local instructions, interval, sethook = 0, 5000, debug.sethook
+local function count_instructions()
+    if getinfo(2, "S").source == "@user_script" then instructions = instructions + interval end
+    if instructions > instructions_max then abort("ERR the script exceeded its instruction limit") end
+    interval = 2000 + interval * 2917 % 6007
+    sethook(count_instructions, "", interval)
+end
+
+sethook(count_instructions, "", interval)
 local ok, result = xpcall(setfenv(script, globals._G), locate)
-debug.sethook()
+sethook()
 if not pcall(check_limits, ok, result) then return "abort", abort_reason, nil end
 if not ok then return "error", result, error_line or api_line end
 return "ok", result, type(result) == "table" and load_file("reply", contents_of)

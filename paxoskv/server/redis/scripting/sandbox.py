@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 
 from lupa.lua51 import LuaError, LuaRuntime
 
-from paxoskv.server.redis.scripting import resp
+from paxoskv.server.redis.scripting import cjson, resp
 
 INSTRUCTIONS_MAX: Final = 20_000_000
 MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -90,9 +90,7 @@ def _evaluate(
         if lua.get_memory_used() > MEMORY_BYTES_MAX - len(source):
             raise Aborted(OUT_OF_MEMORY)
         lua.set_max_memory(MEMORY_BYTES_MAX)
-        status, result, detail = lua.execute(
-            _bytecode(b"sandbox"), source, *tables, api, INSTRUCTIONS_MAX, MEMORY_BYTES_MAX
-        )
+        status, result, detail = lua.execute(_bytecode(b"sandbox"), source, *tables, api, INSTRUCTIONS_MAX)
         if status == b"ok" and type(result) in (int, float):
             return float(result)
         if status == b"ok":
@@ -165,7 +163,9 @@ class _Api:
         self.lua.set_max_memory(_UNLIMITED)
         try:
             arguments[0] = self._dispatch(name, arguments)
-        except (Aborted, resp.ReplyTooLarge) as error:
+            if self._room() < 0:
+                raise Aborted(OUT_OF_MEMORY)
+        except (Aborted, MemoryError, resp.ReplyTooLarge) as error:
             arguments[0] = (str(error) or OUT_OF_MEMORY).encode("latin-1")
             return False
         finally:
@@ -175,14 +175,30 @@ class _Api:
     def _dispatch(self, name: bytes, arguments: Any) -> object:
         if name == b"call":
             return self._call(arguments)
+        if name in (b"decode", b"escape"):
+            return self._convert(name, arguments)
         if name == b"sha1hex":
             return _sha1hex(arguments[1])
         if name == b"seed":
             return self._seed
         return _bytecode(arguments[1])
 
+    def _room(self) -> int:
+        room: int = MEMORY_BYTES_MAX - self.lua.get_memory_used()
+        return room
+
+    def _convert(self, name: bytes, arguments: Any) -> object:
+        text = arguments[1]
+        if name == b"escape":
+            return cjson.escape(text, self._room())
+        try:
+            return cjson.decode(self.lua, text, arguments[2], self._room())
+        except cjson.Malformed as error:
+            arguments[b"problem"] = str(error).encode()
+            return None
+
     def _call(self, arguments: Any) -> object:
-        room = MEMORY_BYTES_MAX - self.lua.get_memory_used()
+        room = self._room()
         command: list[bytes] = []
         for index in range(1, len(arguments) + 1):
             command.append(arguments[index])
