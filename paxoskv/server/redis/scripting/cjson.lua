@@ -18,9 +18,10 @@ local function fail(...)
     error(format(...), 0)
 end
 
-local function escape(text)
-    if #text > SHORT_BYTES then return call_host("escape", { text }) end
-    return (gsub(text, '[%z\1-\31"\\/\127]', ESCAPED))
+local function escape(text, known)
+    if #text <= SHORT_BYTES then return (gsub(text, '[%z\1-\31"\\/\127]', ESCAPED)) end
+    known[text] = known[text] or call_host("escape", { text })
+    return known[text]
 end
 
 local function number_text(number)
@@ -41,14 +42,14 @@ local function array_length(fields)
 end
 
 local function encode(root)
-    local chunks, parts, count = {}, {}, 0
+    local chunks, parts, count, known = {}, {}, 0, {}
 
     local function add(prefix, value, depth)
         if count >= PARTS_MAX then chunks[#chunks + 1], count = concat(parts, "", 1, count), 0 end
         local kind, at = type(value), count
         parts[at + 1], count = prefix, at + 2
         if kind == "string" then
-            parts[at + 2], parts[at + 3], parts[at + 4], count = '"', escape(value), '"', at + 4
+            parts[at + 2], parts[at + 3], parts[at + 4], count = '"', escape(value, known), '"', at + 4
         elseif kind == "number" then
             parts[at + 2] = number_text(value)
         elseif kind == "boolean" then
@@ -73,7 +74,8 @@ local function encode(root)
                     if kind ~= "string" and kind ~= "number" then
                         fail("Cannot serialise %s: table key must be a number or string", kind)
                     end
-                    parts[count + 1], parts[count + 2] = opening, kind == "string" and escape(key) or number_text(key)
+                    local name = kind == "string" and escape(key, known) or number_text(key)
+                    parts[count + 1], parts[count + 2] = opening, name
                     count, opening = count + 2, ',"'
                     add('":', item, depth + 1)
                 end

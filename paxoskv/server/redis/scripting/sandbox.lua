@@ -197,7 +197,7 @@ local instructions, interval, sethook = 0, 5000, debug.sethook
 local function count_instructions()
     if getinfo(2, "S").source == "@user_script" then instructions = instructions + interval end
     if instructions > instructions_max then abort("ERR the script exceeded its instruction limit") end
-    interval = 2000 + interval * 2917 % 6007
+    interval = 2000 + (interval - 2000) * 2918 % 6007
     sethook(count_instructions, "", interval)
 end
 
