@@ -191,7 +191,15 @@ REFUSED = [
     ([script(doubled("('x'):rep(1e4)") + "cjson.encode(t)")], NO_MEMORY),
     ([script(BALLAST + "pcall(cjson.decode, '[' .. ('[],'):rep(3e5) .. '1]')")], NO_MEMORY),
 ]
+SMALL_TABLES = "local t = {} for i = 1, 765000 do t[i] = {} end "
+DECODE = "return #cjson.decode(ARGV[1])"
+LITTER = [
+    [script(SMALL_TABLES)],
+    [script(DECODE, json.dumps([{"a": number} for number in range(90_000)]).encode())],
+]
 ANSWERED = [
+    *LITTER,
+    [script(DECODE, json.dumps(dict.fromkeys(range(400_000), 0), separators=(",", ":")).encode())],
     [script(BALLAST + shared(66) + "return t")],
     [script(shared(900) + "redis.log(redis.LOG_DEBUG, unpack(t)) return {hidden=t}")],
     [script(shared(900) + "return redis.sha1hex(unpack(t))")],
@@ -211,8 +219,9 @@ LARGEST = [([script("return 1", bytes(64 * MIB))], NO_MEMORY), *[(steps, None) f
 @pytest.mark.parametrize(
     ("cases", "mib_max"),
     [
+        pytest.param([(steps, None) for steps in LITTER], 160, id="small tables", marks=pytest.mark.extended),
         pytest.param(REFUSED, 160, id="refused", marks=pytest.mark.extended),
-        pytest.param(REFUSED + LARGEST, 300, id="as in the sizing rule", marks=pytest.mark.slow),
+        pytest.param(REFUSED + LARGEST, 320, id="as in the sizing rule", marks=pytest.mark.slow),
     ],
 )
 @pytest.mark.interpreted
@@ -222,14 +231,17 @@ async def test_the_worker_stays_within_its_documented_memory(monkeypatch, cases,
     monkeypatch.setattr(process, "_spawn", lambda channel: started.append(spawn(channel)) or started[-1])
     patient = "from paxoskv.server.redis.atomic import worker; worker.CPU_S_MAX = 60; main()"
     monkeypatch.setattr(process, "_MAIN", process._MAIN.replace("main()", patient))
-    worker = process.WorkerProcess()
+    worker, idle_mib = process.WorkerProcess(), 0
     try:
         for steps, reason in cases:
             [reply] = (await worker.evaluate(request(*steps, value=bytes(MIB)))).replies
             assert reason in reply.reason if reason else not isinstance(reply, Refusal)
-        status = await asyncio.to_thread(Path(f"/proc/{started[0].pid}/status").read_text)
+            await worker.evaluate(request([b"PING"]))  # The worker has dropped the previous request by now.
+            status = await asyncio.to_thread(Path(f"/proc/{started[0].pid}/status").read_text)
+            peak_mib, now_mib = (int(size) // 1024 for size in re.findall(r"Vm(?:HWM|RSS):\s*(\d+)", status))
+            idle_mib = max(idle_mib, now_mib)
     finally:
         await worker.close()
-    peak_mib = int(re.search(r"VmHWM:\s*(\d+)", status)[1]) // 1024
-    print(f"peak: {peak_mib} MiB")
+    print(f"peak: {peak_mib} MiB, idle: {idle_mib} MiB")
     assert peak_mib <= mib_max
+    assert idle_mib <= 56

@@ -14,6 +14,7 @@ import msgspec
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.server.redis import replies
+from paxoskv.server.redis.atomic import heap
 from paxoskv.server.redis.atomic.messages import (
     CPU_S_MAX,
     HEADER_BYTES,
@@ -121,7 +122,8 @@ class Draft:
         else:
             call = partial(self._call_from_script, step, program)
             trial = partial(self._trial, self.state)
-            run_script(step.source, step.keys, step.arguments, call, trial, program.protocol, out)
+            with heap.trimmed():
+                run_script(step.source, step.keys, step.arguments, call, trial, program.protocol, out)
 
     @contextlib.contextmanager
     def _trial(self, start: KeyState) -> Iterator[None]:
@@ -200,7 +202,8 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
     stop_at = cpu_time() + _BATCH_CPU_S
     size = 0
     for program in request.programs:
-        reply = draft.run(program)
+        with heap.trimmed():  # An aborted script holds its memory until its exception has been handled.
+            reply = draft.run(program)
         finished.append(reply)
         size += len(reply) if isinstance(reply, bytes) else 0
         if cpu_time() > stop_at or size > _BATCH_REPLY_BYTES:
