@@ -96,8 +96,12 @@ class Dispatcher:
         """The newest cluster map that this node knows."""
         return self._context.cluster_map
 
+    def announced_map(self) -> ClusterMap:
+        """Build the cluster map for clients, with the addresses that the members have announced."""
+        return self._context.client_addresses.apply(self.cluster_map)
+
     async def _encoded_map(self, _caller: Caller, _request: None) -> bytes:
-        return self._context.client_addresses.apply(self.cluster_map).encode()
+        return self.announced_map().encode()
 
     def reachable_nodes(self) -> set[int]:
         """Return this node and the peers to which it has a live link."""
@@ -145,7 +149,7 @@ class Dispatcher:
             self._cluster.id,
             common,
             self.cluster_map.epoch,
-            address_digest=wire.address_digest(self._context.client_addresses.apply(self.cluster_map).members),
+            address_digest=wire.address_digest(self.announced_map().members),
         )
 
     # Sessions.
