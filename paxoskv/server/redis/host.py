@@ -63,6 +63,9 @@ class Host(Protocol):
     def knows_users(self) -> bool:
         """Whether the node has read the cluster's users, or knows that there are none."""
 
+    def announced_map(self) -> ClusterMap:
+        """Build the cluster map for clients, with the addresses that the members have announced."""
+
     def reachable_nodes(self) -> set[int]:
         """Return this node and the peers to which it has a live link."""
 

@@ -28,7 +28,7 @@ def _name(node: int) -> bytes:
 
 
 def _primaries(session: Session) -> list[_Primary]:
-    cluster_map = session.host.cluster_map
+    cluster_map = session.host.announced_map()
     members = {member.id for member in cluster_map.members if member.client}
     slots = assign_primaries(cluster_map, members.intersection(session.host.reachable_nodes()) or members)
     primaries: list[_Primary] = []
