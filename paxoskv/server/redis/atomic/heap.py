@@ -1,4 +1,4 @@
-"""Returns the memory of a finished script to the operating system."""
+"""Returns the memory of a finished script or request to the operating system."""
 
 import ctypes
 import time

@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, cast
+from typing import BinaryIO, Final, cast
 
 import msgspec
 
@@ -202,8 +202,7 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
     stop_at = cpu_time() + _BATCH_CPU_S
     size = 0
     for program in request.programs:
-        with heap.trimmed():  # An aborted script holds its memory until its exception has been handled.
-            reply = draft.run(program)
+        reply = draft.run(program)
         finished.append(reply)
         size += len(reply) if isinstance(reply, bytes) else 0
         if cpu_time() > stop_at or size > _BATCH_REPLY_BYTES:
@@ -220,12 +219,17 @@ def main() -> None:
     with contextlib.suppress(ConnectionError), socket.socket(fileno=0) as node, node.makefile("rb") as requests:
         while size := int.from_bytes(requests.read(HEADER_BYTES), "big"):
             try:
-                request = msgspec.msgpack.decode(requests.read(size), type=Request)
+                with heap.trimmed():
+                    _serve(node, requests, size)
             except msgspec.DecodeError:
                 break  # The node has exited in the middle of a request.
-            signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
-            response = respond(request)
-            signal.setitimer(signal.ITIMER_PROF, 0)
-            del request  # Either message can be 64 MiB.
-            node.sendall(frame(response))
-            del response
+
+
+def _serve(node: socket.socket, requests: BinaryIO, size: int) -> None:
+    with heap.trimmed():
+        request = msgspec.msgpack.decode(requests.read(size), type=Request)
+    signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
+    response = respond(request)
+    signal.setitimer(signal.ITIMER_PROF, 0)
+    del request  # Either message can be 64 MiB.
+    node.sendall(frame(response))
