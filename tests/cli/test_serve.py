@@ -70,8 +70,10 @@ async def test_shutdown_does_not_wait_for_requests_without_a_quorum(tmp_path: Pa
     cluster = LocalCluster(prepare(tmp_path / "data", 3, free_base_port(3), "paxos"))
     script = f"""
 import sys
-import paxoskv.cli, paxoskv.server.lifecycle.run
+import paxoskv.cli, paxoskv.server.admin.restore_state, paxoskv.server.lifecycle.run
 paxoskv.server.lifecycle.run.DRAIN_S_MAX = 3600.0
+# The polls of the restore record would count as operations.
+paxoskv.server.admin.restore_state.RestoreState._reaches_quorum = lambda self: False
 sys.argv = ["paxoskv", "serve", "--config", "{cluster.config.path}", "--node", "1"]
 paxoskv.cli.main()
 """

@@ -108,7 +108,7 @@ KINDS: Final = {
     ),
     "certificate-rejected": Kind(
         WARNING,
-        "The files in the TLS directory are not valid, so a restart would leave the node unable to connect",
+        "The files in the TLS directory are not valid, or peers refuse them, so a restart would cut the node off",
         "Correct the files before you restart the node. Its log gives the reason.",
         is_notice=True,
     ),
@@ -261,7 +261,7 @@ def _check_disk(node: int, condition: Condition, is_full: bool) -> Iterator[Find
 
 def _check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:
     if condition.certificate_rejected:
-        yield finding("certificate-rejected", node, f"the certificate files of node {node} are not valid")
+        yield finding("certificate-rejected", node, f"the certificate files of node {node} failed validation")
     yield from check_expiry(node, condition.certificate_expires_at, now_s)
 
 
