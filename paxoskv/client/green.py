@@ -23,6 +23,13 @@ def native_thread_starter() -> Any:
     return _unpatched("start_new_thread")
 
 
+def block_thread(seconds: float) -> None:
+    """Sleep in a thread of the operating system. The patched `time.sleep` would give it an event loop of its own."""
+    lock = (_unpatched("allocate_lock") or threading.Lock)()
+    lock.acquire()
+    lock.acquire(timeout=seconds)
+
+
 def _unpatched(name: str) -> Any:
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
     if gevent is not None and gevent.is_module_patched("threading"):

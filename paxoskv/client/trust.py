@@ -1,15 +1,14 @@
 """A CA file that can be replaced while a client runs."""
 
+import _thread
 import asyncio
-import contextlib
 import logging
 import os
 import ssl
-import threading
-import time
 from pathlib import Path
 from typing import Final
 
+from paxoskv.client import green
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.security.tls import client_context
@@ -38,7 +37,8 @@ class CaFile(os.PathLike[str]):
         """None for a pipe, which is never checked again."""
         self._context = client_context(path)
         self._warning = ""
-        self._checker = threading.Thread()
+        self._checking_in = 0
+        """The id of the process in which a check is running, or 0. A forked child does not inherit the thread."""
         self._checked_at = current_machine().monotonic()
 
     def __fspath__(self) -> str:
@@ -46,30 +46,34 @@ class CaFile(os.PathLike[str]):
 
     async def context(self) -> ssl.SSLContext:
         """Return the context for a new connection, after a check of the file if one is due."""
-        now = current_machine().monotonic
-        if self._content is not None and not self._checker.is_alive() and now() >= self._checked_at + _CHECK_INTERVAL_S:
-            self._checked_at = now()
-            self._checker = threading.Thread(target=self._check, name=f"check of {self._path}", daemon=True)
-            with contextlib.suppress(RuntimeError):  # The process is out of threads, or is exiting.
-                self._checker.start()
-        while self._checker.is_alive() and now() < self._checked_at + _WAIT_S:  # noqa: ASYNC110
+        now, process = current_machine().monotonic, os.getpid()
+        if self._content is not None and self._checking_in != process and now() >= self._checked_at + _CHECK_INTERVAL_S:
+            self._checked_at, self._checking_in = now(), process
+            try:
+                # Under gevent or eventlet, a patched thread would be a greenlet, and block this event loop.
+                (green.native_thread_starter() or _thread.start_new_thread)(self._check, ())
+            except RuntimeError:  # The process is out of threads, or is exiting.
+                self._checking_in = 0
+        while self._checking_in == process and now() < self._checked_at + _WAIT_S:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
         return self._context
 
     def _check(self) -> None:
-        if (found := self._read()) != self._content:
-            try:
+        try:
+            if (found := self._read()) != self._content:
                 self._reload(found)
-            except ConfigurationError as error:
-                if str(error) != self._warning:
-                    self._warning = str(error)
-                    _log.warning("%s; still trusting the previous CAs", error)
+        except ConfigurationError as error:
+            if str(error) != self._warning:
+                self._warning = str(error)
+                _log.warning("%s; still trusting the previous CAs", error)
+        finally:
+            self._checking_in = 0
 
     def _reload(self, found: tuple[int, bytes] | None) -> None:
         if found is None:
             raise ConfigurationError(f"cannot read the CA certificate {self._path}")
         context = client_context(self._path)
-        time.sleep(_SETTLE_S)
+        green.block_thread(_SETTLE_S)
         if self._read() != found:
             raise ConfigurationError(f"the CA certificate {self._path} is still being written")
         # The context comes first: a child that is forked in between must not take the old one for current.

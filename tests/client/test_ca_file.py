@@ -142,8 +142,8 @@ async def test_a_read_that_hangs_stalls_neither_requests_nor_new_connections(nod
     readers, released = [], threading.Event()
 
     def hang(_):
-        readers.append(threading.current_thread())
-        released.wait(2 if readers[-1] is threading.main_thread() else 60)
+        readers.append(threading.get_ident())
+        released.wait(2 if readers[-1] == threading.main_thread().ident else 60)
 
     async with paxoskv.connect(node.address, tls=file, timeout=30) as kv:
         monkeypatch.setattr(CaFile, "_read", hang)
@@ -152,8 +152,26 @@ async def test_a_read_that_hangs_stalls_neither_requests_nor_new_connections(nod
             await kv.get("k")
     released.set()
     assert len(readers) == 1
-    assert readers[0] is not threading.main_thread()
-    readers[0].join()
+    assert readers[0] != threading.main_thread().ident
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
+)
+def test_the_file_is_read_in_a_real_thread_under_green_threads(file, patch):
+    script = f"""
+from threading import get_native_id
+{patch}
+import asyncio, sys
+from paxoskv.client import trust
+trust._CHECK_INTERVAL_S, trust._WAIT_S = 0, 30
+trusted, readers = trust.CaFile(sys.argv[1]), []
+trusted._read = lambda: readers.append(get_native_id()) or trusted._content
+asyncio.run(trusted.context())
+assert readers and get_native_id() not in readers
+"""
+    subprocess.run([sys.executable, "-W", "ignore", "-c", script, file], check=True, timeout=60)
 
 
 @pytest.mark.extended

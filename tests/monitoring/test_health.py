@@ -187,6 +187,18 @@ def test_a_node_that_is_about_to_fail_adds_no_margin(fields):
     assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [False, False, True]
 
 
+def test_no_stop_is_safe_without_a_raft_leader():
+    assert not check_stop(view_of(linked([], raft={"leader": 0})), [3]).safe
+
+
+def test_the_followers_of_an_older_raft_leader_are_judged_by_their_logs():
+    reports = linked([], raft={"leader": 1})
+    reports[0]["raft"] = {"leader": 1, "commit_index": 303, "followers": {"2": {"match": 2}, "3": {"match": 300}}}
+    assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [False, True, False]
+    reports[0]["lagging_followers"] = []
+    assert kinds(*reports) == []
+
+
 def test_no_stop_is_safe_if_an_endpoint_belongs_to_another_cluster():
     reports = [*linked([]), failed(9, "refused")]
     assert kinds(*reports) == [("check-rejected", None)]

@@ -97,6 +97,8 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     if any(state == REJECTED for state, _ in view.unchecked):
         # The node may be one of another cluster than the one that happened to answer first.
         spare, summary = -1, f"not safe to stop {stopped}: the endpoints may belong to different clusters"
+    elif spare >= 0 and view.lacks_leader:
+        spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
     elif spare >= 0:
         summary = f"safe to stop {stopped}: the cluster then {_describe_margin(spare)}"
     elif spare_nodes(working, view.replica_sets) >= 0:

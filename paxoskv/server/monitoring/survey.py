@@ -18,6 +18,8 @@ Ask = Callable[[str], Awaitable[list[Status]]]
 """Returns the status of each of some comma-separated addresses, within a timeout."""
 
 STATE_BY_CAUSE: Final = {"login": LOGIN_FAILED, "tls": TLS_FAILED, "refused": REJECTED}
+# Each entry is a batch of writes. Under load, the slower follower is always a few behind.
+_LAG_ENTRIES_MAX: Final = 32
 
 
 async def ask_other_members(known: list[Status], ask: Ask) -> list[Status]:
@@ -104,6 +106,13 @@ def view_of(statuses: Sequence[Status]) -> View:
     )
 
 
+def _guess_lagging(status: Status) -> list[int]:
+    """A Raft leader of version 0.1 does not report lag, so estimate it from the log positions."""
+    raft = status.get("raft", {})
+    matches = {int(node): each["match"] for node, each in raft.get("followers", {}).items()}
+    return [node for node, match in matches.items() if match < raft["commit_index"] - _LAG_ENTRIES_MAX]
+
+
 def _read_status(status: Status, addresses: dict[int, str | None], links_to_it: list[Status]) -> Report:
     node = status["node"]
     if clock := status.get("clock"):
@@ -119,7 +128,7 @@ def _read_status(status: Status, addresses: dict[int, str | None], links_to_it: 
         addresses[node],
         state,
         status.get("refusal") or "",
-        msgspec.convert(status, Condition),
+        msgspec.convert({"lagging_followers": _guess_lagging(status), **status}, Condition),
         {other: link.get("reason", "") for other, link in links.items() if link.get("state") != "up"},
         offset_s,
         is_time_unknown,
