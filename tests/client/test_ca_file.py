@@ -111,7 +111,7 @@ async def test_a_bundle_that_is_still_growing_keeps_the_previous_trust(node, fil
     before = await trusted.context()
     file.write_bytes(both[: len(pem(node, "next")) + extra])
     with monkeypatch.context() as patch:
-        patch.setattr(trust, "time", Mock(sleep=lambda _: file.write_bytes(both)))
+        patch.setattr(trust.green, "block_thread", lambda _: file.write_bytes(both))
         assert await trusted.context() is before
     assert len(await cas(trusted)) == 2
 
