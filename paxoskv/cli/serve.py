@@ -273,6 +273,9 @@ def serve(
         "client": advertise_client,
         "peer": advertise_peer,
     }
+    overrides = {name: value for name, value in given.items() if value is not None}
+    endpoints = [str(address) for address in parse_endpoints(join)] if join else []
+    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin, host=host, no_tls=no_tls)
     options = config.Options(
         cache_bytes,
         journal_bytes,
@@ -286,17 +289,14 @@ def serve(
         redis_serial,
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         http_tls=http_tls,
-        rejoin=rejoin,
+        rejoin=startup.may_give_up_id,
         peer_routes=dict(peer_route),
     )
-    overrides = {name: value for name, value in given.items() if value is not None}
-    endpoints = [str(address) for address in parse_endpoints(join)] if join else []
-    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin, host=host, no_tls=no_tls)
     must_join = startup.must_join()
     # An admitted node that cannot start would cost the cluster a vote.
     if http_tls and must_join and startup.joining_node().tls_dir is None:
         raise ConfigurationError(HTTP_NEEDS_CERTIFICATE)
-    if join and not must_join:
+    if join and not must_join and file is None:
         warn(f"--join is ignored, because {startup.data} already holds a node")
     if warning := startup.data_setting.expand().warning:
         warn(warning)

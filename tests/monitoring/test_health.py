@@ -187,6 +187,16 @@ def test_a_node_that_is_about_to_fail_adds_no_margin(fields):
     assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [False, False, True]
 
 
+def test_it_is_not_safe_to_stop_a_node_that_could_not_come_back():
+    reports = [*linked([])[:2], report(3, [1, 2], certificate_rejected=True)]
+    assert [check_stop(view_of(reports), [node]).safe for node in (1, 2, 3)] == [True, True, False]
+
+
+def test_the_clock_of_a_node_that_is_cut_off_is_not_blamed():
+    reports = [report(1, [2]), report(2, [1]), report(3, [], clock={"known": False, "offset_s": None})]
+    assert kinds(*reports) == [("link-broken", 3)]
+
+
 def test_no_stop_is_safe_without_a_raft_leader():
     assert not check_stop(view_of(linked([], raft={"leader": 0})), [3]).safe
 
@@ -249,7 +259,7 @@ def test_strict_and_without_fail_with_1_and_only_a_lost_quorum_with_3(health_of)
         return [health_of(reports, *each).exit_code for each in ([], ["--strict"], ["--without", "3"])]
 
     assert codes(linked([])) == [0, 0, 0]
-    assert codes(linked([], certificate_rejected=True)) == [0, 1, 0]
+    assert codes(linked([], disk="behind")) == [0, 1, 0]
     assert codes(linked([{1, 2}])) == [0, 1, 1]
     assert codes([report(1, [])]) == codes([failed(1, "unreachable")]) == codes([failed(1, "tls")]) == [3, 3, 3]
     both = json.loads(health_of(linked([]), "--without", "1", "--without", "2", "--json").stdout)

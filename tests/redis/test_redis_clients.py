@@ -149,7 +149,7 @@ def test_a_scan_finds_every_key_once_a_page_at_a_time(redis_client: redis.Redis)
     assert redis_client.randomkey() is not None
     assert redis_client.flushall()
     assert redis_client.dbsize() == 0
-    with pytest.raises(redis.ResponseError, match="invalid cursor: it has expired"):
+    with pytest.raises(redis.ResponseError, match="invalid cursor: unknown or expired"):
         redis_client.execute_command("SCAN", 12345)
 
 

@@ -8,7 +8,7 @@ from datetime import timedelta
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from harness.members import close_server, read_keys, settled, write_keys
+from harness.members import close_server, read_keys, settled, until_logged, write_keys
 from harness.mutants import MethodMutant, Mutant, planted
 
 import paxoskv
@@ -271,6 +271,19 @@ async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp
         cluster.start(3)
         await settled(kv, 2, 5)
         assert await read_keys(kv) == expected
+
+
+@pytest.mark.extended
+async def test_a_refused_node_is_admitted_once_its_certificate_is_corrected(tmp_path):
+    async with cluster_with_users(tmp_path, "paxos", has_tls=True) as (cluster, kv):
+        own, authority = cluster.config.node(3), Authority(tmp_path / "certs")
+        cluster.kill(3)
+        shutil.rmtree(own.data)
+        authority.issue(own.tls_dir, cluster.config.cluster, 3, Address("127.0.0.1", 1), [], DAY)
+        cluster.start(3)
+        await until_logged(cluster, 3, "not admitted by its certificate")
+        authority.issue(own.tls_dir, cluster.config.cluster, 3, own.peer, [], DAY)
+        await settled(kv, 1, 2, 4)
 
 
 @pytest.mark.extended

@@ -196,6 +196,11 @@ def test_no_tls_forgets_the_saved_certificates_but_does_not_overrule_the_file(da
     assert tls_dir(data, host) == ""
 
 
+def test_a_node_that_rejoined_with_the_file_uses_tls_like_a_founder(data):
+    fill(data, 4, "kv-2", file_id=3, overrides={"tls_dir": "/flag"})
+    assert tls_dir(data, 3) == ""
+
+
 def test_a_founder_uses_tls_only_while_its_flag_or_entry_says_so(data):
     data.mkdir()
     assert tls_dir(data, 3, flags={"tls_dir": "/flag"}) == "/flag"
@@ -224,10 +229,12 @@ def test_a_copy_of_an_added_nodes_directory_does_not_run_on_the_next_machine(dat
     assert [start(data, name, BY_IP)[0] for name in (4, "m4")] == [4, 4]
 
 
-async def create_database(data, has_voted):
+async def create_database(data, has_voted, has_met_a_peer=False):
     storage = await DataDirectory(data).open_storage(Identity("c", 2, "paxos", (1, 2, 3)))
     if has_voted:
         await storage.remember(lambda membership: membership.joined(founding=True))
+    if has_met_a_peer:
+        await storage.remember_peer(1, "disk")
     await storage.close()
     start(data, 2, BY_IP)
 
@@ -237,6 +244,13 @@ async def test_join_supersedes_only_a_database_that_never_voted(data, has_voted)
     await create_database(data, has_voted)
     assert startup(data, "newkv-1", BY_IP, addresses("10.0.0.4"), join=JOIN).must_join() != has_voted
     assert not startup(data, 2, BY_IP).must_join()
+    assert not startup(data, 2, BY_IP, join=JOIN).must_join(), "it starts, and its peers decide"
+    assert not Startup(None, 0, {"data": str(data)}, JOIN).must_join()
+
+
+async def test_join_does_not_supersede_a_joining_node_that_its_peers_may_count_on(data):
+    await create_database(data, has_voted=False, has_met_a_peer=True)
+    assert not startup(data, "newkv-1", BY_IP, addresses("10.0.0.4"), join=JOIN).must_join()
 
 
 @pytest.mark.interpreted
@@ -248,7 +262,7 @@ async def test_a_mutant_that_supersedes_any_database_is_caught(data):
 
 async def test_join_does_not_supersede_a_database_that_is_in_use_damaged_or_lost(data):
     await create_database(data, has_voted=False)
-    joining = startup(data, 2, BY_IP, join=JOIN)
+    joining = startup(data, "newkv-1", BY_IP, addresses("10.0.0.4"), join=JOIN)
     with DataDirectory(data).locked(), pytest.raises(StorageError, match="is in use"):
         joining.must_join()
     (data / datafile.FILE).write_text("damaged")

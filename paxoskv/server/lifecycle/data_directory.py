@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.server.lifecycle import node_files
-from paxoskv.storage import datafile, integrity, locking
+from paxoskv.storage import datafile, integrity, locking, schema
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
@@ -60,13 +60,17 @@ class DataDirectory:
             locking.unlock(lock)
 
     def has_unused_database(self) -> bool:
-        """Whether the database is intact and has never voted. The caller holds the lock."""
+        """Whether the database is intact and has never met a peer. The caller holds the lock.
+
+        Being `joining` is not enough: such a node accepts writes while it copies, and a founder's peers know its disk.
+        """
         path = self.path / datafile.FILE
         if not os.path.isfile(path) or not (size := path.stat().st_size):
             return False
         datafile.check_sqlite_version()
         integrity.read_header_format(path)
-        return Membership.from_metadata(integrity.check_content(path, size, None)).joining
+        metadata = integrity.check_content(path, size, None)
+        return Membership.from_metadata(metadata).joining and not schema.section(metadata, schema.PEER_PREFIX)
 
     def set_aside_database(self) -> None:
         """Move a database that has never voted out of the way. It is kept, in case an operator has put it there."""

@@ -32,6 +32,8 @@ class SavedSettings(Struct, frozen=True):
     """The member whose place this node took when it joined, or 0."""
     name: str = ""
     """The value of `--node` with which this node joined, in lower case."""
+    keeps_tls: bool = False
+    """The node joined without cluster.toml, so its saved `tls_dir` applies unless another one is given."""
 
     @property
     def has_joined(self) -> bool:

@@ -45,6 +45,11 @@ class Startup:
         return self.host.lower() or str(self.node or "")
 
     @property
+    def may_give_up_id(self) -> bool:
+        """Whether the node asks to join if its peers know its id with another data directory."""
+        return self.rejoin or bool(self.join and self.file)
+
+    @property
     def entry(self) -> NodeConfig | None:
         """The entry of cluster.toml that `--node` selects. Raises ConfigurationError."""
         return self._entry_at(self._given_addresses() if self.join else {})
@@ -85,7 +90,9 @@ class Startup:
     def must_join(self, is_locked: bool = False) -> bool:
         """Whether the node has to be admitted before it can start. Raises StorageError.
 
-        For `--join`, a database that has never voted is as good as none. A service leaves one if it is started early.
+        A service that is started before it is given `--join` leaves a database under the id of some entry. If that
+        entry is still selected, the node starts, and gives way once its peers refuse it. Otherwise the database could
+        not be started at all, and is superseded if no peer has ever seen it.
         """
         directory = self.directory
         if directory.has(node_files.TICKET):
@@ -96,7 +103,8 @@ class Startup:
             return False
         if not any(map(directory.has, (datafile.FILE, datafile.JOURNAL, node_files.SETTINGS))):
             return True
-        if (saved := directory.read(node_files.SETTINGS, SavedSettings)) and saved.has_joined:
+        saved = directory.read(node_files.SETTINGS, SavedSettings)
+        if self.file is None or self.entry is not None or (saved and saved.has_joined):
             return False
         with contextlib.nullcontext() if is_locked else directory.locked():
             return directory.has_unused_database()
@@ -164,12 +172,14 @@ class Startup:
         if entry is not None and (entry.id in (own.id, saved.file_id) or entry.peer == own.peer):
             table = file_entry.table_of(file.document, entry.id) | {"id": own.id}
             document = file_entry.with_table(file, table, {entry.id})
-            # The file was not written for this node, so its silence about TLS must not open a plain port.
-            if "tls_dir" in saved.overrides and entry.tls_setting is None:
+            # The settings were not written for a node that joined without the file, so their silence about TLS must not
+            # open a plain port.
+            keeps_tls = saved.keeps_tls or not saved.file_id
+            if keeps_tls and "tls_dir" in saved.overrides and entry.tls_setting is None:
                 flags = {"tls_dir": saved.overrides["tls_dir"]} | flags
             # The node stays a joined one while the file lists it, because the previous file may come back.
             file_id = saved.file_id if entry.id == own.id else entry.id
-            return structs.replace(saved, config=document, overrides=flags, file_id=file_id)
+            return structs.replace(saved, config=document, overrides=flags, file_id=file_id, keeps_tls=keeps_tls)
         listed = config.from_document(saved.config, file.path).node(own.id)
         taken = {own.client, own.peer, listed.client, listed.peer}
         displaced = {each.id for each in file.nodes.values() if each is entry or taken & {each.client, each.peer}}

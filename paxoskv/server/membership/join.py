@@ -64,7 +64,9 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
         port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer")
-        with contextlib.closing(port):
+        with contextlib.closing(port), contextlib.ExitStack() as stack:
+            # The node may be waiting for the operator to correct its certificate.
+            stack.callback(asyncio.ensure_future(tls.reload_on_change()).cancel)
             admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log)
     await _create_member(directory, candidate.disk, admission, _settings(startup, own, admission))
     log.info("admitted", id=admission.node, cluster=admission.cluster)

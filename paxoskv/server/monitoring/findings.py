@@ -37,7 +37,7 @@ class Kind(NamedTuple):
     """Nothing has failed yet, so the cluster still counts as healthy."""
 
 
-_RENEW: Final = "Renew the certificates with `paxoskv certs`, and copy them to the node. It reloads them."
+_RENEW: Final = "Renew all certificates with `paxoskv certs`, and give the node the directory issued for its address."
 KINDS: Final = {
     "no-answer": Kind(CRITICAL, "No node answered the command", "Check the endpoints, and that the nodes are running."),
     "no-quorum": Kind(
@@ -171,7 +171,9 @@ def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> l
     found += [finding("node-lagging", node, f"node {node} is catching up") for node in view.lagging()]
     for report in view.reports:
         found += _check_state(report)
-        found += _check_clock(report)
+        # A node that is cut off cannot know the time, but its clock is not the cause.
+        if report.node in working or not report.is_time_unknown:
+            found += _check_clock(report)
         if report.condition is not None:
             found += _check_disk(report.node, report.condition, report.is_out_of_space)
             found += _check_certificate(report.node, report.condition, view.now_s)

@@ -97,6 +97,8 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     if any(state == REJECTED for state, _ in view.unchecked):
         # The node may be one of another cluster than the one that happened to answer first.
         spare, summary = -1, f"not safe to stop {stopped}: the endpoints may belong to different clusters"
+    elif spare >= 0 and (stranded := view.unable_to_return().intersection(nodes)):
+        spare, summary = -1, f"not safe to stop {stopped}: the certificate files would keep {name_nodes(stranded)} out"
     elif spare >= 0 and view.lacks_leader:
         spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
     elif spare >= 0:
@@ -104,7 +106,7 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     elif spare_nodes(working, view.replica_sets) >= 0:
         summary = f"not safe to stop {stopped}: the remaining nodes do not all reach each other"
     else:
-        summary = f"not safe to stop {stopped}: too few nodes are known to be fit to take over"
+        summary = f"not safe to stop {stopped}: too few working copies of some keys would remain"
     return StopCheck(sorted(nodes), spare >= 0, spare, summary)
 
 

@@ -115,6 +115,11 @@ class View(Struct, frozen=True):
         expired = {node for node, end in ends.items() if end is not None and end <= self.now_s}
         return expired | self.lagging() | {each.node for each in self.reports if each.is_out_of_space}
 
+    def unable_to_return(self) -> set[int]:
+        """Return the working members whose peers would refuse their certificate files after a restart."""
+        working = [each for each in self.reports if each.problem is None]
+        return {each.node for each in working if each.condition and each.condition.certificate_rejected}
+
     def broken_links(self) -> dict[tuple[int, int], str]:
         """Return each pair of running members of which either does not reach the other, with the reason."""
         running = {each.node for each in self.reports if each.is_running}

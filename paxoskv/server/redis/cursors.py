@@ -31,7 +31,7 @@ _SERIAL_BITS: Final = 37
 _NODE_SHIFT: Final = _SERIAL_BITS + 8
 _QUERY_S_MAX: Final = 1.0
 _FOUND: Final = Result(OK, None, 0)
-_UNKNOWN: Final = Result(errors.BadRequest.status, b"invalid cursor: it has expired; scan again from 0", 0)
+_UNKNOWN: Final = Result(errors.BadRequest.status, b"invalid cursor: unknown or expired; scan again from 0", 0)
 _UNREACHABLE: Final = Result(
     errors.Unavailable.status, b"no reachable node knows this cursor; try again, or scan again from 0", 0
 )

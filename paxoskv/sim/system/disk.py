@@ -112,8 +112,8 @@ class SimulatedDirectory(DataDirectory):
         yield
 
     def has_unused_database(self) -> bool:
-        membership = self._drive.database.membership
-        return membership is not None and membership.joining
+        database = self._drive.database
+        return database.membership is not None and database.membership.joining and not database.peers
 
     def set_aside_database(self) -> None:
         if self._loop.is_alive:

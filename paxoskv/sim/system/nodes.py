@@ -101,7 +101,7 @@ class NodeProcess:
             scenario.cache_bytes,
             scenario.journal_bytes,
             scenario.operations_max,
-            rejoin=startup.rejoin,
+            rejoin=startup.may_give_up_id,
             base_capacity=scenario.capacity,
             script_worker=_InlineWorker(loop),
         )
