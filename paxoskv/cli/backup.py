@@ -189,7 +189,7 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({"abandoned": last.abandoned, "keys": last.keys if last.abandoned else 0}))
     elif last.abandoned:
-        click.echo(f"the restore was abandoned after at least {_count_keys(last.keys)}; restored keys are kept")
+        click.echo("the restore was abandoned; the keys restored so far are kept")
         click.echo(f"to restore again, first remove every key of the cluster: {wire.DELETE_ALL_KEYS}")
     else:
         click.echo("no restore is unfinished")
@@ -210,7 +210,7 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
     default="salvaged.backup",
     show_default=True,
     callback=_output_file,
-    help="Backup file to create.",
+    help="Backup file to create. It must not exist.",
 )
 @click.option("--skip-damaged", is_flag=True, help="Skip damaged data, use other copies, and report the affected keys.")
 @_json_option

@@ -129,6 +129,7 @@ def test_an_abandoned_restore_stops_keeps_its_keys_and_leaves_a_way_to_restore_a
         assert "was abandoned" in run(cluster, "restore", path, code=2).stderr
     assert json.loads(run(cluster, "restore", "--abandon", "--json").stdout)["abandoned"]
     outputs = [run(cluster, "restore", "--abandon").stdout, run(cluster, "restore", path, code=2).stderr]
+    assert outputs[0].startswith("the restore was abandoned; the keys restored so far are kept\n")
     assert all(wire.DELETE_ALL_KEYS in output for output in outputs)
     assert run(cluster, "backup", tmp_path / "part").stdout.startswith("saved 1 key")
     run(cluster, *shlex.split(wire.DELETE_ALL_KEYS)[1:])

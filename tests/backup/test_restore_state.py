@@ -6,6 +6,7 @@ import pytest
 from sim.system.scripted import run
 
 from paxoskv.client.calls import call
+from paxoskv.tools.backup.abandon import abandon_restore
 from paxoskv.wire import backup as wire
 
 DIGEST = b"d" * 32
@@ -32,6 +33,24 @@ def test_every_node_learns_of_an_unfinished_restore_and_of_its_end(shape):
         assert known(stage)[0] is None
         await asyncio.sleep(3)
         assert not any(known(stage))
+
+    run(script, **shape)
+
+
+@SHAPES
+def test_no_node_reports_a_restore_once_the_call_that_ends_it_returns(shape):
+    async def script(stage, kv):
+        for step in range(12):  # Ends it at different phases of the polls.
+            await call(kv, wire.BEGIN_RESTORE, wire.BeginRestore(DIGEST, 2**50, 1, 1), int, node=1)
+            for node in (2, 3):
+                await call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(DIGEST), int, node=node)
+            await asyncio.sleep(step * 0.23)
+            assert all(known(stage)[:3])
+            if step % 4 == 3:
+                await abandon_restore(kv, print)
+            else:
+                await call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(DIGEST, 0, True), int, node=1)
+            assert not any(known(stage))
 
     run(script, **shape)
 

@@ -54,6 +54,8 @@ def test_unusable_directories_are_refused_by_name(tmp_path):
     assert "different clusters" in refusal(node, tmp_path / "theirs/node-2")
     assert "not a node's data directory" in refusal(node.parent)
     assert "must stay unchanged" in refusal(node, out=node / "backup")
+    assert "give another --out" in refusal(node, out=tmp_path / "theirs/node-2/paxoskv.db")
+    assert "must not exist" in " ".join(run(None, "salvage", "--help").stdout.split())
     (node / "paxoskv.journal").unlink()
     assert f"{node}/paxoskv.journal is missing" in refusal(node, code=3)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["ours", "theirs"]

@@ -128,6 +128,8 @@ class RestoreCalls:
         progress, version = await self._read_claim(request.digest, request.run)
         if (request.finished, request.keys) > (progress.finished, progress.keys):
             await self._store(request, version)
+        if request.finished:
+            await self._state.wait_for_peers()  # A health check may follow at once.
         return max(request.keys, progress.keys)
 
     async def _abandon(self, caller: Caller, request: None) -> wire.RestoreProgress:

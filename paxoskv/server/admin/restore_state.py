@@ -17,6 +17,7 @@ from paxoskv.wire import backup as wire
 
 POLL_S: Final = 2.0
 _QUORUM_CHECK_S: Final = 0.5
+_UNFINISHED_POLL_S: Final = 0.25
 
 
 class RestoreState:
@@ -27,6 +28,7 @@ class RestoreState:
         self._dispatcher = dispatcher
         self._record: wire.RestoreProgress | None = None
         self._version = 0
+        self._is_watching = False
 
     @property
     def unfinished(self) -> wire.RestoreProgress | None:
@@ -39,9 +41,26 @@ class RestoreState:
             await asyncio.sleep(_QUORUM_CHECK_S)
             # Without a quorum the read would only time out, and delay a shutdown meanwhile.
             if self._reaches_quorum():
-                with contextlib.suppress(errors.PaxosKVError):
-                    await self.read(POLL_S)
+                await self._poll()
                 await asyncio.sleep(POLL_S - _QUORUM_CHECK_S)
+
+    async def _watch(self) -> None:
+        """Poll more often until the restore ends, because this node is unready meanwhile."""
+        while self.unfinished:
+            await asyncio.sleep(_UNFINISHED_POLL_S)
+            if self._reaches_quorum():
+                await self._poll()
+        self._is_watching = False
+
+    async def wait_for_peers(self) -> None:
+        """Give the other nodes time to learn that the restore has ended."""
+        # A poll that is under way may still miss the end. This node's own read approximates the time of theirs.
+        await asyncio.sleep(2 * _UNFINISHED_POLL_S)
+        await self._poll()
+
+    async def _poll(self) -> None:
+        with contextlib.suppress(errors.PaxosKVError):
+            await self.read(POLL_S)
 
     def _reaches_quorum(self) -> bool:
         slots, reachable = self._context.cluster_map.range_of(key_slot(RESTORE_KEY)), self._dispatcher.reachable_nodes()
@@ -68,6 +87,9 @@ class RestoreState:
         if version <= self._version:
             return  # A read that began before a change can finish after this node has learned of it.
         previous, self._record, self._version = self.unfinished, record, version
+        if not record.finished and not self._is_watching and not self._context.stopped:
+            self._is_watching = True
+            self._context.spawn(self._watch())
         if previous is None and not record.finished:
             self._context.log.warning("restore unfinished", keys=record.keys)
         elif previous is not None and record.finished:
