@@ -11,7 +11,7 @@ from paxoskv.cli.streams import say, warn
 from paxoskv.core.slots import SLOTS
 
 if TYPE_CHECKING:
-    from paxoskv.tools.backup.salvage import Salvaged
+    from paxoskv.tools.backup.salvage import JoinedLog, Salvaged
 
 _KEYS_SHOWN_MAX: Final = 20
 _HEADINGS: Final = {
@@ -49,6 +49,7 @@ def damage_fields(result: "Salvaged") -> dict[str, object]:
             for each in result.damaged_keys
         ],
         "uncertain_slots": result.uncertain_slots,
+        "joined_log": result.joined_log._asdict() if result.joined_log else None,
     }
 
 
@@ -76,8 +77,26 @@ def print_damage(result: "Salvaged") -> None:
             f"too few intact copies remain of {describe_slots(result.uncertain_slots)}: any key there may be missing "
             "or stale, or may have been deleted"
         )
+        if result.joined_log:
+            warn(_describe_log(result.joined_log))
     elif any(each.has_unnamed for each in result.damaged_directories):
-        say("the other directories hold every acknowledged write of the unknown keys", err=True)
+        say("together, the directories hold every acknowledged write of the unknown keys", err=True)
+
+
+def _describe_log(log: "JoinedLog") -> str:
+    """Say what is known about a log that may be incomplete."""
+    applied = f"the Raft log was applied up to entry {log.last_index:,}"
+    if log.is_newest:
+        return (
+            f"{applied}, and no directory shows a later one; but too few directories prove where their log ended, so "
+            "later writes may have been lost with a damaged journal or a missing node"
+        )
+    if not log.discarded_entries:
+        return f"{applied}; a directory shows a later state, but the entries that lead to it are unreadable"
+    return (
+        f"{applied}; later entries were discarded, because no directory has those that lead to them "
+        f"(entries: {log.discarded_entries:,}, with about {log.discarded_operations:,} operations)"
+    )
 
 
 def _shown(text: str | Path) -> str:

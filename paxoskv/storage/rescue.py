@@ -11,7 +11,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ import msgpack
 
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import checksum, datafile, errors, integrity, journal, migrations, schema
+from paxoskv.storage.journal_remains import JournalRemains
 from paxoskv.storage.listing import SHORT_BYTES_MAX
 
 _READ_ERRORS: Final = (sqlite3.Error, UnicodeDecodeError, MemoryError)
@@ -37,15 +38,22 @@ class Damage:
     """Descriptions for the operator. Empty if the directory is intact."""
     keys: set[bytes] = field(default_factory=set)
     """The keys whose record is unreadable."""
-    has_unnamed: bool = False
-    """Whether any other key may have lost its record or its latest changes too."""
+    has_unnamed_records: bool = False
+    """Whether any other key may have lost its record in the database too."""
+    has_lost_changes: bool = False
+    """Whether the journal may have lost records."""
+
+    @property
+    def has_unnamed(self) -> bool:
+        """Whether the damage may extend beyond `keys`."""
+        return self.has_unnamed_records or self.has_lost_changes
 
 
-async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[str], None]) -> None:
+async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[str], None]) -> JournalRemains:
     """Verify a disposable copy of a data directory in full. If it is damaged, create the directory `rebuilt`.
 
-    `damage` has what was lost in copying, and receives the findings. Raises StorageError if the schema or metadata is
-    unreadable, and OSError if `rebuilt` cannot be written.
+    `damage` has what was lost in copying, and receives the findings. The result reads the copy's journal. Raises
+    StorageError if the schema or metadata is unreadable, and OSError if `rebuilt` cannot be written.
     """
     path = copy / datafile.FILE
     integrity.read_header_format(path)
@@ -55,7 +63,7 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
             integrity.check_content(path, size, None)
         except StorageError as error:
             damage.problems.append(errors.without_remedy(error))
-            damage.has_unnamed |= size > 0
+            damage.has_unnamed_records |= size > 0
             break
     with contextlib.closing(_open_damaged(path)) as source:
         meta = _read_meta(path, source)
@@ -63,15 +71,19 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
             datafile.read_journal(path, meta)
         except StorageError as error:
             damage.problems.append(errors.without_remedy(error))
-            damage.has_unnamed = True
+            damage.has_lost_changes = True
+        remains = JournalRemains(copy / datafile.JOURNAL, meta)
         if damage.problems:
             await asyncio.to_thread(rebuilt.mkdir, datafile.DIRECTORY_MODE)
-            groups, salt = _read_groups(copy / datafile.JOURNAL, meta), journal.salt_of(meta["uuid"])
+            # Paxos votes stand alone, but Raft rows cannot be replayed across a gap.
+            runs = remains.runs()[:1] if meta["mode"] == "raft" else remains.runs()
+            groups, salt = chain.from_iterable(runs), journal.salt_of(meta["uuid"])
             meta = _restart_meta(meta) | await _write_journal(rebuilt / datafile.JOURNAL, salt, groups)
             try:
                 await _write_database(source, rebuilt / datafile.FILE, meta, damage, report)
             except sqlite3.Error as error:
                 raise OSError(errno.EIO, str(error), str(rebuilt)) from error
+    return remains
 
 
 def _open_damaged(path: Path) -> sqlite3.Connection:
@@ -99,19 +111,6 @@ def _restart_meta(meta: dict[str, Any]) -> dict[str, Any]:
     kept = {name: value for name, value in meta.items() if not name.startswith(migrations.BOUNDARY_PREFIX)}
     incarnation = max(meta["incarnation"], 1)
     return kept | {"incarnation": incarnation, "closed": incarnation, "trimmed": 0}
-
-
-def _read_groups(path: Path, meta: dict[str, Any]) -> Iterator[list[bytes]]:
-    """Yield the live rows. Paxos votes stand alone, but a Raft log or snapshot is useless beyond a gap."""
-    if not path.exists():
-        return
-    salt = journal.salt_of(meta["uuid"])
-    live = [record for record in journal.intact_records(path, salt) if record.id > meta["trimmed"]]
-    for missing, run in groupby(enumerate(live, meta["trimmed"] + 1), lambda each: each[1].id - each[0]):
-        if missing and meta["mode"] == "raft":
-            return
-        for record_id, rows in journal.groups(path, [record for _, record in run], salt):
-            yield migrations.upgrade_rows(rows, record_id, meta)
 
 
 async def _write_journal(path: Path, salt: int, groups: Iterable[list[bytes]]) -> dict[str, int]:
@@ -147,7 +146,7 @@ async def _write_database(
                 await asyncio.sleep(0)  # Lets a signal cancel the task.
         target.execute("COMMIT")
     damage.keys = rows.lost
-    damage.has_unnamed |= not rows.are_all_named
+    damage.has_unnamed_records |= not rows.are_all_named
 
 
 class _RowCopier:

@@ -3,6 +3,9 @@
 A *witness* for a key is a survivor that has lost nothing about it. An acknowledged write or delete is on a majority, so
 witnesses that intersect every majority know it. They then decide alone, because a damaged directory could bring back a
 key whose tombstone they have collected. Otherwise the best remaining copy is saved, and reported as possibly stale.
+
+In Raft mode, one witness is enough if its log is *complete*: at least as up to date as the logs of nodes that intersect
+every majority. Those nodes may be damaged, provided that it is known where their logs ended.
 """
 
 import heapq
@@ -43,6 +46,8 @@ class Merge:
         self._named = {key for each in survivors for key in each.damage.keys if not is_system_key(key)}
         needs_spares = self._has_unnamed or any(each.damage.keys for each in survivors)
         self._usable = {each: each.usable_slots(self.newest, needs_spares) for each in survivors}
+        by_recency = sorted(survivors, key=lambda each: each.recency, reverse=True)
+        self._complete = [each for each in by_recency if self._has_unnamed and self._is_complete(each)]
 
     def covered_slots(self) -> set[int]:
         """Return the slots of which some survivor was a complete replica."""
@@ -52,7 +57,7 @@ class Merge:
         """Return the slots in which any key may have been affected by damage that names no keys."""
         if not self._has_unnamed:
             return set()
-        return {slot for slot in range(SLOTS) if not self._meet_every_quorum(self._witnesses(slot, b""), slot)}
+        return {slot for slot in range(SLOTS) if not self._is_certain([], self._witnesses(slot, b""), slot)}
 
     def is_unaffected(self, key: bytes) -> bool:
         """Whether the key's slot survives and damage has made no difference. This also covers system keys."""
@@ -89,10 +94,20 @@ class Merge:
         return [each for each, slots in self._usable.items() if slot in slots]
 
     def _witnesses(self, slot: int, key: bytes) -> list[Survivor]:
-        return [each for each in self._holders(slot) if not each.damage.has_unnamed and key not in each.damage.keys]
+        unharmed = [each for each in self._holders(slot) if key not in each.damage.keys]
+        complete = [each for each in self._complete if each in unharmed]
+        return complete[:1] or [each for each in unharmed if not each.damage.has_unnamed]
+
+    def _is_complete(self, survivor: Survivor) -> bool:
+        """Whether a Raft survivor's records reflect every committed entry, except for its named damage."""
+        behind = [each for each in self._survivors if each.recency_max and each.recency_max <= survivor.recency]
+        # In Raft mode, all slots have the same replicas.
+        return not survivor.damage.has_unnamed_records and self._meet_every_quorum(behind, 0)
 
     def _is_certain(self, holders: list[Survivor], witnesses: list[Survivor], slot: int) -> bool:
         """Whether the witnesses give a result that is as good as that of a salvage without the damage."""
+        if any(each in self._complete for each in witnesses):
+            return True
         if not self._has_unnamed and holders and witnesses == holders:
             return True
         if self._is_raft and not self._has_unnamed and any(each.recency == self.newest.recency for each in witnesses):

@@ -17,8 +17,9 @@ from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import RESTORE_KEY
 from paxoskv.storage import datafile, errors, locking
 from paxoskv.tools.backup import file
+from paxoskv.tools.backup.log_pieces import LogPieces, Position
 from paxoskv.tools.backup.merge import DamagedKey, Merge
-from paxoskv.tools.backup.survivor import Survivor, open_copy
+from paxoskv.tools.backup.survivor import RaftSurvivor, Survivor, open_copy
 from paxoskv.wire.backup import RestoreProgress
 
 SKIP_DAMAGED: Final = "Add --skip-damaged to use what is readable and get a report of the rest."
@@ -32,6 +33,17 @@ class DamagedDirectory(NamedTuple):
     is_skipped: bool
     has_unnamed: bool
     """Whether the damage may extend to keys that cannot be named."""
+
+
+class JoinedLog(NamedTuple):
+    """How far the Raft log reaches after gaps in journals were filled."""
+
+    last_index: int
+    is_newest: bool
+    """Whether no directory shows a more recent entry or snapshot."""
+    discarded_entries: int
+    """Readable entries that are more recent, but that no readable entries link to the log."""
+    discarded_operations: int
 
 
 class Salvaged(NamedTuple):
@@ -48,6 +60,8 @@ class Salvaged(NamedTuple):
     damaged_keys: list[DamagedKey]
     uncertain_slots: tuple[tuple[int, int], ...]
     """Inclusive ranges of slots in which unnamed keys may be missing, stale or resurrected."""
+    joined_log: JoinedLog | None
+    """None unless a Raft journal is damaged."""
 
 
 async def salvage(
@@ -90,6 +104,15 @@ async def _salvage(
                 opened.append(await stack.enter_async_context(copy))
         for first, second in combinations(opened, 2):
             _check_same_cluster(first, second)
+        pieces = None
+        if any(isinstance(each, RaftSurvivor) and each.damage.has_lost_changes for each in opened):
+            pieces, unread, opened = LogPieces(), opened, []
+            for survivor in unread:
+                assert isinstance(survivor, RaftSurvivor)
+                report(f"reading the log of {survivor.directory}")
+                with skipping(survivor.directory, StorageError):
+                    await survivor.share_log(pieces)
+                    opened.append(survivor)
         for survivor in opened:
             report(f"replaying the journal of {survivor.directory}")
             # The engine's invariants need not hold once records are missing.
@@ -99,7 +122,7 @@ async def _salvage(
                 survivors.append(survivor)
         if not survivors:
             raise StorageError(f"no directory is readable: {'; '.join(each.problems[0] for each in skipped)}")
-        return await _write_backup(survivors, skipped, path, report)
+        return await _write_backup(survivors, skipped, pieces, path, report)
 
 
 def _check_paths(directories: Sequence[Path], path: Path, skips_damage: bool) -> None:
@@ -149,7 +172,11 @@ def _cluster_facts(survivor: Survivor) -> dict[str, str]:
 
 
 async def _write_backup(
-    survivors: Sequence[Survivor], skipped: list[DamagedDirectory], path: Path, report: Callable[[str], None]
+    survivors: Sequence[Survivor],
+    skipped: list[DamagedDirectory],
+    pieces: LogPieces | None,
+    path: Path,
+    report: Callable[[str], None],
 ) -> Salvaged:
     merge = Merge(survivors, has_unreadable=bool(skipped))
     damaged = skipped + [
@@ -177,8 +204,10 @@ async def _write_backup(
     missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
     uncertain = _ranges(merge.uncertain_slots())
     is_known = merge.is_unaffected(RESTORE_KEY)
+    end = Position(*merge.newest.recency)
+    log = JoinedLog(end.number, end >= pieces.highest, *pieces.count_after(end)) if pieces else None
     return Salvaged(
-        header, writer.keys, nodes, missing_nodes, last_restore, is_known, damaged, merge.damaged_keys, uncertain
+        header, writer.keys, nodes, missing_nodes, last_restore, is_known, damaged, merge.damaged_keys, uncertain, log
     )
 
 

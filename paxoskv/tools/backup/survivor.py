@@ -6,13 +6,15 @@ import random
 import shutil
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
-from paxoskv.core.errors import StorageError
+from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity
 from paxoskv.core.scan import after
 from paxoskv.core.slots import SLOTS, key_slot
@@ -21,13 +23,17 @@ from paxoskv.paxos import register
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.move.store import slots_held
 from paxoskv.raft import records as raft_records
+from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.engine import RaftEngine
+from paxoskv.raft.messages import Message
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
 from paxoskv.storage import datafile, schema
+from paxoskv.storage.journal_remains import JournalRemains
 from paxoskv.storage.rescue import Damage, rescue
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.tools.backup.log_pieces import LogPieces, Position
 
 Record = tuple[bytes, int, tuple[bytes | None, int, int]]
 """A key, a rank that is higher for a newer record, and the value (None if deleted), version and expiry."""
@@ -45,7 +51,9 @@ _ENGINE_OPTIONS: Final[dict[str, Any]] = {
 class Survivor(ABC):
     """One node's data. After `recover`, all of it is in the copy's records."""
 
-    def __init__(self, directory: Path, storage: SqliteStorage, damage: Damage) -> None:
+    def __init__(self, directory: Path, storage: SqliteStorage, damage: Damage, remains: JournalRemains | None) -> None:
+        """`remains` is None unless damage is being skipped."""
+        self._remains = remains
         self.damage = damage
         self.directory = directory
         self.storage = storage
@@ -56,6 +64,8 @@ class Survivor(ABC):
         )
         self.recency = (0, 0)
         """Higher for a node that knows a later state of the cluster."""
+        self.recency_max: tuple[int, int] | None = None
+        """In Raft mode, a bound on the `recency` that the node had without damage, if one is known."""
 
     @abstractmethod
     async def recover(self) -> None:
@@ -134,16 +144,37 @@ class PaxosSurvivor(Survivor):
 class RaftSurvivor(Survivor):
     """As in an election, the most up-to-date log wins, and all its entries are committed."""
 
+    _pieces: LogPieces | None = None
+
+    async def share_log(self, pieces: LogPieces) -> None:
+        """Add this node's readable entries to `pieces`. `recover` will then continue its log with the others'."""
+        assert self._remains is not None
+        base = (await self.storage.load([BASE_KEY])).get(BASE_KEY)
+        try:
+            end = pieces.add_directory(base, map(_decode_run, self._remains.runs()))
+        except (ProtocolError, ValueError, TypeError, msgspec.DecodeError) as error:
+            raise datafile.refusal(self.directory, f"has a log that cannot be read ({error})") from error
+        if self._remains.has_end and not self.damage.has_unnamed_records:
+            self.recency_max = end
+        self._pieces = pieces
+
     async def recover(self) -> None:
         engine = RaftEngine(self.node, self.storage.incarnation, self.cluster_map, random.Random(0), **_ENGINE_OPTIONS)
         await self._replay(engine)
-        self.recency = (engine.log.last_term, engine.log.last_index)
+        if not self.damage.has_unnamed:
+            self.recency_max = Position(engine.log.last_term, engine.log.last_index)
+        if self._pieces and not self.storage.membership.joining and (rest := self._pieces.continuation(engine.log)):
+            await self._apply(engine, [rest])
+        self.recency = Position(engine.log.last_term, engine.log.last_index)
         # The stored commit index lags, so the entries after it may have been acknowledged.
         engine.log.committed = engine.log.last_index
-        while missing := engine.recover([]):
-            engine.loaded(await self.storage.load(missing), 0.0)
+        await self._apply(engine, [])
         assert engine.machine.applied == engine.log.last_index
         await self._checkpoint(engine)
+
+    async def _apply(self, engine: RaftEngine, messages: list[Message]) -> None:
+        while missing := engine.recover(messages):
+            engine.loaded(await self.storage.load(missing), 0.0)
 
     def usable_slots(self, newest: Survivor, needs_spares: bool) -> set[int]:
         # Tombstones are purged without asking former members, whose records could bring deleted keys back.
@@ -158,6 +189,12 @@ class RaftSurvivor(Survivor):
         return key, version, (value, version, expires_at)
 
 
+def _decode_run(groups: Iterable[list[bytes]]) -> Iterator[Message]:
+    for rows in groups:
+        for row in rows:
+            yield from map(MODES["raft"].codec.decode, msgspec.msgpack.decode(row, type=list[bytes]))
+
+
 def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> Damage:
     """Copy the data files, and return what was lost to read errors."""
     copy.mkdir(parents=True)
@@ -170,7 +207,8 @@ def _copy_files(directory: Path, copy: Path, skips_damage: bool) -> Damage:
             elif bad := _copy_readable_blocks(directory / name, copy / name):
                 damage.problems.append(f"{directory / name} has unreadable blocks: {len(bad):,}, from byte {bad[0]:,}")
                 # Zeros in a database page break its B-tree or a checksum. In a log they can pass for its end.
-                damage.has_unnamed |= name != datafile.FILE
+                damage.has_unnamed_records |= name not in (datafile.FILE, datafile.JOURNAL)
+                damage.has_lost_changes |= name == datafile.JOURNAL
     return damage
 
 
@@ -209,20 +247,19 @@ async def open_copy(
 
     try:
         damage = _copy_files(directory, copy, skips_damage)
-        if skips_damage:
-            await rescue(copy, rebuilt, damage, report)
+        remains = await rescue(copy, rebuilt, damage, report) if skips_damage else None
         damage.problems = list(map(name_original, damage.problems))
         if b"" in damage.keys:
             # The engine's own record has the cluster map and, in Raft mode, the start of the log.
             damage.keys.remove(b"")
-            damage.has_unnamed = True
+            damage.has_unnamed_records = True
         if damage.problems:
-            shutil.rmtree(copy)
+            (copy / datafile.FILE).unlink()  # Frees its space.
         opened = rebuilt if damage.problems else copy
         identity = datafile.read_identity(opened / datafile.FILE)
         storage = await SqliteStorage.open(opened, identity)
         try:
-            yield (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage)
+            yield (RaftSurvivor if identity.mode == "raft" else PaxosSurvivor)(directory, storage, damage, remains)
         finally:
             await storage.close()
     except StorageError as error:
