@@ -296,8 +296,9 @@ def serve(
     # An admitted node that cannot start would cost the cluster a vote.
     if http_tls and must_join and startup.joining_node().tls_dir is None:
         raise ConfigurationError(HTTP_NEEDS_CERTIFICATE)
-    if join and not must_join and file is None:
-        warn(f"--join is ignored, because {startup.data} already holds a node")
+    if join and not must_join:
+        effect = "is ignored" if file is None else "applies only if the peers refuse this node"
+        warn(f"--join {effect}, because {startup.data} already holds a node")
     if warning := startup.data_setting.expand().warning:
         warn(warning)
     # Closing the loop also starts a thread, so this wraps the whole run.

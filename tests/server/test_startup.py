@@ -244,13 +244,14 @@ async def test_join_supersedes_only_a_database_that_never_voted(data, has_voted)
     await create_database(data, has_voted)
     assert startup(data, "newkv-1", BY_IP, addresses("10.0.0.4"), join=JOIN).must_join() != has_voted
     assert not startup(data, 2, BY_IP).must_join()
-    assert not startup(data, 2, BY_IP, join=JOIN).must_join(), "it starts, and its peers decide"
+    assert startup(data, 2, BY_IP, join=JOIN).must_join() != has_voted
     assert not Startup(None, 0, {"data": str(data)}, JOIN).must_join()
 
 
 async def test_join_does_not_supersede_a_joining_node_that_its_peers_may_count_on(data):
     await create_database(data, has_voted=False, has_met_a_peer=True)
     assert not startup(data, "newkv-1", BY_IP, addresses("10.0.0.4"), join=JOIN).must_join()
+    assert not startup(data, 2, BY_IP, join=JOIN).must_join(), "it starts, and its peers decide"
 
 
 @pytest.mark.interpreted

@@ -90,9 +90,8 @@ class Startup:
     def must_join(self, is_locked: bool = False) -> bool:
         """Whether the node has to be admitted before it can start. Raises StorageError.
 
-        A service that is started before it is given `--join` leaves a database under the id of some entry. If that
-        entry is still selected, the node starts, and gives way once its peers refuse it. Otherwise the database could
-        not be started at all, and is superseded if no peer has ever seen it.
+        A service that is started before it is given `--join` leaves a database under the id of some entry. If it
+        has never met a peer, it is as good as none. Otherwise the node starts, and gives way if its peers refuse it.
         """
         directory = self.directory
         if directory.has(node_files.TICKET):
@@ -104,7 +103,7 @@ class Startup:
         if not any(map(directory.has, (datafile.FILE, datafile.JOURNAL, node_files.SETTINGS))):
             return True
         saved = directory.read(node_files.SETTINGS, SavedSettings)
-        if self.file is None or self.entry is not None or (saved and saved.has_joined):
+        if self.file is None or (saved and saved.has_joined):
             return False
         with contextlib.nullcontext() if is_locked else directory.locked():
             return directory.has_unused_database()
