@@ -96,9 +96,11 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
         assert "event=ready" not in log
         assert "replace-a-node.md" in log
         shown = status()
-        assert shown.stdout.count("refused") == 1
+        table, _, findings = shown.stdout.rpartition("┘")
+        assert table.count("refused") == 1
         assert "joining" not in shown.stdout
-        assert "replace-a-node.md" in shown.stderr
+        assert "critical: node 3 is refused by its peers" in findings
+        assert "replace-a-node.md" in findings
         cluster.stop(3)
         shutil.rmtree(data)
         (tmp_path / "disk").rename(data)
