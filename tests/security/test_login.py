@@ -57,6 +57,7 @@ def logins(monkeypatch):
     logins = Logins(monkeypatch)
     yield logins
     logins.may_hash.set()
+    logins.authenticator._thread.shutdown()  # A queued hash would otherwise be recorded by the next test.
 
 
 async def test_a_connection_pool_costs_one_hash_off_the_event_loop(logins):
