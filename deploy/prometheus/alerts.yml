@@ -52,8 +52,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} cannot reach node {{ $labels.peer }}.'
+      # An idle node reports the state `full` only after its next write, so also test the space, as the finding does.
       - alert: PaxoskvDiskFailing
-        expr: paxoskv_disk_state{state!="ok"} == 1
+        expr: >
+          paxoskv_disk_state{state!="ok"} == 1
+          or ignoring (state) label_replace(paxoskv_disk_available_bytes < 4 * 2^20, "state", "full", "", "")
         for: 1m
         labels: {severity: critical}
         annotations:

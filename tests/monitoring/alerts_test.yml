@@ -60,12 +60,16 @@ tests:
       - {series: 'paxoskv_disk_state{job="paxoskv",instance="a",state="ok"}', values: '0+0x40'}
       - {series: 'paxoskv_disk_state{job="paxoskv",instance="b",state="full"}', values: '0+0x40'}
       - {series: 'paxoskv_disk_state{job="paxoskv",instance="b",state="ok"}', values: '1+0x40'}
+      - {series: 'paxoskv_disk_state{job="paxoskv",instance="idle",state="ok"}', values: '1+0x40'}
+      - {series: 'paxoskv_disk_available_bytes{job="paxoskv",instance="idle"}', values: '0+0x40'}
     alert_rule_test:
       - alertname: PaxoskvDiskFailing
         eval_time: 40m
         exp_alerts:
           - exp_labels: {job: paxoskv, instance: a, severity: critical, state: full}
             exp_annotations: {summary: 'a does not vote because its disk state is "full".'}
+          - exp_labels: {job: paxoskv, instance: idle, severity: critical, state: full}
+            exp_annotations: {summary: 'idle does not vote because its disk state is "full".'}
   - interval: 1m
     input_series:
       - {series: 'paxoskv_disk_available_bytes{job="paxoskv",instance="a"}', values: '5+0x40'}

@@ -96,7 +96,12 @@ class Startup:
         directory = self.directory
         if directory.has(node_files.TICKET):
             if not (self.join or self.rejoin):
-                raise refusal(self.data, "holds an unfinished join", "Repeat the command with --join to finish it.")
+                raise refusal(
+                    self.data,
+                    "holds an unfinished join",
+                    "Repeat the command with --join to finish it. If no cluster has admitted this node, you may delete "
+                    "the directory instead.",
+                )
             return True
         if not self.join:
             return False
