@@ -94,7 +94,8 @@ async def test_directories_that_the_release_has_stranded_come_back(release, clus
     await until_logged(cluster, 2, "give both the same")
     cluster.stop_all()
     cluster.start_all()
-    await until_logged(cluster, 2, "node 1 has supplied the cluster's node list")
+    # From node 1, or from node 3 if that has already restarted with node 1's list.
+    await until_logged(cluster, 2, "has supplied the cluster's node list")
     await check_members(cluster, expected, without=[2])
 
 
