@@ -86,7 +86,9 @@ def table(found: Figures) -> Table:
             middle = statistics.median(ours)
             cell = f"{middle:,.2f}" if QUESTIONS[name].figure.endswith("_ms") else f"{middle:,.0f}"
             if system != systems[0]:
-                cell += f" ({statistics.median([a / b for a, b in zip(ours, first, strict=True)]):.2f})"
+                # A short sample on a stalled machine can end without one completed operation.
+                ratios = [a / b for a, b in zip(ours, first, strict=True) if b]
+                cell += f" ({statistics.median(ratios):.2f})" if ratios else " (no ratio)"
             cells.append(cell)
         shown.add_row(system, *cells)
     return shown

@@ -18,6 +18,14 @@ def test_the_ratio_is_the_median_of_the_per_round_ratios() -> None:
     assert "900 (2.00)" in capture.get()
 
 
+@pytest.mark.parametrize(("first", "shown"), [([0.0, 100.0], "200 (2.00)"), ([0.0, 0.0], "200 (no ratio)")])
+def test_a_round_in_which_the_first_system_completed_nothing_has_no_ratio(first, shown) -> None:
+    console = Console(width=200)
+    with console.capture() as capture:
+        console.print(side_by_side.table({"64": {"first": first, "second": [200.0, 200.0]}}))
+    assert shown in capture.get()
+
+
 @pytest.mark.slow
 def test_both_modes_and_another_build_are_interleaved() -> None:
     arguments = ["--only", "leaderless,other:raft", "--build", f"other={sys.executable}"]
