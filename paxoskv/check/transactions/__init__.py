@@ -1,0 +1,1 @@
+"""Finds isolation anomalies in histories of transactions."""

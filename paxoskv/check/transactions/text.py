@@ -1,0 +1,62 @@
+"""Formats transactions for messages and reports."""
+
+import json
+from typing import Any, Final
+
+from paxoskv.check.sentences import name, printable, seconds
+from paxoskv.check.transactions.history import Literal, Step, Transaction
+
+_ELEMENTS_MAX: Final = 12
+_CHARACTERS_MAX: Final = 60
+_STEPS_MAX: Final = 20
+
+
+def show(value: Any) -> str:
+    """A key, value or list in Jepsen's notation. Long ones keep both ends."""
+    if isinstance(value, tuple):
+        half = _ELEMENTS_MAX // 2
+        if len(value) > _ELEMENTS_MAX:
+            return f"{show(value[:half])[:-1]} ... {show(value[-half:])[1:]}"
+        return f"[{' '.join(map(show, value))}]"
+    if value is None:
+        return "nil"
+    text = value.text if isinstance(value, Literal) else json.dumps(value, ensure_ascii=False)
+    half = _CHARACTERS_MAX // 2
+    return printable(text if len(text) <= _CHARACTERS_MAX else f"{text[:half]}...{text[-half:]}")
+
+
+def label(transaction: Transaction) -> str:
+    """The name by which sentences refer to a transaction."""
+    return f"T{transaction.number}"
+
+
+def describe_step(step: Step, is_answered: bool) -> str:
+    """One read or write."""
+    action, key, value = step
+    if action == "r":
+        return f"read {show(key)}" + (f" = {show(value)}" if is_answered else "")
+    if action == "transfer":
+        return f"transfer {show(value)} from {show(key[0])} to {show(key[1])}"
+    return f"{'append' if action == 'append' else 'write'} {show(value)} to {show(key)}"
+
+
+def describe_steps(transaction: Transaction) -> list[str]:
+    """A transaction's reads and writes, up to a limit."""
+    steps = [describe_step(step, transaction.outcome == "ok") for step in transaction.steps[:_STEPS_MAX]]
+    omitted = len(transaction.steps) - len(steps)
+    return [*steps, f"and {omitted:,} more steps"] if omitted else steps
+
+
+def describe_interval(transaction: Transaction, unit: str) -> str:
+    """When a transaction ran, and its outcome unless it committed."""
+    start = seconds(transaction.start, unit)
+    if transaction.outcome == "unknown" or transaction.finish is None:
+        return f"from {start} on, {'failed' if transaction.outcome == 'failed' else 'unanswered'}"
+    text = f"{start.removesuffix(' s')} to {seconds(transaction.finish, unit)}"
+    return text + (", failed" if transaction.outcome == "failed" else "")
+
+
+def describe(transaction: Transaction, unit: str) -> str:
+    """The label, client, time interval and steps."""
+    steps = "; ".join(describe_steps(transaction)) or "no steps"
+    return f"{label(transaction)} by client {name(transaction.client)} ({describe_interval(transaction, unit)}): {steps}"
