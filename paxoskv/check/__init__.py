@@ -1,4 +1,4 @@
-"""Linearizability of key-value histories, and of any object that a `Model` describes.
+"""Linearizability of key-value histories and of any object that a `Model` describes, and isolation of transactions.
 
 This package imports nothing else from paxoskv, so that it cannot share a bug with the store.
 
@@ -16,12 +16,19 @@ from paxoskv.check.model import Model, ModelError, ModelHistory, ModelOperation
 from paxoskv.check.model_recorder import ModelCall, ModelRecorder
 from paxoskv.check.recorder import Call, Recorder
 from paxoskv.check.report import write_html
+from paxoskv.check.transactions.assertion import NotConsistent, assert_consistent
+from paxoskv.check.transactions.checker import check_transactions
+from paxoskv.check.transactions.history import Transaction, TransactionHistory
+from paxoskv.check.transactions.recorder import TransactionCall, TransactionRecorder
+from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
 
 __all__ = [
     "BUDGET",
+    "Anomaly",
     "Call",
     "Counterexample",
+    "Edge",
     "Fault",
     "History",
     "KeyVerdict",
@@ -31,15 +38,23 @@ __all__ = [
     "ModelHistory",
     "ModelOperation",
     "ModelRecorder",
+    "NotConsistent",
     "NotLinearizable",
     "Operation",
     "Recorder",
     "Result",
+    "Transaction",
+    "TransactionCall",
+    "TransactionHistory",
+    "TransactionRecorder",
+    "TransactionResult",
     "Unreadable",
     "Verdict",
     "Way",
+    "assert_consistent",
     "assert_linearizable",
     "check",
+    "check_transactions",
     "read",
     "write",
     "write_html",

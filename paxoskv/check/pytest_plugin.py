@@ -1,7 +1,7 @@
-"""The pytest plugin: fixtures that record a history, and one that asserts that it is linearizable."""
+"""The pytest plugin: fixtures that record a history, and that assert that it is linearizable or consistent."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
 
@@ -9,6 +9,23 @@ if TYPE_CHECKING:
     from paxoskv.check.assertion import Checkable
     from paxoskv.check.model_recorder import ModelRecorder
     from paxoskv.check.recorder import Recorder
+    from paxoskv.check.transactions.history import TransactionHistory
+    from paxoskv.check.transactions.recorder import TransactionRecorder
+    from paxoskv.check.transactions.result import TransactionResult
+
+
+class AssertConsistent(Protocol):
+    """The type of the `assert_consistent` fixture."""
+
+    def __call__(
+        self,
+        history: "TransactionHistory | TransactionRecorder",
+        *,
+        consistency: str = ...,
+        overdrafts: bool | None = ...,
+        budget: int = ...,
+        timeout: float | None = ...,
+    ) -> "TransactionResult": ...
 
 
 class AssertLinearizable(Protocol):
@@ -50,5 +67,29 @@ def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
         # Outside the handler, or exception chaining would print the message twice.
         if message:
             pytest.fail(message, pytrace=False)
+
+    return check
+
+
+@pytest.fixture(name="transaction_history")
+def transaction_history_fixture() -> "type[TransactionRecorder]":
+    """Creates recorders of transactions: `history = transaction_history("list-append")`."""
+    from paxoskv.check.transactions.recorder import TransactionRecorder
+
+    return TransactionRecorder
+
+
+@pytest.fixture(name="assert_consistent")
+def assert_consistent_fixture(tmp_path: Path) -> AssertConsistent:
+    """`assert_consistent(history, consistency=...)` fails with the anomalies and the path of a report in `tmp_path`."""
+    from paxoskv.check import NotConsistent, assert_consistent
+
+    def check(history: "TransactionHistory | TransactionRecorder", **options: Any) -> "TransactionResult":
+        __tracebackhide__ = True
+        try:
+            return assert_consistent(history, tmp_path, **options)
+        except NotConsistent as error:
+            message = str(error)
+        pytest.fail(message, pytrace=False)
 
     return check

@@ -21,6 +21,7 @@ from paxoskv.check.history import (
     Value,
 )
 from paxoskv.check.model import ModelOperation
+from paxoskv.check.transactions.history import Transaction
 
 Data = bytes | bytearray | memoryview | str
 
@@ -32,7 +33,7 @@ class _Unset:
 _UNSET: Final = _Unset()
 
 
-Recorded = TypeVar("Recorded", bound=Operation | ModelOperation)
+Recorded = TypeVar("Recorded", bound=Operation | ModelOperation | Transaction)
 
 
 class BaseRecorder(Generic[Recorded]):
@@ -72,6 +73,10 @@ class BaseRecorder(Generic[Recorded]):
             self._operations.append(operation)
             self._open.add(operation.number)
         return operation
+
+    def _update(self, operation: Recorded) -> None:
+        with self._lock:
+            self._operations[operation.number - 1] = operation
 
     def _end(self, operation: Recorded) -> None:
         with self._lock:

@@ -47,7 +47,7 @@ _FIELDS_MAX: Final = 1000
 _SCALAR: Final = r'[-\w:.]{1,100}+(?![-\w:.])|"[^"\\\n]*+"'
 _NESTED: Final = rf"\[(?:{_SCALAR}| |\[(?:{_SCALAR}| |\[(?:{_SCALAR}| )*+\])*+\])*+\]"
 _SIMPLE: Final = rf'(?>[-\w:.]{{1,100}}|\[[-\w:. ]{{0,{_DIGITS_MAX}}}+\]|"[^"\\\n]*+"|{_NESTED})'
-_SIMPLE_TOKEN: Final = re.compile(r'[\[\]]|"[^"]*+"|[^\[\] "]++')
+_SIMPLE_TOKEN: Final = re.compile(r'\[[^\[\]"]*+\]|[\[\]]|"[^"]*+"|[^\[\] "]++')
 _LAYOUTS_MAX: Final = 8
 _CACHED_VALUES_MAX: Final = 65_536
 

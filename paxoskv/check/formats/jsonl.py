@@ -3,6 +3,7 @@
 import base64
 import binascii
 import difflib
+import itertools
 import json
 import math
 import os
@@ -13,6 +14,7 @@ from typing import Any, Final, TextIO
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from paxoskv.check.formats import jsonl_transactions
 from paxoskv.check.formats.source import TIME_MAX
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import (
@@ -39,6 +41,7 @@ from paxoskv.check.history import (
     Value,
 )
 from paxoskv.check.sentences import printable
+from paxoskv.check.transactions.history import TransactionHistory
 
 _GIVEN_TWICE: Final = '"%s" is given both as text and as "%s_base64"; give only one'
 _WITHOUT_VALUE: Final = {GET: ', use "result" for the value read', DELETE: "", INCR: ', use "by" for the amount'}
@@ -368,8 +371,12 @@ def line_of_initial(key: bytes, value: Value, version: int | None) -> str:
     return json.dumps(fields | ({} if version is None else {"version": version}), ensure_ascii=False)
 
 
-def write(history: History, target: TextIO) -> None:
+def write(history: History | TransactionHistory, target: TextIO) -> None:
     """Write a history to a UTF-8 text stream without newline translation."""
+    if isinstance(history, TransactionHistory):
+        lines = itertools.chain(jsonl_transactions.to_lines(history), map(line_of_fault, history.faults))
+        target.writelines(line + "\n" for line in lines)
+        return
     for key, (value, version) in history.initial.items():
         target.write(line_of_initial(key, value, version) + "\n")
     for fault in history.faults:
@@ -378,7 +385,7 @@ def write(history: History, target: TextIO) -> None:
         target.write(line_of_operation(operation) + "\n")
 
 
-def write_jsonl(path: str | os.PathLike[str], history: History) -> None:
+def write_jsonl(path: str | os.PathLike[str], history: History | TransactionHistory) -> None:
     """Write a history to a file."""
     with open(path, "w", encoding="utf-8", newline="\n") as target:
         write(history, target)

@@ -5,10 +5,12 @@ from typing import Any, Final
 
 from paxoskv.check.sentences import name, printable, seconds
 from paxoskv.check.transactions.history import Literal, Step, Transaction
+from paxoskv.check.transactions.result import Anomaly
 
 _ELEMENTS_MAX: Final = 12
 _CHARACTERS_MAX: Final = 60
 _STEPS_MAX: Final = 20
+_TRANSACTIONS_MAX: Final = 20
 
 
 def show(value: Any) -> str:
@@ -20,7 +22,10 @@ def show(value: Any) -> str:
         return f"[{' '.join(map(show, value))}]"
     if value is None:
         return "nil"
-    text = value.text if isinstance(value, Literal) else json.dumps(value, ensure_ascii=False)
+    if isinstance(value, Literal):
+        text = value.text
+    else:
+        text = json.dumps(value, ensure_ascii=False) if isinstance(value, str | bool) else repr(value)
     half = _CHARACTERS_MAX // 2
     return printable(text if len(text) <= _CHARACTERS_MAX else f"{text[:half]}...{text[-half:]}")
 
@@ -59,4 +64,17 @@ def describe_interval(transaction: Transaction, unit: str) -> str:
 def describe(transaction: Transaction, unit: str) -> str:
     """The label, client, time interval and steps."""
     steps = "; ".join(describe_steps(transaction)) or "no steps"
-    return f"{label(transaction)} by client {name(transaction.client)} ({describe_interval(transaction, unit)}): {steps}"
+    return (
+        f"{label(transaction)} by client {name(transaction.client)} ({describe_interval(transaction, unit)}): {steps}"
+    )
+
+
+def explain(anomaly: Anomaly, unit: str) -> list[str]:
+    """An anomaly for a terminal: its sentence, its transactions, and one sentence per edge."""
+    count = f" (1 of {anomaly.count:,})" if anomaly.count is not None and anomaly.count > 1 else ""
+    lines = [f"{anomaly.name}{count}: {anomaly.sentence}"]
+    lines += [f"    {describe(transaction, unit)}" for transaction in anomaly.transactions[:_TRANSACTIONS_MAX]]
+    lines += [f"    {number}. {edge.sentence}" for number, edge in enumerate(anomaly.cycle[:_TRANSACTIONS_MAX], 1)]
+    if len(anomaly.transactions) > _TRANSACTIONS_MAX:
+        lines.append(f"    and {len(anomaly.transactions) - _TRANSACTIONS_MAX:,} more transactions; --json shows all")
+    return lines

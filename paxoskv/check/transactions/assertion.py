@@ -1,0 +1,54 @@
+"""The assertion that transactions satisfy a consistency level."""
+
+import tempfile
+from pathlib import Path
+
+from paxoskv.check.assertion import HISTORY_NAME, REPORT_NAME
+from paxoskv.check.checker import BUDGET
+from paxoskv.check.formats.jsonl import write_jsonl
+from paxoskv.check.report import write_html
+from paxoskv.check.transactions.checker import check_transactions
+from paxoskv.check.transactions.history import TransactionHistory
+from paxoskv.check.transactions.recorder import TransactionRecorder
+from paxoskv.check.transactions.result import STRICT_SERIALIZABLE, TransactionResult
+from paxoskv.check.transactions.text import explain
+from paxoskv.check.verdict import Verdict
+
+
+class NotConsistent(AssertionError):
+    """The message explains the anomalies and gives the path of the report."""
+
+
+def assert_consistent(
+    history: TransactionHistory | TransactionRecorder,
+    directory: Path | None = None,
+    *,
+    consistency: str = STRICT_SERIALIZABLE,
+    overdrafts: bool | None = None,
+    budget: int = BUDGET,
+    timeout: float | None = None,
+) -> TransactionResult:
+    """Raise NotConsistent if `history` has an anomaly or is undecided. See `check_transactions` for the arguments.
+
+    On failure the history and a report are written to `directory`, by default a new temporary one. On success the
+    result says whether the pass is `confirmed`. Raises ValueError if no transaction committed.
+    """
+    __tracebackhide__ = True
+    if isinstance(history, TransactionRecorder):
+        history = history.history()
+    result = check_transactions(history, consistency=consistency, overdrafts=overdrafts, budget=budget, timeout=timeout)
+    if not result.outcomes.get("ok"):
+        raise ValueError(result.reason)
+    if result.verdict is Verdict.OK:
+        return result
+    lines = [result.headline, *(line for anomaly in result.anomalies for line in explain(anomaly, history.time_unit))]
+    try:
+        if directory is None:
+            directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-"))
+        write_jsonl(directory / HISTORY_NAME, history)
+        write_html(directory / REPORT_NAME, history, result)
+        lines.append(f"report: {directory / REPORT_NAME}")
+    except (OSError, ValueError) as error:
+        # A failure to write the report must not hide the anomaly.
+        lines.append(f"there is no report: {error}")
+    raise NotConsistent("\n".join(lines))

@@ -1,0 +1,137 @@
+"""Jepsen's bank workload: transfers move money between accounts, and every read of all accounts shows the same total.
+
+Balances repeat, so a read does not identify the transfers that it saw, and there is no dependency graph.
+"""
+
+import operator
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from paxoskv.check.model import Model, ModelOperation
+from paxoskv.check.model_search import ModelTask
+from paxoskv.check.normal import OutOfBudget
+from paxoskv.check.transactions.findings import Findings
+from paxoskv.check.transactions.history import Atom, Transaction, TransactionHistory
+from paxoskv.check.transactions.order_search import DeadEnd
+from paxoskv.check.transactions.progress import Progress
+from paxoskv.check.transactions.text import label, show
+from paxoskv.check.verdict import Verdict
+
+_Amounts = tuple[int, ...]
+"""One number per account."""
+_AMOUNTS_MAX: Final = 20_000_000
+"""The search holds one number per account and transaction, and is not tried beyond this many."""
+
+
+class Bank:
+    """Checks the reads of a bank history. An account that a read omits, or shows as nil, has a balance of 0."""
+
+    def __init__(self, history: TransactionHistory, overdrafts: bool | None, progress: Progress) -> None:
+        self._history = history
+        self._overdrafts = overdrafts
+        self._progress = progress
+        self.findings = Findings(history.transactions)
+        self.warnings: list[str] = []
+        self.open_question = ""
+        """Set if a balance is negative and the caller has not said whether that is allowed."""
+
+    def check_reads(self) -> None:
+        """Report wrong totals and negative balances."""
+        history = self._history
+        reads = {
+            index: sum(_balances(each).values())
+            for index, each in enumerate(self._progress.over(history))
+            if each.outcome == "ok" and _is_read(each)
+        }
+        if not reads:
+            return
+        if history.initial:
+            total, witnesses = sum(balance or 0 for balance in history.initial.values()), []
+            template = "{0} read balances that add up to {found}, but the accounts started with {total}."
+        else:
+            total = Counter(reads.values()).most_common(1)[0][0]
+            witnesses = [next(index for index, found in reads.items() if found == total)]
+            template = "{0} read balances that add up to {found}, but {1} read a total of {total}."
+            self.warnings.append(f"took the total of {show(total)} from the reads; give the balances with --initial")
+        for index, found in self._progress.over(reads.items()):
+            if found != total:
+                self.findings.add("wrong-total", template, index, *witnesses, found=found, total=total)
+            for account, balance in _balances(history.transactions[index]).items():
+                if balance < 0:
+                    self._report_overdraft(index, account, balance)
+
+    def _report_overdraft(self, index: int, account: Atom, balance: int) -> None:
+        if self._overdrafts is False:
+            template = "{0} read a balance of {balance} in account {account}."
+            self.findings.add("negative-balance", template, index, account=account, balance=balance)
+        elif self._overdrafts is None and not self.open_question:
+            self.open_question = (
+                f"{label(self._history.transactions[index])} read a balance of {show(balance)} in account "
+                f"{show(account)}; say with --overdrafts or --no-overdrafts whether the workload allows that"
+            )
+
+    def search(self, budget: int) -> DeadEnd | None:
+        """None if a serial order that respects real time explains all reads. Raises OutOfBudget."""
+        history = self._history
+        accounts = dict.fromkeys(history.initial)
+        for transaction in self._progress.over(history):
+            for action, key, _ in transaction.steps:
+                accounts.update(dict.fromkeys((key,) if action == "r" else key))
+        if len(accounts) * len(history) > _AMOUNTS_MAX:
+            raise OutOfBudget
+        operations = [
+            _to_operation(index, each, list(accounts))
+            for index, each in enumerate(self._progress.over(history))
+            if each.outcome == "ok" or (each.outcome == "unknown" and not _is_read(each))
+        ]
+        initial = tuple(history.initial.get(account) or 0 for account in accounts) if history.initial else None
+        task = ModelTask(b"", _Accounts(initial), operations, history.time_unit, False)
+        found = task.decide(budget, self._progress.report)
+        if found.verdict is Verdict.UNKNOWN:
+            raise OutOfBudget
+        if (example := found.counterexample) is None:
+            return None
+        return DeadEnd(len(example.order), [step.operation.number for step in example.blocked])
+
+
+def _is_read(transaction: Transaction) -> bool:
+    return any(action == "r" for action, _, _ in transaction.steps)
+
+
+def _balances(transaction: Transaction) -> dict[Atom, int]:
+    return {account: balance or 0 for _, account, balance in transaction.steps}
+
+
+def _to_operation(index: int, transaction: Transaction, accounts: list[Atom]) -> ModelOperation:
+    amounts = dict.fromkeys(accounts, 0)
+    if _is_read(transaction):
+        amounts |= _balances(transaction)
+    else:
+        for _, (source, target), amount in transaction.steps:
+            amounts[source] -= amount
+            amounts[target] += amount
+    kind = "read" if _is_read(transaction) else "transfer"
+    times = transaction.start, transaction.finish
+    return ModelOperation(index, transaction.client, kind, *times, transaction.outcome, tuple(amounts.values()))
+
+
+class _Accounts(Model[_Amounts | None]):
+    """The balances, or None until the first read if the initial ones are unknown."""
+
+    anonymous = True
+
+    def __init__(self, balances: _Amounts | None) -> None:
+        self._balances = balances
+
+    def initial(self) -> _Amounts | None:
+        return self._balances
+
+    def step(self, state: _Amounts | None, operation: ModelOperation) -> Iterator[_Amounts | None]:
+        if operation.kind == "transfer":
+            yield None if state is None else tuple(map(operator.add, state, operation.argument))
+        elif state is None or state == operation.argument:
+            yield operation.argument
+
+    def is_read_only(self, operation: ModelOperation) -> bool:
+        return operation.kind == "read" and self._balances is not None

@@ -1,0 +1,165 @@
+"""Checks a history of transactions against a consistency level."""
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.check.checker import BUDGET
+from paxoskv.check.normal import OutOfBudget, Tick
+from paxoskv.check.transactions.bank import Bank
+from paxoskv.check.transactions.cycles import find_cycles
+from paxoskv.check.transactions.findings import Findings
+from paxoskv.check.transactions.history import BANK, LIST_APPEND, TransactionHistory
+from paxoskv.check.transactions.inference import Inference
+from paxoskv.check.transactions.list_append import ListAppend
+from paxoskv.check.transactions.order_search import DeadEnd, OrderSearch
+from paxoskv.check.transactions.progress import Progress, TimedOut
+from paxoskv.check.transactions.result import (
+    CONSISTENCY_LEVELS,
+    READ_COMMITTED,
+    SNAPSHOT_ISOLATION,
+    STRICT_SERIALIZABLE,
+    Anomaly,
+    TransactionResult,
+)
+from paxoskv.check.transactions.rw_register import RwRegister
+from paxoskv.check.transactions.text import label
+from paxoskv.check.transactions.validation import check_history
+from paxoskv.check.verdict import Verdict
+
+BANK_NEEDS_SNAPSHOTS: Final = "read committed allows a bank to show any total; use snapshot-isolation or a higher level"
+
+_CYCLES: Final = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
+_CYCLE_ORDER: Final = (*_CYCLES, *(f"{name}-realtime" for name in _CYCLES))
+_BANK_STATE_COST: Final = 10
+"""A state of the bank's search takes about as long as this many of the other search."""
+
+
+def check_transactions(
+    history: TransactionHistory,
+    *,
+    consistency: str = STRICT_SERIALIZABLE,
+    overdrafts: bool | None = None,
+    budget: int = BUDGET,
+    timeout: float | None = None,
+    tick: Tick | None = None,
+) -> TransactionResult:
+    """Look for anomalies that `consistency` forbids. Raises ValueError if the history does not fit its model.
+
+    `consistency` is "strict-serializable", "serializable", "snapshot-isolation" or "read-committed". `overdrafts` says
+    whether a bank may have negative balances; without it, a negative balance makes the verdict unknown.
+
+    If no anomaly is found but the reads leave the order of writes open, a search of up to `budget` states tries to
+    confirm the history. `tick` gets the number of steps done since its last call.
+    """
+    if consistency not in CONSISTENCY_LEVELS:
+        raise ValueError(f"consistency is {consistency!r}; it must be one of {', '.join(CONSISTENCY_LEVELS)}")
+    if timeout is not None and not timeout >= 0:
+        raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
+    if history.model == BANK and consistency == READ_COMMITTED:
+        raise ValueError(BANK_NEEDS_SNAPSHOTS)
+    began = time.perf_counter()
+    check = _Check(history, consistency, budget, Progress(timeout, tick))
+    result = check.run(overdrafts)
+    result.seconds = time.perf_counter() - began
+    return result
+
+
+class _Check:
+    def __init__(self, history: TransactionHistory, consistency: str, budget: int, progress: Progress) -> None:
+        self._history = history
+        self._budget = budget
+        self._progress = progress
+        self._findings = Findings(history.transactions)
+        self._cycles: dict[str, Anomaly] = {}
+        self._result = TransactionResult(Verdict.UNKNOWN, history.model, consistency)
+        self._result.outcomes = dict(Counter(each.outcome for each in history))
+        self._result.clients = len({each.client for each in history})
+
+    def run(self, overdrafts: bool | None) -> TransactionResult:
+        history, result = self._history, self._result
+        try:
+            self._progress.report(0)
+            check_history(history, self._progress.over(history))
+            if not result.outcomes.get("ok"):
+                result.reason = f"none of the {len(history):,} transactions committed, so the history proves nothing"
+            elif history.model == BANK:
+                self._check_bank(overdrafts)
+            else:
+                self._check_dependencies()
+        except TimedOut:
+            result.timed_out, result.reason = True, "timed out; raise --timeout"
+        cycles = [self._cycles[name] for name in _CYCLE_ORDER if name in self._cycles]
+        result.anomalies += [*self._findings.anomalies(), *cycles]
+        if result.anomalies:
+            result.verdict, result.reason = Verdict.ILLEGAL, ""
+            if result.timed_out:
+                result.warnings.append("timed out, so there may be other anomalies and shorter cycles")
+        elif result.verdict is Verdict.OK:
+            self._warn_about_weak_pass()
+        return result
+
+    def _check_dependencies(self) -> None:
+        history, consistency = self._history, self._result.consistency
+        inference = (ListAppend if history.model == LIST_APPEND else RwRegister)(history, consistency, self._progress)
+        self._findings = inference.findings
+        inference.run()
+        find_cycles(inference.graph, history.transactions, consistency, self._progress, self._cycles)
+        if not self._cycles and not self._findings.anomalies():
+            self._confirm(lambda: self._search_order(inference) if inference.open_orders() else None)
+
+    def _search_order(self, inference: Inference) -> DeadEnd | None:
+        is_split, budget = inference.consistency == SNAPSHOT_ISOLATION, self._budget
+        if inference.consistency == STRICT_SERIALIZABLE:
+            return OrderSearch(inference, is_split=False, respects_real_time=True).run(budget)
+        # Most stores respect real time even where they do not promise it, and that leaves far fewer choices.
+        try:
+            if OrderSearch(inference, is_split=is_split, respects_real_time=True).run(budget // 2) is None:
+                return None
+        except OutOfBudget:
+            pass
+        return OrderSearch(inference, is_split=is_split, respects_real_time=False).run(budget // 2)
+
+    def _check_bank(self, overdrafts: bool | None) -> None:
+        result = self._result
+        bank = Bank(self._history, overdrafts, self._progress)
+        self._findings = bank.findings
+        bank.check_reads()
+        result.warnings += bank.warnings
+        if self._findings.anomalies():
+            return
+        self._confirm(lambda: bank.search(len(self._history) + self._budget // _BANK_STATE_COST))
+        if result.anomalies and result.consistency != STRICT_SERIALIZABLE:
+            result.anomalies.clear()
+            result.reason = "the totals are right, but only orders that respect real time are searched, and none fits"
+        if bank.open_question:
+            result.verdict, result.confirmed, result.reason = Verdict.UNKNOWN, False, bank.open_question
+
+    def _confirm(self, search: Callable[[], DeadEnd | None]) -> None:
+        """Settle a history in which no anomaly was found. A search that does not finish leaves that verdict."""
+        result = self._result
+        result.verdict = Verdict.OK
+        try:
+            dead_end = search()
+        except OutOfBudget:
+            result.reason = "the search for an order that explains all reads ran out of its budget; raise --budget"
+        except MemoryError:
+            result.reason = "the search for an order that explains all reads ran out of memory"
+        except TimedOut:
+            result.timed_out = True
+            result.reason = "the search for an order that explains all reads timed out; raise --timeout"
+        else:
+            result.confirmed = dead_end is None
+            if dead_end is not None:
+                remaining = tuple(self._history.transactions[index] for index in dead_end.remaining)
+                sentence = (
+                    f"No order of the transactions explains all reads. The search placed at most {dead_end.placed:,}, "
+                    f"and the earliest of the rest are {', '.join(map(label, remaining))}."
+                )
+                result.anomalies.append(Anomaly("no-valid-order", sentence, remaining))
+
+    def _warn_about_weak_pass(self) -> None:
+        steps = (step for each in self._history if each.outcome == "ok" for step in each.steps)
+        if not any(action == "r" for action, _, _ in steps):
+            self._result.warnings.append("no committed transaction read anything, so the pass proves little")
