@@ -248,7 +248,7 @@ class _CycleSearch:
             first = cycle.index(min(cycle, key=lambda link: link.source))
             cycle = cycle[first:] + cycle[:first]
             meaning = (_REAL_TIME_MEANINGS if needs_real_time else _MEANINGS)[kind]
-            sentence = f"{len(cycle):,} transactions each have to precede the next in a cycle. {meaning}"
+            sentence = f"{len(cycle):,} transactions form a cycle. {meaning}"
             members = tuple(self._transactions[link.source] for link in cycle)
             self._found[name] = Anomaly(name, sentence, members, tuple(map(self._explain, cycle)))
 
