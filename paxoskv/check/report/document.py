@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from importlib import resources
 
 
-def parts(package: str, style: str, scripts: Sequence[str]) -> dict[str, str]:
+def parts(package: str, style: str | Sequence[str], scripts: Sequence[str]) -> dict[str, str]:
     """The values of the `style`, `script` and `policy` placeholders.
 
-    The content security policy blocks network requests and all other scripts. elements.js precedes the package's
-    scripts.
+    `style` names one style sheet or several. The content security policy blocks network requests and all other scripts.
+    elements.js precedes the package's scripts.
     """
-    styles = resource(package, style)
+    styles = "".join(resource(package, name) for name in ([style] if isinstance(style, str) else style))
     script = (
         '"use strict";\n' + resource(__package__, "elements.js") + "".join(resource(package, name) for name in scripts)
     )
