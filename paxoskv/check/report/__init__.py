@@ -2,20 +2,22 @@
 
 The key-value report is page.html with inlined styles, scripts, a JSON summary and compressed `chunks` of operations,
 which the browser unpacks on demand. Its content security policy blocks network requests and all other scripts.
-`model_page` renders the report for a `ModelHistory`.
+`model_page` renders the report for a `ModelHistory`, and `transaction_page` the one for a `TransactionHistory`.
 """
 
 import html
 import json
 import math
 import os
-from typing import Any, Final, TextIO
+from typing import Any, Final, TextIO, overload
 
 from paxoskv.check.history import KINDS, OUTCOMES, Fault, History
 from paxoskv.check.model import ModelHistory
-from paxoskv.check.report import document, model_page
+from paxoskv.check.report import document, model_page, transaction_page
 from paxoskv.check.report.chunks import Chunks, KeyLocation, text_of
 from paxoskv.check.sentences import describe, quote
+from paxoskv.check.transactions.history import TransactionHistory
+from paxoskv.check.transactions.result import TransactionResult
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict
 
 OPERATIONS_MAX: Final = 500_000
@@ -47,6 +49,7 @@ _WORST_FIRST: Final = (Verdict.ILLEGAL, Verdict.UNKNOWN, Verdict.OK)
 _SENTENCES_MAX: Final = 50
 
 
+@overload
 def write_html(
     path: str | os.PathLike[str],
     history: History | ModelHistory,
@@ -54,17 +57,50 @@ def write_html(
     *,
     source: str = "",
     operations_max: int = OPERATIONS_MAX,
+) -> None: ...
+
+
+@overload
+def write_html(
+    path: str | os.PathLike[str], history: TransactionHistory, result: TransactionResult, *, source: str = ""
+) -> None: ...
+
+
+def write_html(
+    path: str | os.PathLike[str],
+    history: History | ModelHistory | TransactionHistory,
+    result: Result | TransactionResult,
+    *,
+    source: str = "",
+    operations_max: int = OPERATIONS_MAX,
 ) -> None:
-    """Write the report for `result`, the return value of `check(history)`. Raises OSError.
+    """Write the report for `result`, the return value of `check(history)` or `check_transactions(history)`.
 
     `source` labels the history, for example with a file name. Beyond `operations_max` operations, those near violations
-    are kept, and witnesses always are. The report for a `ModelHistory` has fixed limits instead.
+    are kept, and witnesses always are. The reports for a `ModelHistory` and a `TransactionHistory` have fixed limits
+    instead. Raises OSError, or TypeError if `result` is for another kind of history.
     """
-    with open(path, "w", encoding="utf-8", newline="\n") as target:
+    if isinstance(history, TransactionHistory):
+        if not isinstance(result, TransactionResult):
+            raise _mismatch(history, result, "TransactionResult of check_transactions(history)")
+        with _create(path) as target:
+            target.write(transaction_page.render(history, result, source))
+        return
+    if not isinstance(result, Result):
+        raise _mismatch(history, result, "Result of check(history)")
+    with _create(path) as target:
         if isinstance(history, ModelHistory):
             target.write(model_page.render(history, result, _ranked(result), _HEADLINES[result.verdict], source))
         else:
             _write(target, history, result, source, operations_max)
+
+
+def _mismatch(history: object, result: object, expected: str) -> TypeError:
+    return TypeError(f"the report for a {type(history).__name__} needs the {expected}, not {type(result).__name__}")
+
+
+def _create(path: str | os.PathLike[str]) -> TextIO:
+    return open(path, "w", encoding="utf-8", newline="\n")
 
 
 def _write(target: TextIO, history: History, result: Result, source: str, operations_max: int) -> None:
