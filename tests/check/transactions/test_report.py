@@ -198,6 +198,7 @@ LAYOUTS = {
     "wide text": lambda: report_of(
         ring(3, lambda index: f"{index}{'漢😀' * 40}", "\ufdfdᄀ⸻\uff37⟹שe\u0301" * 9, 3, "界" * 50)
     ),
+    "wide glyphs of narrow characters": lambda: report_of(ring(2, value="\u1671" * 50)),
     "no cycle": lambda: report_of(replace(ring(2, steps=30), cycle=(), sentence="x" * 500)),
     "markup": markup_everywhere,
 }
