@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from harness.browser import page_or_skip
 
-from paxoskv.check import Fault, History, Verdict, check, write_html
+from paxoskv.check import Fault, History, Verdict, check, check_transactions, write_html
 from paxoskv.check.transactions.history import Literal, Transaction, TransactionHistory
 from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
 from paxoskv.check.transactions.text import show
@@ -117,6 +117,22 @@ def test_arrows_have_the_numbers_of_their_sentences(render):
     anchors = re.findall(r'<a class="edge \w+" href="#(.*?)"', page)
     assert re.findall(r'<li id="(.*?)">(.*?)</li>', page) == [(anchors[at], f"Why {at}.") for at in range(4)]
     assert sorted(re.findall(r"<b>(\w+)</b>", page)) == sorted(KINDS)
+
+
+@pytest.mark.parametrize(
+    "key", [1, "x", Literal(":x"), "k" * 100, "\0"], ids=["int", "str", "keyword", "long", "control"]
+)
+def test_a_cycle_from_the_checker_is_drawn_with_its_steps_shaded(render, key):
+    reader = Transaction(1, 1, 0, 3, "ok", (("r", key, ()), ("r", 2, (7,)), ("append", 3, 8)))
+    writer = Transaction(2, 2, 1, 2, "ok", (("append", key, 6), ("append", 2, 7)))
+    history = TransactionHistory("list-append", (reader, writer))
+    result = check_transactions(history, consistency="snapshot-isolation")
+    page = render(history, result)
+    (anomaly,) = result.anomalies
+    assert anomaly.name == "G-single"
+    sentences = re.findall(r'<li id=".*?">(.*?)</li>', page)
+    assert [html.unescape(each) for each in sentences] == [edge.sentence for edge in anomaly.cycle]
+    assert texts(page, "step") == ["append 8 to 3"]
 
 
 def test_steps_on_the_key_of_an_edge_are_shaded_and_outlast_the_others(render):
