@@ -22,7 +22,7 @@ from paxoskv.check.transactions.result import (
     Anomaly,
     Edge,
 )
-from paxoskv.check.transactions.text import label, show
+from paxoskv.check.transactions.text import label, show, show_key
 
 _EDGES_PER_SHAPE_MAX: Final = 1_000_000
 """Once there is a cycle to show, the search for other or shorter ones stops after this much work."""
@@ -259,7 +259,7 @@ class _CycleSearch:
             kind, key, template = "realtime", "", "{source} finished before {target} began"
         else:
             kind, key, template = KINDS[dependency.kind], show(dependency.key), dependency.template
-            names |= {"key": key, "old": show(dependency.old), "new": show(dependency.new)}
+            names |= {"key": show_key(dependency.key), "old": show(dependency.old), "new": show(dependency.new)}
             if dependency.real_time is not None:
                 names["earlier"], names["later"] = (label(self._transactions[each]) for each in dependency.real_time)
         sentence = f"{{source}} precedes {{target}}, because {template}.".format_map(names)

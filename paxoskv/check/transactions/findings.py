@@ -7,7 +7,7 @@ from typing import Any
 
 from paxoskv.check.transactions.history import Transaction
 from paxoskv.check.transactions.result import Anomaly
-from paxoskv.check.transactions.text import label, show
+from paxoskv.check.transactions.text import label, show, show_key
 
 
 class Findings:
@@ -23,7 +23,8 @@ class Findings:
         self._counts[name] += 1
         if name not in self._examples:
             transactions = [self._transactions[index] for index in involved]
-            sentence = template.format(*map(label, transactions), **{key: show(each) for key, each in values.items()})
+            texts = {field: (show_key if field == "key" else show)(value) for field, value in values.items()}
+            sentence = template.format(*map(label, transactions), **texts)
             self._examples[name] = Anomaly(name, sentence, tuple({each.number: each for each in transactions}.values()))
 
     def anomalies(self) -> list[Anomaly]:

@@ -30,6 +30,11 @@ def show(value: Any) -> str:
     return printable(text if len(text) <= _CHARACTERS_MAX else f"{text[:half]}...{text[-half:]}")
 
 
+def show_key(key: Any) -> str:
+    """A key in a sentence. A bare number would look like a value."""
+    return f"key {show(key)}" if type(key) is int else show(key)
+
+
 def label(transaction: Transaction) -> str:
     """The name by which sentences refer to a transaction."""
     return f"T{transaction.number}"
@@ -39,10 +44,10 @@ def describe_step(step: Step, is_answered: bool) -> str:
     """One read or write."""
     action, key, value = step
     if action == "r":
-        return f"read {show(key)}" + (f" = {show(value)}" if is_answered else "")
+        return f"read {show_key(key)}" + (f" = {show(value)}" if is_answered else "")
     if action == "transfer":
         return f"transfer {show(value)} from {show(key[0])} to {show(key[1])}"
-    return f"{'append' if action == 'append' else 'write'} {show(value)} to {show(key)}"
+    return f"{'append' if action == 'append' else 'write'} {show(value)} to {show_key(key)}"
 
 
 def describe_steps(transaction: Transaction) -> list[str]:

@@ -51,7 +51,7 @@ def with_default_function(entries: Iterable[Entry]) -> Iterator[Entry]:
 
 
 def starts_with_completion(entries: Iterator[Entry]) -> tuple[bool, Iterator[Entry]]:
-    """Whether the first entry completes a transaction, as in histories without invocations. Also returns all entries."""
+    """Whether the first entry completes a transaction, as in a history without invocations; and all entries."""
     head = list(itertools.islice(entries, 1))
     is_completion = any(entry[2] in ("ok", "fail", "info") and entry[4] and has_steps(entry[4]) for entry in head)
     return is_completion, itertools.chain(head, entries)
