@@ -1,14 +1,22 @@
 """Why a history does not fit a model: the longest valid order, and the operations that cannot follow it."""
 
+from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any, Final
 
 from paxoskv.check.model import Model, ModelOperation, model_errors
+from paxoskv.check.notation import Notation, printing_in
 from paxoskv.check.sentences import name, printable, when
 
 STEPS_MAX: Final = 1000
 """How many steps at the end of the order are described."""
 _STEPS_PRINTED: Final = 5
+
+
+def describe_state(model: Model[Any], state: Hashable, notation: Notation) -> str:
+    """Ask the model for its description of `state`."""
+    with model_errors(model, "describe_state"), printing_in(notation):
+        return printable(model.describe_state(state))
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,24 +26,39 @@ class Step:
     operation: ModelOperation
     call: str
     time: str
+    """The time interval, unless only lines are known, and the outcome unless it is "ok"."""
     state: str | None = None
     """The state after the operation, if it is part of an order."""
 
     @classmethod
     def describe(cls, model: Model[Any], operation: ModelOperation, time_unit: str, state: str | None = None) -> "Step":
         """Ask the model for its description of `operation`."""
-        with model_errors(model, "describe_operation"):
+        with model_errors(model, "describe_operation"), printing_in(operation.notation):
             call = printable(model.describe_operation(operation))
-        outcome = {"ok": "", "failed": ", failed", "unknown": ", unanswered"}[operation.outcome]
-        return cls(operation, call, when(operation, time_unit) + outcome, state)
+        interval = "" if operation.lines and time_unit == "line" else when(operation, time_unit)
+        outcome = {"ok": "", "failed": "failed", "unknown": "unanswered"}[operation.outcome]
+        return cls(operation, call, ", ".join(filter(None, (interval, outcome))), state)
+
+    @property
+    def lines(self) -> str:
+        """Where the operation is in its file. Empty if it was not read from one."""
+        if not (lines := self.operation.lines):
+            return ""
+        text = f"line {lines[0]}" if lines[0] == lines[-1] else f"lines {lines[0]} to {lines[-1]}"
+        # If entries share lines, an operation's number is the position of its invocation.
+        return text if self.operation.number == lines[0] else f"{text}, entry {self.operation.number}"
 
     def __str__(self) -> str:
-        return f"{self.call} by client {name(self.operation.client)} ({self.time})"
+        return (
+            f"{self.call} by client {name(self.operation.client)} ({', '.join(filter(None, (self.lines, self.time)))})"
+        )
 
     def to_json(self) -> dict[str, Any]:
         """The step as JSON data. Arguments and results can be any object, so they appear only in the description."""
         fields = ("number", "client", "kind", "start", "finish", "outcome")
         data = {field: getattr(self.operation, field) for field in fields} | {"description": self.call}
+        if self.operation.lines:
+            data["lines"] = list(self.operation.lines)
         return data if self.state is None else data | {"state": self.state}
 
 
@@ -50,7 +73,7 @@ class Counterexample:
     state: str
     """The state at the end of the order."""
     blocked: tuple[Step, ...]
-    """The answered operations that real time allows next, by finish time. The model rejects each of them."""
+    """The answered operations that could come next in real time, by finish time. The model rejects each of them."""
 
     def lines(self) -> list[str]:
         """A short summary for a terminal."""

@@ -3,28 +3,43 @@
 import abc
 import collections
 import contextlib
-import reprlib
+import enum
+import os
+import traceback
 from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Final, Generic, TypeVar, cast
 
 from paxoskv.check.history import Fault
+from paxoskv.check.notation import Notation
+from paxoskv.check.notation import abbreviate as abbreviate
+from paxoskv.check.tagging import tag_types
+from paxoskv.check.values import NESTED, FrozenMap, freeze, matches
 
 State = TypeVar("State", bound=Hashable)
 
 _OUTCOMES: Final = ("ok", "failed", "unknown")
-_SHORT: Final = reprlib.Repr()
-_SHORT.maxtuple = _SHORT.maxlist = _SHORT.maxset = _SHORT.maxfrozenset = _SHORT.maxdict = 20
-_SHORT.maxstring = _SHORT.maxother = 120
+_UNHASHABLE: Final = (
+    "States must be hashable: use a tuple for a list, a frozenset for a set, a paxoskv.check.FrozenMap for a dict, and "
+    "frozen=True for a dataclass"
+)
+_COLLECTION_NAMES: Final[dict[type, str]] = {tuple: "a vector", frozenset: "a set or a map", FrozenMap: "a map"}
 
 
-def abbreviate(value: object) -> str:
-    """`repr(value)`, with long strings and collections shortened."""
-    return _SHORT.repr(set(value) if isinstance(value, frozenset) else value)
+class _Unset(enum.Enum):
+    UNSET = enum.auto()
+
+
+UNSET: Final = _Unset.UNSET
+"""No initial state was given. None cannot mean that, because it is a valid state."""
 
 
 class ModelError(Exception):
     """A model could not be loaded, raised an exception or broke its contract. There is no verdict."""
+
+
+class StateError(Exception):
+    """A model broke the contract for states. The message gives the remedy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +59,10 @@ class ModelOperation:
     result: Any = None
     key: bytes = b""
     """Each key is a separate instance of the model."""
+    lines: tuple[int, ...] = field(default=(), compare=False, repr=False)
+    """If it was read from a file, the line of its invocation and, unless it is unanswered, that of its completion."""
+    notation: Notation = field(default="python", compare=False, repr=False)
+    """How messages and reports print its values."""
 
     def __post_init__(self) -> None:
         if self.outcome not in _OUTCOMES:
@@ -60,8 +79,14 @@ class ModelOperation:
         return self.outcome == "ok"
 
     def may_return(self, value: object) -> bool:
-        """Whether the call returned `value`, or was never answered and so could have returned anything."""
-        return not self.answered or bool(self.result == value)
+        """Whether the call returned `value`, or was never answered and so could have returned anything.
+
+        At any depth, a dict matches a map, a list or a tuple matches a vector, and a set matches a set.
+        """
+        result = self.result
+        if self.outcome != "ok" or result == value:
+            return True
+        return isinstance(result, NESTED) and matches(result, value)
 
 
 class Model(abc.ABC, Generic[State]):
@@ -87,6 +112,29 @@ class Model(abc.ABC, Generic[State]):
         that an unanswered call never ran, and does not pass failed calls to this method.
         """
 
+    def parse_initial(self, value: Any) -> State:
+        """The state that `--initial VALUE` stands for. Raise ValueError if there is none.
+
+        By default the value is the state. If `initial()` is a collection, the value must be of the same kind.
+        """
+        own = self.initial()
+        hash(own)
+        if (
+            own is None
+            or isinstance(own, int | float | str)
+            or (type(own) in _COLLECTION_NAMES and isinstance(value, type(own)))
+        ):
+            return cast(State, value)
+        name = type(self).__name__
+        if expected := _COLLECTION_NAMES.get(type(own)):
+            raise ValueError(
+                f"the state of {name} is {expected}, such as {abbreviate(own)}; "
+                f"to accept other forms, define {name}.parse_initial(value)"
+            )
+        raise ValueError(
+            f"the state of {name} is a {type(own).__name__}; define {name}.parse_initial(value) to build one"
+        )
+
     def validate(self, operation: ModelOperation) -> None:
         """Raise ValueError if the model has no such operation. That is an input error, not a violation."""
 
@@ -108,15 +156,49 @@ class Model(abc.ABC, Generic[State]):
         return abbreviate(state)
 
 
+class BuiltInModel(Model[State]):
+    """A model that keeps values of different types apart, and whose constructor takes what `--initial` does."""
+
+    anonymous = True
+    _default_state: State
+    __start: State | _Unset = UNSET
+
+    def __init__(self, initial: Any = None) -> None:
+        super().__init__()
+        if initial is not None:
+            self.__start = self.parse_initial(freeze(initial))
+
+    def initial(self) -> State:
+        return self._default_state if isinstance(self.__start, _Unset) else self.__start
+
+
+def describe_error(error: Exception) -> str:
+    """An exception from a model's code, with its location and, if there is a known one, the remedy."""
+    if isinstance(error, StateError):
+        return str(error)
+    if isinstance(error, TypeError) and "unhashable type" in str(error):
+        return f"{error}{locate_error(error)}. {_UNHASHABLE}"
+    return f"{error!r}{locate_error(error)}"
+
+
+def locate_error(error: BaseException) -> str:
+    """The innermost line outside this package that `error` passed through, in parentheses. Empty if there is none."""
+    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+        file, module = frame.f_code.co_filename, frame.f_globals.get("__name__", "")
+        if not file.startswith(("<", os.path.dirname(__file__))) and module not in ("importlib", "contextlib"):
+            return f" ({os.path.basename(file)}, line {line})"
+    return ""
+
+
 @contextlib.contextmanager
 def model_errors(model: Model[Any], method: str, *expected: type[Exception]) -> Iterator[None]:
-    """Turn any but the `expected` exceptions from a model's method into a ModelError."""
+    """Raise an exception from a model's method as a ModelError, unless it is one of the `expected`."""
     try:
         yield
     except Exception as error:
         if isinstance(error, (MemoryError, *expected)):
             raise
-        raise ModelError(f"{type(model).__name__}.{method} failed: {error!r}") from error
+        raise ModelError(f"{type(model).__name__}.{method} failed: {describe_error(error)}") from error
 
 
 def require_model(model: object) -> None:
@@ -134,6 +216,8 @@ class ModelHistory:
         require_model(model)
         self.model = model
         self.faults = list(faults)
+        self.initial: Hashable = UNSET
+        """The state in which every group starts, if `set_initial` has replaced the model's own."""
         self.time_unit = "s"
         """As in `History`."""
         self.warnings: list[str] = []
@@ -143,6 +227,7 @@ class ModelHistory:
         self._by_partition: dict[tuple[bytes, Hashable], list[ModelOperation]] = {}
         self._by_name: dict[bytes, list[ModelOperation]] = {}
         self._size = 0
+        self._is_strict = isinstance(model, BuiltInModel)
         for operation in operations:
             self.add(operation)
 
@@ -153,13 +238,22 @@ class ModelHistory:
         for operations in self._by_name.values():
             yield from operations
 
+    def set_initial(self, value: Any) -> None:
+        """Start every group from `model.parse_initial(value)`. Raises ValueError if the model rejects the value."""
+        with model_errors(self.model, "parse_initial", ValueError):
+            state = self.model.parse_initial(freeze(value))
+            hash(state)
+        self.initial = state
+
     def add(self, operation: ModelOperation) -> None:
         """Add an operation, in any time order. Raises ValueError if the model has no such operation."""
         with model_errors(self.model, "validate", ValueError):
             self.model.validate(operation)
         with model_errors(self.model, "partition"):
             partition = self.model.partition(operation)
-            group = self._by_partition.setdefault((operation.key, partition), [])
+            # A user's model compares values as Python does, and its partitions must agree with its `step`.
+            identity = tag_types(partition) if self._is_strict else partition
+            group = self._by_partition.setdefault((operation.key, identity), [])
         if not group:
             self._by_name[self._new_name(operation.key, partition)] = group
         group.append(operation)

@@ -1,24 +1,32 @@
 """The built-in models, and loading a model by name. Operation names follow Jepsen's workloads."""
 
 import bisect
-import importlib
+import enum
 import math
-import os
-import sys
 from collections.abc import Hashable, Iterator
 from typing import Any, Final
 
-from paxoskv.check.booleans import tag_booleans
-from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate
+from paxoskv.check.model import BuiltInModel, Model, ModelError, ModelOperation
+from paxoskv.check.model_loading import load_class
+from paxoskv.check.notation import abbreviate, in_order
+from paxoskv.check.tagging import Boolean, tag_types
+from paxoskv.check.values import FrozenMap, Keyword
 
 
-class Mutex(Model[bool]):
-    """A non-reentrant lock with `acquire` and `release`. Any client may release it."""
+class Mutex(BuiltInModel[bool]):
+    """A non-reentrant lock with `acquire` and `release`. Any client may release it.
 
-    anonymous = True
+    `initial` is "locked" or True, or "unlocked" or False.
+    """
 
-    def initial(self) -> bool:
-        return False
+    _default_state = False
+
+    def parse_initial(self, value: Any) -> bool:
+        if value is None or isinstance(value, bool | Boolean):
+            return bool(value)
+        if value not in ("locked", "unlocked"):
+            raise ValueError("a mutex starts as locked or unlocked, or as true or false")
+        return bool(value == "locked")
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "mutex", "acquire", "release")
@@ -37,21 +45,29 @@ class Mutex(Model[bool]):
 
 
 _Slots = tuple[frozenset[tuple[int, bool, int]], tuple[int, ...]]
-"""For each slot that was used: its number, whether it is held, and its last token. Then the limits of the acquires that
-got no answer. Only a release can show that one of these took effect, so its slot is chosen only then."""
+"""For each slot that was used: its number, whether it is held, and its last token. Then the limits of the unanswered
+acquires. Only a release can show that such an acquire took effect, so it is assigned a slot at that release."""
 
 
-class Semaphore(Model[_Slots]):
+class Semaphore(BuiltInModel[_Slots]):
     """A semaphore with fencing tokens. With a limit of 1, it is a fenced lock.
 
     `acquire(limit)` returns `(slot, token)`: a free slot from 0 to `limit - 1`, and a token above all earlier ones of
-    that slot. `release((slot, token))` frees the slot, and any client may call it.
+    that slot. `release((slot, token))` frees the slot, and any client may call it. `initial` lists the `(slot, token)`
+    pairs that are held at the start.
     """
 
-    anonymous = True
+    _default_state = frozenset(), ()
 
-    def initial(self) -> _Slots:
-        return frozenset(), ()
+    def parse_initial(self, value: Any) -> _Slots:
+        grants = () if value is None else value
+        if not isinstance(grants, tuple | frozenset) or not all(_is_grant(each) and each[0] >= 0 for each in grants):
+            raise ValueError(
+                f"a semaphore starts with the slots and tokens that are held, as in {abbreviate([[0, 7]])}"
+            )
+        if len(dict(grants)) < len(grants):
+            raise ValueError("a slot of a semaphore can be held only once")
+        return frozenset((slot, True, token) for slot, token in grants), ()
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "semaphore", "acquire", "release")
@@ -60,7 +76,7 @@ class Semaphore(Model[_Slots]):
             if operation.answered and operation.result is False:
                 raise ValueError("release returned false; if it had no effect, record it as failed")
         elif type(operation.argument) is not int or operation.argument < 1:
-            raise ValueError(f"acquire takes the limit, an integer from 1 up, not {abbreviate(operation.argument)}")
+            raise ValueError(f"acquire takes the limit, a positive integer, not {abbreviate(operation.argument)}")
         elif operation.answered:
             _require_grant(operation.result, "acquire must return")
 
@@ -121,7 +137,7 @@ class Set(Model[frozenset[Hashable]]):
                 yield updated
         else:
             seen = operation.result or ()
-            if not operation.answered or (len(seen) == len(state) and frozenset(map(tag_booleans, seen)) == state):
+            if not operation.answered or (len(seen) == len(state) and frozenset(map(tag_types, seen)) == state):
                 yield state
 
     def is_read_only(self, operation: ModelOperation) -> bool:
@@ -132,13 +148,21 @@ class Set(Model[frozenset[Hashable]]):
         return super().describe_operation(operation) if has_result else _describe_update(operation)
 
 
-class Queue(Model[tuple[Hashable, ...]]):
-    """A FIFO queue with `enqueue(element)` and `dequeue`, which returns None if the queue is empty."""
+class Queue(BuiltInModel[tuple[Hashable, ...]]):
+    """A FIFO queue with `enqueue(element)` and `dequeue`, which returns None if the queue is empty.
 
-    anonymous = True
+    `initial` lists the elements at the start, front first.
+    """
 
-    def initial(self) -> tuple[Hashable, ...]:
-        return ()
+    _default_state = ()
+
+    def parse_initial(self, value: Any) -> tuple[Hashable, ...]:
+        elements = () if value is None else value
+        if not isinstance(elements, tuple):
+            raise ValueError(f"a queue starts with a sequence of elements, front first, as in {abbreviate([1, 2])}")
+        if None in elements:
+            raise ValueError(f"{abbreviate(None)} cannot be an element of a queue")
+        return tuple(tag_types(elements, strings=False))
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "queue", "enqueue", "dequeue")
@@ -148,7 +172,7 @@ class Queue(Model[tuple[Hashable, ...]]):
     def step(self, state: tuple[Hashable, ...], operation: ModelOperation) -> Iterator[tuple[Hashable, ...]]:
         if operation.kind == "enqueue":
             yield (*state, _element(operation))
-        elif not operation.answered or tag_booleans(operation.result) == (state[0] if state else None):
+        elif not operation.answered or tag_types(operation.result) == (state[0] if state else None):
             yield state[1:]
 
     def is_read_only(self, operation: ModelOperation) -> bool:
@@ -166,17 +190,30 @@ _READS: Final = ("read", "r")
 _WRITES: Final = ("write", "w")
 
 
-class MultiRegister(Model[_Registers]):
-    """Registers that start as None and are accessed in atomic transactions.
+class _Default(enum.Enum):
+    """In a state, the register whose value every unlisted register has."""
+
+    REGISTER = enum.auto()
+
+    __hash__ = object.__hash__  # Enum's own is written in Python, and every step hashes the state.
+
+
+class MultiRegister(BuiltInModel[_Registers]):
+    """Registers that are accessed in atomic transactions.
 
     The argument of `txn` is a sequence of `("read", register, None)` and `("write", register, value)`. The result is
     the same sequence with the values that were read filled in. "r" and "w" are accepted too.
+
+    `initial` is a map from registers to values, or else one value for all registers. Other registers start as None.
     """
 
-    anonymous = True
+    _default_state = frozenset()
 
-    def initial(self) -> _Registers:
-        return frozenset()
+    def parse_initial(self, value: Any) -> _Registers:
+        if value is None:
+            return frozenset()
+        value = tag_types(value, strings=False)
+        return frozenset(value.items() if isinstance(value, FrozenMap) else [(_Default.REGISTER, value)])
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "multi-register", "txn")
@@ -188,11 +225,11 @@ class MultiRegister(Model[_Registers]):
 
     def step(self, state: _Registers, operation: ModelOperation) -> Iterator[_Registers]:
         registers = dict(state)
-        for access in _accesses(operation):
-            action, register, value = map(tag_booleans, access)
+        default = registers.get(_Default.REGISTER)
+        for action, register, value in _accesses(operation):
             if action in _WRITES:
-                registers[register] = value
-            elif operation.answered and registers.get(register) != value:
+                registers[tag_types(register)] = tag_types(value)
+            elif operation.answered and registers.get(tag_types(register), default) != tag_types(value):
                 return
         yield frozenset(registers.items())
 
@@ -200,14 +237,15 @@ class MultiRegister(Model[_Registers]):
         return all(action in _READS for action, _, _ in _accesses(operation))
 
     def describe_operation(self, operation: ModelOperation) -> str:
-        accesses = (
-            f"{action} {register}" + (f"={abbreviate(value)}" if operation.answered or action in _WRITES else "")
-            for action, register, value in _accesses(operation)
-        )
-        return f"txn({', '.join(accesses)})"
+        return f"txn({', '.join(map(abbreviate, _accesses(operation)))})"
 
     def describe_state(self, state: _Registers) -> str:
-        return abbreviate(dict(state))
+        registers = dict(state)
+        default = registers.pop(_Default.REGISTER, None)
+        listed = abbreviate({register: registers[register] for register in in_order(registers)})
+        if default is None:
+            return listed
+        return f"{listed}, others {abbreviate(default)}" if registers else f"all registers {abbreviate(default)}"
 
 
 BUILT_IN: Final[dict[str, type[Model[Any]]]] = {
@@ -220,35 +258,33 @@ BUILT_IN: Final[dict[str, type[Model[Any]]]] = {
 
 
 def load_model(name: str) -> Model[Any]:
-    """Instantiate a built-in model, or `module:Class` without arguments. Raises ModelError.
+    """Instantiate a built-in model, `file.py:Class` or `module:Class`, without arguments. Raises ModelError.
 
-    For `module:Class` the working directory is appended to `sys.path`. It stays there for worker processes.
+    The file's directory, or for a module the working directory, is appended to `sys.path`. It stays there for worker
+    processes.
     """
     if name in BUILT_IN:
         return BUILT_IN[name]()
-    module, _, attribute = name.partition(":")
-    if not module or not attribute:
-        raise ModelError(f"unknown model {name!r}: use {', '.join(BUILT_IN)} or module:Class")
-    try:
-        if os.getcwd() not in sys.path:
-            sys.path.append(os.getcwd())
-        found = getattr(importlib.import_module(module), attribute)
-        if isinstance(found, type) and issubclass(found, Model):
-            return found()
-    except (Exception, SystemExit) as error:  # A module that exits with code 0 must not look like a pass.
-        raise ModelError(f"cannot load model {name!r}: {type(error).__name__}: {error}") from error
-    raise ModelError(f"cannot load model {name!r}: it is not a subclass of paxoskv.check.Model")
+    source, _, attribute = name.rpartition(":")
+    if not source or not attribute:
+        raise ModelError(f"unknown model {name!r}: use {', '.join(BUILT_IN)}, file.py:Class or module:Class")
+    return load_class(source, attribute)
+
+
+def accesses(operation: ModelOperation) -> Iterator[tuple[bool, Any, Any]]:
+    """For each access of a multi-register transaction: whether it is a write, its register and its value."""
+    return ((action in _WRITES, register, value) for action, register, value in _accesses(operation))
 
 
 def _element(operation: ModelOperation) -> Any:
-    """Some Jepsen clients choose the element themselves and report it only in the completion."""
-    return tag_booleans(operation.result if operation.argument is None and operation.answered else operation.argument)
+    """The tagged element of an update. Some Jepsen clients choose it and report it only in the completion."""
+    return tag_types(operation.result if operation.argument is None and operation.answered else operation.argument)
 
 
 def _reports_change(operation: ModelOperation) -> bool:
     """Whether a set update returned a boolean that is not simply its element."""
     result = operation.result
-    return operation.answered and isinstance(result, bool) and tag_booleans(result) != _element(operation)
+    return operation.answered and isinstance(result, bool) and tag_types(result) != _element(operation)
 
 
 def _describe_update(operation: ModelOperation) -> str:
@@ -267,18 +303,22 @@ def _requests(accesses: object) -> list[tuple[Hashable, ...]]:
         if not isinstance(access, list | tuple) or len(access) != 3 or access[0] not in (*_READS, *_WRITES):
             raise ValueError(f"expected [read register value] or [write register value], not {abbreviate(access)}")
         _require_hashable(*access)
-    return [
-        tag_booleans((register, value) if action in _WRITES else (register,)) for action, register, value in accesses
-    ]
+    return [tag_types((register, value) if action in _WRITES else (register,)) for action, register, value in accesses]
 
 
 def _require_kind(operation: ModelOperation, model: str, *kinds: str) -> None:
     if operation.kind not in kinds:
-        raise ValueError(f"the {model} model has no operation {abbreviate(operation.kind)}; it has {', '.join(kinds)}")
+        raise ValueError(
+            f"the {model} model has no operation {abbreviate(Keyword(operation.kind))}; it has {', '.join(kinds)}"
+        )
+
+
+def _is_grant(grant: object) -> bool:
+    return isinstance(grant, list | tuple) and [type(each) for each in grant] == [int, int]
 
 
 def _require_grant(grant: object, subject: str) -> None:
-    if not isinstance(grant, list | tuple) or [type(each) for each in grant] != [int, int]:
+    if not _is_grant(grant):
         raise ValueError(f"{subject} two integers, the slot and the token, not {abbreviate(grant)}")
 
 

@@ -15,6 +15,15 @@ _SECTIONS_MAX: Final = 20
 _ROWS_MAX: Final = 1000
 _CONTEXT_ROWS: Final = 10
 """Operations shown on each side of the point at which the order ends."""
+_COLUMNS: Final = (
+    ("Step", "step"),
+    ("Client", "client"),
+    ("Operation", "call"),
+    ("State after", "state"),
+    ("In the file", "lines"),
+    ("Time", "time"),
+)
+"""The heading and CSS class of each text column. A column that is empty in every row is left out."""
 
 
 class _Row(NamedTuple):
@@ -54,7 +63,7 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
 def _key_section(history: ModelHistory, verdict: KeyVerdict) -> Iterator[str]:
     if verdict.key:
         yield f'<h2 class="{verdict.verdict.value}">Key {_text(quote(verdict.key))}</h2>'
-    yield f"<p>{_text(verdict.sentence or 'The model accepts an order of these operations.')}</p>"
+    yield f"<p>{_text(verdict.sentence or 'These operations are linearizable.')}</p>"
     if verdict.counterexample is not None:
         yield from _counterexample(history, verdict.key, verdict.counterexample)
     else:
@@ -73,6 +82,8 @@ def _counterexample(history: ModelHistory, key: bytes, example: Counterexample) 
         yield _folded(f"Steps {earlier[0].label} to {earlier[-1].label}", earlier)
     yield _steps([*placed[-_CONTEXT_ROWS:], *blocked, *_earliest(history, key, _CONTEXT_ROWS, excluded, "not placed")])
     yield (
+        '<p class="note">The red operations could come next in real time, but the model rejects each of them. The bug '
+        "may be in one of them or in an earlier step. Grey operations are not part of the order.</p>"
         '<p class="note">Bars run from call to response. They show order and overlap, not duration. '
         "A pale bar is an unanswered call, which may take effect at any later time, or never.</p>"
     )
@@ -91,11 +102,16 @@ def _folded(summary: str, rows: list[_Row]) -> str:
 
 
 def _steps(rows: list[_Row]) -> str:
-    # Ranks keep a microsecond race visible beside a long call, and need no arithmetic on the times.
+    # Bars are positioned by the rank of each time, so that a microsecond race stays visible beside a long call.
     times = {time for row in rows for time in (row.step.operation.start, row.step.operation.finish) if time is not None}
     ranks = {time: rank for rank, time in enumerate(sorted(times))}
-    lines = [f"<tr>{_cells('th', ('Step', 'Client', 'Operation', 'State after', 'Time', 'Timeline'))}</tr>"]
-    for style, label, step in rows:
+    texts = [
+        (label, name(step.operation.client), step.call, step.state or "", step.lines, step.time)
+        for _, label, step in rows
+    ]
+    columns = [column for column in range(len(_COLUMNS)) if any(row[column] for row in texts)]
+    lines = [f"<tr>{_cells('th', [*(_COLUMNS[column][0] for column in columns), 'Timeline'])}</tr>"]
+    for (style, _, step), row in zip(rows, texts, strict=True):
         operation = step.operation
         finish = None if operation.outcome == "unknown" else operation.finish
         left = ranks[operation.start]
@@ -104,8 +120,8 @@ def _steps(rows: list[_Row]) -> str:
             f'<svg viewBox="0 0 {len(ranks)} 1" preserveAspectRatio="none" aria-hidden="true">'
             f'<rect class="{kind}" x="{left}" width="{right - left}" height="1"/></svg>'
         )
-        cells = _cells("td", (label, name(operation.client), step.call, step.state or "", step.time))
-        lines.append(f'<tr class="{style}">{cells}<td>{bar}</td></tr>')
+        cells = "".join(f'<td class="{_COLUMNS[column][1]}">{_text(row[column])}</td>' for column in columns)
+        lines.append(f'<tr class="{style}">{cells}<td class="bar">{bar}</td></tr>')
     return '<table class="steps">' + "\n".join(lines) + "</table>"
 
 

@@ -1,15 +1,17 @@
-"""Converts Jepsen calls to the operations of a `Model`, with plain, hashable Python values."""
+"""Converts Jepsen calls to the operations of a `Model`, with hashable values."""
 
 from typing import Any
 
 from paxoskv.check.formats.jepsen.calls import Call, Recording
 from paxoskv.check.formats.jepsen.key_value import key_encoder
+from paxoskv.check.formats.jepsen.model_values import notation_of, to_model_value
 from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
 from paxoskv.check.model import Model, ModelHistory, ModelOperation
 from paxoskv.check.models import BUILT_IN, Mutex, Set
+from paxoskv.check.tagging import is_same
 
 
-def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
+def to_history(recording: Recording, model: Model[Any], format: str) -> ModelHistory:
     """Raises Unreadable if the model rejects an operation."""
     calls, times = recording.calls, recording.times
     # A user's model gets values as recorded, because only it knows what a pair or a completion means.
@@ -19,23 +21,29 @@ def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
     encode_key = key_encoder(calls)
     history = ModelHistory(model, faults=recording.faults)
     history.time_unit, history.ignored = recording.time_unit, recording.ignored
+    lines, notation = recording.lines, notation_of(format)
     for call in calls:
         takes_element = built_in and call.function in ("add", "remove", "enqueue")
         argument = call.written_value() if takes_element and call.argument is None else call.argument
         is_checked = isinstance(model, Set) and isinstance(call.result, bool)
-        if takes_element and call.outcome == OK and call.result not in (None, argument) and not is_checked:
+        has_result = call.outcome == OK and call.result is not None
+        if takes_element and has_result and not is_checked and not is_same(call.result, argument):
             history.ignored[f":{call.function} results that are not the element"] += 1
         try:
             operation = ModelOperation(
                 number=recording.numbers[call.invoked],
                 client=call.client,
-                kind=_to_plain(call.function),
+                kind=str(to_model_value(call.function, format)),
                 start=times[call.invoked],
                 finish=None if call.outcome == UNKNOWN else times[call.completed],
                 outcome=OUTCOMES[call.outcome],
-                argument=_to_plain(argument),
-                result=_to_plain(call.result) if call.outcome == OK else None,
+                argument=to_model_value(argument, format),
+                result=to_model_value(call.result, format) if call.outcome == OK else None,
                 key=encode_key(call.key) or b"",
+                lines=(lines[call.invoked],)
+                if call.outcome == UNKNOWN
+                else (lines[call.invoked], lines[call.completed]),
+                notation=notation,
             )
             history.add(operation)
         except ValueError as error:
@@ -48,14 +56,3 @@ def _has_wrapped_key(call: Call, model: Model[Any]) -> bool:
         return False
     # Lock operations take no argument, so only [key nil] names a lock.
     return not isinstance(model, Mutex) or call.argument[1] is None
-
-
-def _to_plain(value: Any) -> Any:
-    """Convert keywords and symbols to strings, and maps to frozensets of (key, value) pairs."""
-    if isinstance(value, str):
-        return value.encode().decode()  # Also rejects input that was not UTF-8.
-    if isinstance(value, dict):
-        return frozenset(map(_to_plain, value.items()))
-    if isinstance(value, tuple | frozenset):
-        return type(value)(map(_to_plain, value))
-    return value
