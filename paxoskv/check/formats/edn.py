@@ -13,9 +13,12 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from paxoskv.check.booleans import tag_booleans
 from paxoskv.check.formats.source import DEPTH_MAX, Cursor
 from paxoskv.check.formats.unreadable import Unreadable
+from paxoskv.check.tagging import tag_types
+from paxoskv.check.values import MAPS, freeze
+from paxoskv.check.values import Keyword as Keyword
+from paxoskv.check.values import Symbol as Symbol
 
 _STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
 _WORD: Final = r'[^\s,()\[\]{}";\\]'
@@ -52,18 +55,6 @@ _LAYOUTS_MAX: Final = 8
 _CACHED_VALUES_MAX: Final = 65_536
 
 _DISCARDED: Final = object()
-
-
-class Symbol(str):
-    """An EDN symbol."""
-
-    __slots__ = ()
-
-
-class Keyword(Symbol):
-    """An EDN keyword, without its colon."""
-
-    __slots__ = ()
 
 
 def parse(text: str) -> Iterator[Any]:
@@ -203,13 +194,11 @@ def _read_collection(cursor: Cursor, opening: str, line: int, depth: int) -> Any
             items.append(value)
     cursor.position += 1
     if opening == "#{":
-        elements = frozenset(map(_hashable, items))
-        # Keep both elements of #{1 true}.
-        return elements if len(elements) == len(items) else frozenset(tag_booleans(_hashable(tuple(items))))
+        return frozenset(_keep_distinct(items))
     if opening != "{":
         return tuple(items)
     if len(items) % 2 == 0:
-        return dict(zip(map(_hashable, items[::2]), items[1::2], strict=True))
+        return dict(zip(_keep_distinct(items[::2]), items[1::2], strict=True))
     if depth == 0:
         raise Unreadable(line, "the map has a key without a value")
     # Clojure prints such maps when it abbreviates them with "..." or when a keyword contains a space.
@@ -245,11 +234,14 @@ def _qualify(key: Any, namespace: str) -> Any:
     return type(key)(f"{namespace}/{key}") if isinstance(key, Symbol) and "/" not in key else key
 
 
-def _hashable(value: Any) -> Any:
-    """Convert maps to sets of pairs, so that the value can be a map key or a set element."""
-    if isinstance(value, dict):
-        return frozenset((key, _hashable(inner)) for key, inner in value.items())
-    return tuple(map(_hashable, value)) if isinstance(value, tuple) else value
+def _keep_distinct(values: list[Any]) -> list[Any]:
+    """Make set elements or map keys hashable. Tag them if Python would merge some, such as 1 and 1.0 or :a and "a"."""
+    try:
+        distinct = set(values)
+    except TypeError:
+        values = list(map(freeze, values))
+        distinct = set(values)
+    return values if len(distinct) == len(values) else list(map(tag_types, values))
 
 
 def show(value: Any) -> str:
@@ -266,7 +258,7 @@ def show(value: Any) -> str:
         return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
     if isinstance(value, tuple):
         return "[" + " ".join(map(show, value)) + "]"
-    if isinstance(value, dict):
+    if isinstance(value, MAPS):
         # Sorted, so that equal maps have equal text.
         return "{" + ", ".join(sorted(f"{show(key)} {show(inner)}" for key, inner in value.items())) + "}"
     if isinstance(value, frozenset):

@@ -18,6 +18,7 @@ from paxoskv.check.formats.source import TIME_MAX
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import FAILED, OK, UNKNOWN, Fault
 from paxoskv.check.sentences import printable
+from paxoskv.check.tagging import is_same
 
 _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
 
@@ -78,7 +79,7 @@ class Recording:
             call.key, call.argument = call.argument
             if call.outcome == OK and call.result is not None:
                 key, call.result = call.result
-                if key != call.key:
+                if not is_same(key, call.key):
                     raise _key_mismatch(call, key, self.lines)
             else:
                 call.result = call.result[1] if is_pair(call.result) else None
@@ -138,7 +139,7 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
             earlier = f"line {lines[call.invoked]} invoked :{call.function}"
             raise Unreadable(line, f"process {process} completes :{function}, but {earlier}")
         call.completed, call.outcome, call.result = index, outcome, value
-        if key is not None and outcome == OK and key != call.key:
+        if key is not None and outcome == OK and not is_same(key, call.key):
             raise _key_mismatch(call, key, lines)
         if outcome != UNKNOWN and not untimed_line and time < times[call.invoked]:
             raise Unreadable(line, f":time is earlier than that of the invocation on line {lines[call.invoked]}")

@@ -31,8 +31,11 @@ from paxoskv.check.history import (
     Row,
     Value,
 )
+from paxoskv.check.tagging import is_same
 
 _PLAIN: Final = re.compile(r"(?!(?:nil|true|false)\Z)[A-Za-z_][\w ./@-]*+\Z")
+_NOT_A_STRING: Final = "#edn "
+"""Marks other values in a history of appended strings, so that 1 differs from "1"."""
 _BATCH_CALLS: Final = 50_000
 
 
@@ -83,6 +86,8 @@ def to_edn(value: bytes, notation: str) -> str:
     text = value.decode()
     if notation == "edn-list" and text.endswith(" "):
         return f"[{text[:-1]}]"
+    if notation == "edn-string" and text.startswith(_NOT_A_STRING):
+        return text.removeprefix(_NOT_A_STRING)
     return edn.show(text) if notation == "edn-string" or _PLAIN.match(text) else text
 
 
@@ -124,7 +129,11 @@ class _Converter:
             value = call.operand() if kind == PUT else None
             if outcome == OK and kind == DELETE and isinstance(call.result, bool):
                 result = call.result
-            elif outcome == OK and call.result not in (None, value, call.argument):
+            elif (
+                outcome == OK
+                and call.result is not None
+                and not (is_same(call.result, value) or is_same(call.result, call.argument))
+            ):
                 self._recording.ignored[f":{call.function} results that are not the written value"] += 1
             argument = self._encode_state(value)
             kind = DELETE if argument is None else PUT
@@ -171,7 +180,7 @@ class _Converter:
 
     def _convert_append(self, call: Call) -> bytes:
         value = call.operand()
-        if call.outcome == OK and call.result is not None and value != call.result:
+        if call.outcome == OK and call.result is not None and not is_same(value, call.result):
             self._recording.ignored[":append results that are not the appended value"] += 1
         text: str = value if self.notation == "edn-string" else edn.show(value) + " "
         return text.encode()
@@ -212,4 +221,11 @@ def _encode_list(value: Any) -> Value:
 
 
 def _encode_string(value: Any) -> Value:
-    return value.encode() if type(value) is str else _encode_value(value)
+    if type(value) is str:
+        return value.encode()
+    # A symbol may be a string that a log printed without quotes.
+    return (
+        _encode_value(value)
+        if value is None or type(value) is edn.Symbol
+        else (_NOT_A_STRING + edn.show(value)).encode()
+    )

@@ -5,6 +5,7 @@ from typing import Any, Final
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
 from paxoskv.check.history import APPEND, CAS, DELETE, FAILED, GET, INCR, OK, PUT, SWAP
+from paxoskv.check.tagging import is_same
 
 DECREMENTS: Final = ("dec", "decr", "decrement")
 KIND_BY_FUNCTION: Final = {
@@ -120,7 +121,7 @@ def _unwrap_transaction(recording: Recording, call: Call) -> None:
     call.key = key if call.key is None else (call.key, key)
     if call.outcome == OK:
         *completed, call.result = _only_step(recording, call.completed, call.result)
-        if completed != [function, key]:
+        if completed[0] != function or not is_same(completed[1], key):
             invoked = recording.lines[call.invoked]
             raise recording.error(call.completed, f"the transaction differs from its invocation on line {invoked}")
 
