@@ -113,7 +113,7 @@ class _ModelSource:
 
     def load(self, key: bytes) -> Task:
         history = self._history
-        return ModelTask(key, history.model, history.operations(key), history.time_unit, self._orders)
+        return ModelTask(key, history.model, history.operations(key), history.time_unit, self._orders, history.initial)
 
     def outcomes(self) -> dict[str, dict[str, int]]:
         by_kind: dict[str, dict[str, int]] = {}

@@ -16,11 +16,12 @@ from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from paxoskv.check.booleans import tag_booleans
-from paxoskv.check.counterexample import STEPS_MAX, Counterexample, Step
-from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate, model_errors
+from paxoskv.check.counterexample import STEPS_MAX, Counterexample, Step, describe_state
+from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate, describe_error, model_errors
+from paxoskv.check.model_states import guard_step, initial_state
 from paxoskv.check.normal import OutOfBudget, Tick
-from paxoskv.check.sentences import name, printable
+from paxoskv.check.sentences import name
+from paxoskv.check.tagging import tag_types
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
 _STATES_PER_TICK: Final = 64
@@ -39,6 +40,8 @@ class ModelTask:
     operations: list[ModelOperation]
     time_unit: str
     keep_order: bool
+    initial: Hashable
+    """`ModelHistory.initial`."""
 
     def __len__(self) -> int:
         return len(self.operations)
@@ -49,7 +52,7 @@ class ModelTask:
         why = f"the model is {type(self.model).__name__}"
         found = KeyVerdict(self.key, Verdict.OK, Way.SEARCH, why, len(self))
         try:
-            deepest = search.run()
+            deepest = search.run(initial_state(self.model, self.initial))
         except OutOfBudget:
             found.verdict = Verdict.UNKNOWN
             found.sentence = f"The budget of {budget:,} states was exhausted without a verdict."
@@ -79,8 +82,7 @@ class ModelTask:
         )
 
     def _describe_state(self, state: Hashable) -> str:
-        with model_errors(self.model, "describe_state"):
-            return printable(self.model.describe_state(state))
+        return describe_state(self.model, state, self.operations[0].notation)
 
 
 class _Node(NamedTuple):
@@ -112,6 +114,7 @@ class _Search:
     def __init__(self, model: Model[Any], operations: list[ModelOperation], budget: int, tick: Tick) -> None:
         self.states = 0
         self._model = model
+        self._model_step = guard_step(model)
         self._budget = budget
         self._tick = tick
         self._reported = 0
@@ -125,11 +128,8 @@ class _Search:
             self._unanswered = [each for each in by_start if each.outcome == "unknown" and not model.is_read_only(each)]
         self._previous_equal = _previous_equal_calls(self._unanswered) if model.anonymous else {}
 
-    def run(self) -> _Node:
+    def run(self, initial: Hashable) -> _Node:
         """The node with the most answered operations placed. Raises OutOfBudget."""
-        with model_errors(self._model, "initial"):
-            initial = self._model.initial()
-            hash(initial)
         deepest = _Node(*self._admit([], 0), initial, 0, None)
         stack = [iter([deepest])]
         while stack and deepest.pending:
@@ -197,14 +197,14 @@ class _Search:
 
     def _step(self, state: Hashable, operation: ModelOperation) -> list[Hashable]:
         try:
-            states: object = self._model.step(state, operation)
+            states: object = self._model_step(state, operation)
             # Not any iterable: a bare tuple state, or an (ok, state) pair, would be taken for several valid states.
             if isinstance(states, list | Iterator):
                 return list(dict.fromkeys(states))
         except MemoryError:
             raise
         except Exception as error:
-            raise self._error(state, operation, repr(error)) from error
+            raise self._error(state, operation, describe_error(error)) from error
         raise self._error(state, operation, f"it must yield states or return a list of them, not {abbreviate(states)}")
 
     def _error(self, state: Hashable, operation: ModelOperation, problem: str) -> ModelError:
@@ -219,7 +219,7 @@ def _previous_equal_calls(operations: list[ModelOperation]) -> dict[int, int]:
     previous_equal: dict[int, int] = {}
     latest: dict[Hashable, int] = {}
     for index, operation in enumerate(operations):
-        call = operation.kind, tag_booleans(operation.argument)
+        call = operation.kind, tag_types(operation.argument)
         with contextlib.suppress(TypeError):
             if call in latest:
                 previous_equal[index] = latest[call]
