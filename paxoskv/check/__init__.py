@@ -21,6 +21,7 @@ from paxoskv.check.transactions.checker import check_transactions
 from paxoskv.check.transactions.history import Transaction, TransactionHistory
 from paxoskv.check.transactions.recorder import TransactionCall, TransactionRecorder
 from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
+from paxoskv.check.values import FrozenMap
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
 
 __all__ = [
@@ -30,6 +31,7 @@ __all__ = [
     "Counterexample",
     "Edge",
     "Fault",
+    "FrozenMap",
     "History",
     "KeyVerdict",
     "Model",

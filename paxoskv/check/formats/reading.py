@@ -9,11 +9,13 @@ from typing import Any, BinaryIO, Final
 from paxoskv.check.formats import jsonl
 from paxoskv.check.formats.jepsen import entries, generic, key_value
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
+from paxoskv.check.formats.jepsen.model_values import apply_initial, notation_of
 from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
 from paxoskv.check.formats.source import Progress, read_blocks
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
 from paxoskv.check.model import Model, ModelHistory
+from paxoskv.check.notation import printing_in
 
 FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-json", "jepsen-log")
 MODELS: Final = ("auto", *KINDS_BY_MODEL)
@@ -64,15 +66,26 @@ def read(
 
 
 def read_for_model(
-    source: BinaryIO, model: Model[Any], *, format: str = "auto", progress: Progress | None = None
+    source: BinaryIO,
+    model: Model[Any],
+    *,
+    format: str = "auto",
+    initial: str | bytes | None = None,
+    progress: Progress | None = None,
 ) -> ModelHistory:
-    """Read a Jepsen history, in EDN, JSON or a log, as operations of `model`. Raises Unreadable or ModelError."""
+    """Read a Jepsen history, in EDN, JSON or a log, as operations of `model`. Raises Unreadable or ModelError.
+
+    `initial` is the text of `--initial`, in EDN or JSON. Every key then starts from `model.parse_initial` of its value.
+    """
     format, blocks = _open(source, format, progress)
     if format == "jsonl":
         raise Unreadable(
             1, 'this model needs Jepsen entries ("process", "type", "f", "value"), not key-value JSON Lines'
         )
-    history = generic.to_history(_read_jepsen(format, blocks), model)
+    with printing_in(notation_of(format)):
+        history = generic.to_history(_read_jepsen(format, blocks), model, format)
+    if initial is not None:
+        apply_initial(history, initial, format)
     if not len(history):
         raise Unreadable(0, _EMPTY)
     return history

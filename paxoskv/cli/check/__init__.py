@@ -18,7 +18,7 @@ from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
 from paxoskv.cli.check.run import Options, check_file
 
-_MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN]) + " or module:Class"
+_MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN]) + ", file.py:Class or module:Class"
 _OUTPUT_FILE: Final = click.Path(dir_okay=False, path_type=Path)
 
 
@@ -46,7 +46,11 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     callback=_validate_model,
     help=f"One of {_MODEL_NAMES}. auto accepts every key-value operation.",
 )
-@click.option("--initial", metavar="VALUE", help="Initial value of every key; in EDN for a Jepsen history.")
+@click.option(
+    "--initial",
+    metavar="VALUE",
+    help="Initial value of every key, or the model's initial state; in EDN for a Jepsen history.",
+)
 @click.option(
     "--budget",
     type=click.IntRange(1),
@@ -119,8 +123,6 @@ def _validate_usage(files: tuple[str, ...], options: Options) -> None:
         raise click.UsageError("--html and --linearization must be different files")
     if files.count("-") > 1:
         raise click.UsageError("standard input can be read only once")
-    if options.initial is not None and options.model not in MODELS:
-        raise click.UsageError(f"--initial does not apply to --model {options.model}, which has its own initial state")
 
 
 def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:

@@ -11,6 +11,7 @@ from typing import Final
 
 from paxoskv.check import History, KeyVerdict, Result, check, write_html
 from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model
+from paxoskv.check.initial_registers import suggest_registers
 from paxoskv.check.initial_value import suggest_initial
 from paxoskv.check.linearization import write_order
 from paxoskv.check.model import ModelError, ModelHistory
@@ -76,6 +77,20 @@ class _FileCheck:
             with contextlib.suppress(MemoryError):  # The verdict is still reported without a suggestion.
                 if (value := suggest_initial(history, result, budget=options.budget, timeout=timeout)) is not None:
                     outcome.add_suggestion(value)
+        if isinstance(history, ModelHistory) and (
+            found := suggest_registers(
+                history,
+                result,
+                budget=options.budget,
+                timeout=self._remaining_s(),
+                tick=lambda _: self._show("checking with the initial values that reads suggest", 0, None),
+            )
+        ):
+            if found.refusal is not None:
+                outcome = Outcome.error(self._file, "unreadable", found.refusal)
+                outcome.fields["suggested_initial"] = found.initial
+                return outcome
+            outcome.add_suggestion(found.initial)
         if options.html is not None:
             try:
                 write_html(options.html, history, result, source="" if self._file == "-" else self._file)
@@ -103,7 +118,8 @@ class _FileCheck:
 
         with contextlib.nullcontext(sys.stdin.buffer) if self._file == "-" else open(self._file, "rb") as source:
             if options.model not in MODELS:
-                return read_for_model(source, load_model(options.model), format=options.format, progress=on_bytes)
+                model = load_model(options.model)
+                return read_for_model(source, model, format=options.format, initial=options.initial, progress=on_bytes)
             initial = None if options.initial is None else os.fsencode(options.initial)
             return read(source, format=options.format, model=options.model, initial=initial, progress=on_bytes)
 
