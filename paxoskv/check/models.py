@@ -109,24 +109,29 @@ class Semaphore(BuiltInModel[_Slots]):
         return ", ".join(f"slot {slot} {uses[held]} token {token}" for slot, held, token in slots) or "unused"
 
 
-class Set(Model[frozenset[Hashable]]):
+class Set(BuiltInModel[frozenset[Hashable]]):
     """A set with `add(element)`, `remove(element)` and `read`, which returns all elements.
 
-    If `add` or `remove` returns a boolean, it must say whether the set changed.
+    If `add` or `remove` returns a boolean, it must say whether the set changed. `initial` lists the elements at the
+    start.
     """
 
-    anonymous = True
+    _default_state = frozenset()
 
-    def initial(self) -> frozenset[Hashable]:
-        return frozenset()
+    def parse_initial(self, value: Any) -> frozenset[Hashable]:
+        elements = () if value is None else value
+        if not isinstance(elements, tuple | frozenset) or isinstance(elements, FrozenMap):
+            raise ValueError(f"a set starts with a collection of elements, as in {abbreviate({1, 2})}")
+        return frozenset(tag_types(elements, strings=False))
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "set", "add", "remove", "read")
         if operation.kind != "read":
             _require_element(operation)
         elif operation.answered and operation.result is not None:
-            if not isinstance(operation.result, list | tuple | set | frozenset):
-                raise ValueError(f"read must return a collection, not {abbreviate(operation.result)}")
+            result = operation.result
+            if not isinstance(result, list | tuple | set | frozenset) or isinstance(result, FrozenMap):
+                raise ValueError(f"read must return a collection of elements, not {abbreviate(result)}")
             _require_hashable(*operation.result)
 
     def step(self, state: frozenset[Hashable], operation: ModelOperation) -> Iterator[frozenset[Hashable]]:
