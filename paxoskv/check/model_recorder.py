@@ -41,7 +41,7 @@ class ModelRecorder(BaseRecorder[ModelOperation]):
         return ModelCall(self, operation)
 
     def history(self) -> ModelHistory:
-        """The calls so far; those in progress count as unanswered. Raises ValueError if the model lacks one."""
+        """The calls so far; those in progress count as unanswered. Raises ValueError if `validate` does."""
         with self._lock:
             return ModelHistory(self._model, self._operations, self._faults)
 

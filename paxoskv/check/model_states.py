@@ -113,10 +113,14 @@ class _Snapshot:
         if isinstance(value, _MUTABLE_COLLECTIONS):
             self.has_mutable = True
             return self._copy_items(value, depth)
-        attributes = _attributes(value)
         kind: Any = type(value)
+        slots, caches = _layout(kind)
+        attributes = {name: getattr(value, name, None) for name in slots} | getattr(value, "__dict__", {})
         self.has_mutable |= bool(attributes) and kind.__setattr__ is object.__setattr__
-        return id(kind), self._copy_items(attributes, depth)
+        # Filling a cache does not change a state. In a class that defines equality, any private attribute may be one.
+        if kind.__eq__ is not object.__eq__:
+            caches = caches | {name for name in attributes if name.startswith("_")}
+        return id(kind), self._copy_items({name: attributes[name] for name in attributes.keys() - caches}, depth)
 
     def _copy_items(self, values: Any, depth: int) -> Hashable:
         self.size += len(values)
@@ -124,15 +128,6 @@ class _Snapshot:
         if not _ATOMS.issuperset(map(type, items)):
             items = [self._copy(each, depth + 1) for each in items]
         return frozenset(items) if isinstance(values, set | frozenset | dict) else tuple(items)
-
-
-def _attributes(value: Any) -> dict[str, Any]:
-    """An object's attributes, without those that may be caches: filling a cache does not change a state."""
-    kind: Any = type(value)
-    slots, caches = _layout(kind)
-    found = {name: getattr(value, name, None) for name in slots} | getattr(value, "__dict__", {})
-    by_identity = kind.__eq__ is object.__eq__
-    return {name: each for name, each in found.items() if name not in caches and (by_identity or name[0] != "_")}
 
 
 @functools.lru_cache(maxsize=256)

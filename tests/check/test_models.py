@@ -207,7 +207,7 @@ def test_a_model_from_the_working_directory_runs_in_worker_processes() -> None:
 @pytest.mark.parametrize(
     ("name", "message"),
     [
-        ("stack", "use mutex, semaphore, set, queue, multi-register or module:Class"),
+        ("stack", "use mutex, semaphore, set, queue, multi-register, file.py:Class or module:Class"),
         ("absent_model:Own", "No module named"),
         ("own_model:Absent", "no attribute"),
         ("exiting_model:Own", "SystemExit"),

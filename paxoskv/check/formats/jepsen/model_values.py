@@ -6,7 +6,9 @@ from typing import Any, Final
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.model import BuiltInModel, ModelHistory
-from paxoskv.check.notation import Notation, printing_in
+from paxoskv.check.models import MultiRegister, accesses
+from paxoskv.check.notation import Notation, format_edn, printing_in
+from paxoskv.check.sentences import printable
 from paxoskv.check.tagging import tag_types
 from paxoskv.check.values import MAPS, FrozenMap, Keyword, Symbol, Unquoted
 
@@ -52,6 +54,18 @@ def apply_initial(history: ModelHistory, text: str | bytes, format: str) -> None
             history.set_initial(tag_types(value) if isinstance(history.model, BuiltInModel) else value)
     except ValueError as error:
         raise Unreadable(0, f"the initial value is {text[:60]}, but {error}") from None
+    if type(history.model).validate is MultiRegister.validate and isinstance(value, FrozenMap):
+        _warn_of_misnamed_registers(history, value)
+
+
+def _warn_of_misnamed_registers(history: ModelHistory, initial: FrozenMap) -> None:
+    """Warn if the initial value has "x" where the history has :x, or "1" where it has 1."""
+    used = {tag_types(register) for operation in history for _, register, _ in accesses(operation)}
+    by_text = {str(register): register for register in used}
+    for register in dict(initial):
+        if tag_types(register) not in used and str(register) in by_text:
+            given, meant = format_edn(register), format_edn(by_text[str(register)])
+            history.warnings.append(printable(f"the initial value sets register {given}, but the history uses {meant}"))
 
 
 def _parse(text: str) -> Any:

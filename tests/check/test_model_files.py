@@ -1,0 +1,84 @@
+"""`--model file.py:Class`."""
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from check.test_jepsen import call
+from paxoskv.check import ModelError
+from paxoskv.check.models import load_model
+from paxoskv.cli import main
+
+CASES = Path(__file__).parent / "model_cases"
+GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "write-a-model.md"
+OWN = "from paxoskv.check.models import Queue\nclass Own(Queue):\n    name = {!r}\n"
+
+
+@pytest.fixture(autouse=True)
+def keep_path(monkeypatch):
+    monkeypatch.setattr(sys, "path", list(sys.path))
+
+
+def test_the_guides_model_checks_a_history_of_maps(tmp_path):
+    source = re.search(r"`accounts.py`.*?```python\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)[1]
+    (tmp_path / "accounts.py").write_text(source)
+
+    def run(name, *arguments):
+        model = f"{tmp_path}/accounts.py:Accounts"
+        return CliRunner().invoke(main, ["check", "--model", model, str(CASES / name), *arguments])
+
+    assert run("map-result-never-equals-dict.good.edn").exit_code == 0
+    assert run("map-result-never-equals-dict.good.edn", "--initial", "{0 70, 1 30}").exit_code == 1
+    assert "read() -> {0 45, 1 50} by client 2 (lines 11 to 13, " in run("accounts.bad.edn").stdout
+
+
+def test_a_file_name_may_be_taken_or_not_be_an_identifier(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("json.py", "a/json.py", "b: é/my-model.v2.py", "./no-extension"):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(OWN.format(name), encoding="utf-8")
+        assert load_model(f"{name}:Own").name == name
+    assert sys.modules["json"] is json
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        (None, "there is no file /.*model.py"),
+        (OWN.replace("Own", "Other"), "no attribute 'Own'; it defines Other$"),
+        ("\ndef", r"SyntaxError: .*model.py, line 2"),
+        ("\n1 / 0", r"ZeroDivisionError: .*\(model.py, line 2\)"),
+        ("raise SystemExit(0)", "SystemExit"),
+        ("from . import sibling", "relative imports must be loaded as package.module:Class"),
+        ("from paxoskv.check import Model\nclass Own(Model):\n    initial = int", "does not define step"),
+    ],
+    ids=range(7),
+)
+def test_a_file_that_cannot_be_loaded_is_explained(tmp_path, source, message):
+    if source is not None:
+        (tmp_path / "model.py").write_text(source.format(""))
+    with pytest.raises(ModelError, match=message):
+        load_model(f"{tmp_path}/model.py:Own")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("files", [["history.edn"], ["history.edn"] * 2], ids=["keys", "files"])
+def test_workers_get_the_model_its_siblings_and_the_initial_value(tmp_path, files):
+    (tmp_path / "models").mkdir()
+    (tmp_path / "models" / "sibling.py").write_text(OWN.format(""))
+    (tmp_path / "models" / "queue.py").write_text("import sibling\nclass Mine(sibling.Own): pass\n")
+    results = ("{:a true}", '{"a" true}')
+    text = "".join(call("dequeue", result=result, extra=f", :key {key}") for key, result in enumerate(results))
+    (tmp_path / "history.edn").write_text(text)
+    options = ["--model", "models/queue.py:Mine", "--initial", "[{:a true}]", "--jobs", "2", "--json", "--exhaustive"]
+    command = [sys.executable, "-m", "paxoskv", "check", *files, *options]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False)
+    assert (done.returncode, done.stderr) == (1, b"")
+    outputs = [json.loads(line)["keys"] for line in done.stdout.splitlines()]
+    assert [[key["verdict"] for key in keys] for keys in outputs] == [["ok", "illegal"]] * len(files)
+    assert outputs[0][1]["counterexample"]["state"] == "[{:a true}]"
