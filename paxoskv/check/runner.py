@@ -1,13 +1,11 @@
-"""Runs the checks of single keys until they are done or stopped.
-
-Stopping is cooperative: a search calls its `tick` regularly, and the tick raises an exception.
-"""
+"""Runs the checks of single keys until they are done or stopped."""
 
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple, Protocol
 
 from paxoskv.check.normal import Tick
+from paxoskv.check.stopping import Stopped, interruptible
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
 
@@ -36,10 +34,6 @@ STOPPED: Final = "the check was stopped"
 """The `why` of a verdict whose attempt was interrupted or never started."""
 
 
-class _Stopped(Exception):
-    pass
-
-
 def undecided(task: Task, why: str, sentence: str = "") -> KeyVerdict:
     """The verdict for a task that did not run to its end."""
     return KeyVerdict(task.key, Verdict.UNKNOWN, Way.SEARCH, why, len(task), sentence)
@@ -60,11 +54,11 @@ def _run(task: Task, budget: int, should_stop: Callable[[], bool], tick: Tick) -
         verdict.states += states
         tick(states)
         if should_stop():
-            raise _Stopped
+            raise Stopped
 
     try:
-        verdict = task.decide(budget, on_progress)
-    except _Stopped:
+        verdict = interruptible(task.decide, budget, on_progress)
+    except Stopped:
         pass
     except MemoryError:
         verdict.why = "there was no memory left"

@@ -10,8 +10,19 @@ from typing import Any
 
 import pytest
 
+from check import stuck_models
 from check.generator import random_history, random_shape
-from paxoskv.check import History, KeyVerdict, ModelError, ModelHistory, ModelOperation, Verdict, check, schedule
+from paxoskv.check import (
+    History,
+    KeyVerdict,
+    ModelError,
+    ModelHistory,
+    ModelOperation,
+    Verdict,
+    check,
+    schedule,
+    search_meter,
+)
 from paxoskv.check.models import Set
 
 UNLIMITED = 10**12
@@ -58,6 +69,55 @@ def test_the_timeout_interrupts_running_searches(jobs: int, monkeypatch: pytest.
     result = check(history_of(40, 40), budget=UNLIMITED, timeout=5000, jobs=jobs, tick=ticks.append)
     assert (result.verdict, result.timed_out) == (Verdict.UNKNOWN, True)
     assert {each.sentence for each in result.keys} == {"Undecided: the timeout of 5000 s expired."}
+
+
+@pytest.mark.parametrize(
+    ("method", "verdict"),
+    [
+        ("step", "unknown"),
+        ("is_read_only", "unknown"),
+        ("describe_state", "illegal"),
+        ("describe_operation", "illegal"),
+    ],
+)
+def test_the_timeout_is_tested_after_each_call_into_the_model(method, verdict, monkeypatch) -> None:
+    calls = []
+
+    def slow(*arguments):
+        calls.append(arguments)
+        return getattr(Set, method)(*arguments)
+
+    # The clock advances by one second per call.
+    for module in (schedule, search_meter):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: len(calls)))
+    result = check(history_of(5, model=type("Slow", (Set,), {method: slow})), timeout=3)
+    assert (result.verdict.value, len(calls)) == (verdict, 3)
+
+
+def check_until_stuck(model, first_kind, monkeypatch, tmp_path):
+    """Check two keys in workers. The timeout expires once the second key's step is running."""
+    operations = [
+        ModelOperation(1, 0, first_kind, 0, 1, "ok", key=b"first"),
+        ModelOperation(2, 0, "good", 0, 1, "ok", "stuck", str(tmp_path / "stuck"), b"second"),
+    ]
+    monkeypatch.setattr(schedule, "time", SimpleNamespace(monotonic=(tmp_path / "stuck").exists))
+    before = set(multiprocessing.active_children())
+    result = check(ModelHistory(model, operations), timeout=1, jobs=2)
+    assert set(multiprocessing.active_children()) <= before
+    assert result.keys[1].why == "the timeout expired"
+    return result
+
+
+@pytest.mark.extended
+def test_a_stuck_worker_is_interrupted_and_keeps_the_violation_in_its_batch(monkeypatch, tmp_path) -> None:
+    # The worker has any time that it needs to respond.
+    monkeypatch.setattr("paxoskv.check.workers._KILL_AFTER_S", math.inf)
+    assert check_until_stuck(stuck_models.Announced(), "bad", monkeypatch, tmp_path).verdict is Verdict.ILLEGAL
+
+
+@pytest.mark.extended
+def test_a_worker_that_is_stuck_in_native_code_is_killed(monkeypatch, tmp_path) -> None:
+    assert check_until_stuck(stuck_models.Native(), "good", monkeypatch, tmp_path).verdict is Verdict.UNKNOWN
 
 
 def test_a_timeout_fails_the_pytest_assertion(assert_linearizable: Any) -> None:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from paxoskv.check.model import Model, ModelOperation
+from paxoskv.check.model import UNSET, Model, ModelOperation
 from paxoskv.check.model_search import ModelTask
 from paxoskv.check.normal import OutOfBudget
 from paxoskv.check.transactions.findings import Findings
@@ -86,7 +86,7 @@ class Bank:
             if each.outcome == "ok" or (each.outcome == "unknown" and not _is_read(each))
         ]
         initial = tuple(history.initial.get(account) or 0 for account in accounts) if history.initial else None
-        task = ModelTask(b"", _Accounts(initial), operations, history.time_unit, False)
+        task = ModelTask(b"", _Accounts(initial), operations, history.time_unit, False, UNSET)
         found = task.decide(budget, self._progress.report)
         if found.verdict is Verdict.UNKNOWN:
             raise OutOfBudget
