@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -16,11 +17,15 @@ from paxoskv.check.initial_value import suggest_initial
 from paxoskv.check.linearization import write_order
 from paxoskv.check.model import ModelError, ModelHistory
 from paxoskv.check.models import load_model
+from paxoskv.check.stopping import Stopped, interruptible, interrupts_after
+from paxoskv.cli.check.model_output import write_in_time
 from paxoskv.cli.check.outcome import ERROR, Outcome
 from paxoskv.cli.check.progress import ShowProgress, progress_bar
 
 _SUGGESTION_S: Final = 5.0
 """How much longer than the check itself the verification of an --initial suggestion may take."""
+_REPORT_S: Final = 0.5
+"""The time that a model's report gets even after the time limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,20 +44,16 @@ class Options:
     progress: bool = True
 
 
-class _ReadTimeout(Exception):
-    """The time limit passed before the history was read."""
-
-
 def check_file(file: str, options: Options) -> Outcome:
     """Check one file. Bad input and exhausted resources are outcomes, not exceptions."""
     try:
-        with progress_bar(options.progress) as show:
+        with progress_bar(options.progress) as show, interrupts_after(options.timeout or math.inf):
             return _FileCheck(file, options, show).run()
     except Unreadable as error:
         return Outcome.error(file, "unreadable", str(error))
     except ModelError as error:
         return Outcome.error(file, "model-error", str(error))
-    except _ReadTimeout:
+    except Stopped:
         return Outcome.undecided(file, "timed out while reading; raise --timeout", timed_out=True)
     except MemoryError:
         pass  # The traceback keeps the history alive until this handler ends.
@@ -65,13 +66,17 @@ class _FileCheck:
         self._options = options
         self._show = show
         self._began = time.perf_counter()
+        self._orders_error: str | None = None
 
     def run(self) -> Outcome:
         options = self._options
-        history = self._read()
+        history = interruptible(self._read)
         read_s = time.perf_counter() - self._began
         result = self._check(history)
         outcome = Outcome.from_result(self._file, history, result, read_s)
+        if self._orders_error is not None:
+            outcome.diagnostics.append(f"the orders in {options.linearization} are incomplete: {self._orders_error}")
+            outcome.exit_code = outcome.exit_code or ERROR
         if isinstance(history, History) and options.initial is None:
             timeout = min(self._remaining_s(), result.seconds + _SUGGESTION_S)
             with contextlib.suppress(MemoryError):  # The verdict is still reported without a suggestion.
@@ -93,7 +98,9 @@ class _FileCheck:
             outcome.add_suggestion(found.initial)
         if options.html is not None:
             try:
-                write_html(options.html, history, result, source="" if self._file == "-" else self._file)
+                source = "" if self._file == "-" else self._file
+                with interrupts_after(max(self._remaining_s(), _REPORT_S)):
+                    write_in_time(history, partial(write_html, options.html, history, result, source=source))
                 outcome.fields["report"] = str(options.html)
             except (OSError, MemoryError) as error:
                 reason = error.strerror if isinstance(error, OSError) else "out of memory"
@@ -112,7 +119,7 @@ class _FileCheck:
         def on_bytes(count: int) -> None:
             nonlocal done
             if not self._remaining_s():
-                raise _ReadTimeout
+                raise Stopped
             done += count
             self._show("reading", done, size)
 
@@ -137,9 +144,12 @@ class _FileCheck:
             nonlocal keys
             keys += 1
             on_states(0)
-            if orders is not None:
-                write_order(orders, history, verdict)
-                verdict.order = None
+            if orders is not None and self._orders_error is None:
+                try:
+                    write_in_time(history, partial(write_order, orders, history, verdict))
+                except TimeoutError as error:
+                    self._orders_error = error.strerror
+            verdict.order = None
 
         on_states(0)
         path = options.linearization
