@@ -3,16 +3,22 @@
 The large histories have many clients on one key: half reads, a quarter writes and a quarter read-modify-writes, with
 about half of the clients busy at any time. A small one has 50 clients that append, with one hard key and plain
 violations on others.
+
+The model search is measured on long set histories, and on short register histories with many unanswered calls.
 """
 
 import random
 import statistics
+import time
+import tracemalloc
 from typing import Final
 
 from bench import measuring
+from bench.checker_models import HintedRegister, PlainSet, Register, register_history, set_history
 from bench.measuring import Figures
 from paxoskv import check
 from paxoskv.check.history import GET, OK, PUT, SWAP, UNKNOWN, History, Operation, Row
+from paxoskv.check.models import Set
 
 OPERATIONS: Final = (10_000, 100_000, 1_000_000)
 OPERATIONS_QUICK: Final = (1_000,)
@@ -25,6 +31,10 @@ VARIANTS: Final[dict[str, tuple[bool, float]]] = {
     "values alone": (False, 0.0),
     "values alone, 1 % without an answer": (False, 0.01),
 }
+SET_ADDS: Final = 10_000
+REGISTER_HISTORIES: Final = 102
+REGISTER_SHAPES: Final = ((80, 0.4), (140, 0.1))
+"""The number of calls, and the share of stale reads."""
 
 
 def history(operations: int, versions: bool, unknown: float) -> History:
@@ -78,6 +88,41 @@ def measure(generated: History, rounds: int, expected: check.Verdict = check.Ver
     return statistics.median(times)
 
 
+def measure_models(histories: list[check.ModelHistory], rounds: int) -> dict[str, float]:
+    """Return the median CPU seconds to decide all histories, their search states and the peak memory of a search."""
+    times = []
+    for _ in range(rounds):
+        began = time.process_time()
+        results = [check.check(each) for each in histories]
+        times.append(time.process_time() - began)
+    if any(result.verdict is check.Verdict.UNKNOWN for result in results):
+        raise RuntimeError("the checker left a history undecided")
+    tracemalloc.start()
+    for each in histories:
+        check.check(each)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    states = sum(key.states for result in results for key in result.keys)
+    return {"search_s": statistics.median(times), "states": states, "peak_mib": peak / 2**20}
+
+
+def run_models(quick: bool) -> Figures:
+    """Measure the model search."""
+    adds, seeds, rounds = (200, 5, 1) if quick else (SET_ADDS, REGISTER_HISTORIES, ROUNDS)
+    workloads = {
+        f"set, {adds:,} adds, 1 client": [check.ModelHistory(Set(), set_history(adds, 1))],
+        f"set, {adds:,} adds, 1 client, own model": [check.ModelHistory(PlainSet(), set_history(adds, 1))],
+        f"set, {adds:,} adds, 4 clients": [check.ModelHistory(Set(), set_history(adds, 4))],
+        f"set, {adds:,} adds, 1 client, 1 lost": [check.ModelHistory(Set(), set_history(adds, 1, lost=1))],
+    }
+    for calls, stale_share in REGISTER_SHAPES:
+        for name, model in (("no hints", Register()), ("both hints", HintedRegister())):
+            workloads[f"register, {seeds} histories of {calls} calls, {name}"] = [
+                check.ModelHistory(model, register_history(seed, calls, stale_share)) for seed in range(seeds)
+            ]
+    return {name: {"model": measure_models(histories, rounds)} for name, histories in workloads.items()}
+
+
 def run(quick: bool) -> Figures:
     """Measure each kind of history at each size."""
     figures: Figures = {}
@@ -96,13 +141,15 @@ def run(quick: bool) -> Figures:
         figures["check, appends with a hard key"] = {
             f"{len(generated):,}": {"check_us": cost, "verdict_s": cost * len(generated) / 1e6}
         }
-    return figures
+    return figures | run_models(quick)
 
 
 def show(figures: Figures) -> None:
     """Print the tables."""
     measuring.show(figures, "Checker: CPU us per operation, by history size", "check_us", 2)
     measuring.show(figures, "Seconds to the verdict", "verdict_s", 2)
+    measuring.show(figures, "Model search: CPU seconds", "search_s", 2)
+    measuring.show(figures, "Model search: peak MiB", "peak_mib", 0)
 
 
 main = measuring.command(__doc__, run, show)
