@@ -11,7 +11,7 @@ STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = CONSISTENCY_LEVELS
 
 
 def parse(model, text, initial=None):
-    """One transaction per `|`: `x+1` appends, `x=1` writes, `x?1,2` reads, `@3` sets the time, `!failed` the outcome."""
+    """One transaction per `|`: `x+1` appends, `x=1` writes, `x?1,2` reads, `@3` is the time, `!failed` the outcome."""
     transactions = []
     for number, words in enumerate(text.split("|"), 1):
         steps, start, finish, outcome = [], 0, 100, "ok"

@@ -55,7 +55,8 @@ async def test_a_running_or_cancelled_transaction_is_unanswered_and_keeps_its_wr
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
-    assert [(each.outcome, each.steps) for each in history.history()][0] == ("unknown", (("w", "x", 1),))
+    cancelled, _ = history.history()
+    assert (cancelled.outcome, cancelled.steps) == ("unknown", (("w", "x", 1),))
 
 
 def test_a_read_is_copied():

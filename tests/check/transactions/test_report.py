@@ -132,7 +132,7 @@ def test_a_cycle_from_the_checker_is_drawn_with_its_steps_shaded(render, key):
     assert anomaly.name == "G-single"
     sentences = re.findall(r'<li id=".*?">(.*?)</li>', page)
     assert [html.unescape(each) for each in sentences] == [edge.sentence for edge in anomaly.cycle]
-    assert texts(page, "step") == ["append 8 to 3"]
+    assert texts(page, "step") == ["append 8 to key 3"]
 
 
 def test_steps_on_the_key_of_an_edge_are_shaded_and_outlast_the_others(render):
@@ -140,8 +140,8 @@ def test_steps_on_the_key_of_an_edge_are_shaded_and_outlast_the_others(render):
     first, second = anomaly.transactions
     long = replace(first, steps=(*[("append", 9, 9)] * 30, *first.steps, ("r", 9, None)))
     page = render(*report_of(replace(anomaly, transactions=(long, second))))
-    assert texts(page, "touched")[:2] == ["read 0 = [1 1]", "append 1 to 1"]
-    assert texts(page, "step") == ["append 9 to 9"] * 18
+    assert texts(page, "touched")[:2] == ["read key 0 = [1 1]", "append 1 to key 1"]
+    assert texts(page, "step") == ["append 9 to key 9"] * 18
     assert texts(page, "omitted") == ["... 12 more steps", "... 1 more step"]
 
 
