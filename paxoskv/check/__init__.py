@@ -7,11 +7,12 @@ result = check(history)
 print(result.verdict, [key.sentence for key in result.violations])
 """
 
-from paxoskv.check.assertion import NotLinearizable, assert_linearizable
+from paxoskv.check.assertion import HistoryWarning, NotLinearizable, assert_linearizable
 from paxoskv.check.checker import BUDGET, check
 from paxoskv.check.counterexample import Counterexample
 from paxoskv.check.formats import Unreadable, read, write, write_jsonl
 from paxoskv.check.history import Fault, History, Operation
+from paxoskv.check.keying import Keying
 from paxoskv.check.model import Model, ModelError, ModelHistory, ModelOperation
 from paxoskv.check.model_recorder import ModelCall, ModelRecorder
 from paxoskv.check.recorder import Call, Recorder
@@ -33,7 +34,9 @@ __all__ = [
     "Fault",
     "FrozenMap",
     "History",
+    "HistoryWarning",
     "KeyVerdict",
+    "Keying",
     "Model",
     "ModelCall",
     "ModelError",

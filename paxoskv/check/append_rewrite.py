@@ -134,7 +134,7 @@ class AppendRewrite:
             other = self._observed_by[row]
             raise Violated(
                 f"{self._fmt.describe(observer)}, but {self._fmt.describe(other)}: "
-                f"{self._fmt.identify(row)} cannot have led to both.",
+                f"{self._fmt.identify(row)} cannot have extended two different values.",
                 observer,
                 other,
                 row,

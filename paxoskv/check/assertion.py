@@ -1,6 +1,8 @@
 """The assertion that a history is linearizable."""
 
+import inspect
 import tempfile
+import warnings
 from pathlib import Path
 
 from paxoskv.check.checker import BUDGET, check
@@ -24,6 +26,10 @@ class NotLinearizable(AssertionError):
     """The message explains the violations and gives the path of the report."""
 
 
+class HistoryWarning(UserWarning):
+    """A history passed, but may prove less than it seems to."""
+
+
 def assert_linearizable(
     history: Checkable,
     directory: Path | None = None,
@@ -35,7 +41,8 @@ def assert_linearizable(
     """Raise NotLinearizable if `history` has a violation or is undecided. See `check` for the limits.
 
     On failure a report is written to `directory`, by default a new temporary one, and so is a key-value history.
-    Raises ValueError if no call was answered, because such a history proves nothing.
+    Raises ValueError if no call was answered, because such a history proves nothing. Doubts about a pass are
+    issued as HistoryWarning, which is never raised, even if warnings are errors.
     """
     __tracebackhide__ = True
     if isinstance(history, Recorder | ModelRecorder):
@@ -46,16 +53,20 @@ def assert_linearizable(
     if not result.answered:
         raise ValueError(f"none of the {len(history):,} calls was answered, so the history proves nothing")
     if result.verdict is Verdict.OK:
+        for message in (*history.warnings, *result.warnings):
+            _warn(message)
         return
     lines = ["the history is not linearizable" if result.violations else "no verdict on the history"]
     failing = [*result.violations, *(key for key in result.keys if key.verdict is Verdict.UNKNOWN)]
+    notation = history.notation if isinstance(history, History) else "text"
     for key in failing[:_KEYS_SHOWN_MAX]:
         lines.append(f"key {quote(key.key)}: {key.sentence}" if key.key else key.sentence)
-        lines += [f"    {describe(operation, history.time_unit)}" for operation in key.witness]
+        lines += [f"    {describe(operation, history.time_unit, notation)}" for operation in key.witness]
         if key.counterexample is not None:
             lines += [f"    {line}" for line in key.counterexample.lines()]
     if len(failing) > _KEYS_SHOWN_MAX:
         lines.append(f"and {len(failing) - _KEYS_SHOWN_MAX:,} more keys")
+    lines += [f"warning: {message}" for message in history.warnings]
     try:
         if directory is None:
             directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-"))
@@ -67,3 +78,16 @@ def assert_linearizable(
         # A failure to write the report must not hide the violation.
         lines.append(f"there is no report: {error}")
     raise NotLinearizable("\n".join(lines))
+
+
+def _warn(message: str) -> None:
+    """Warn at the first caller outside this package."""
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_back is not None and frame.f_globals.get("__package__") == __package__:
+        frame, level = frame.f_back, level + 1
+    try:
+        warnings.warn(message, HistoryWarning, stacklevel=level)
+    except HistoryWarning as warning:
+        # The history is linearizable, so `-W error` must not fail the test. pytest still lists a warning that is shown.
+        place = ("", 0) if frame is None else (frame.f_code.co_filename, frame.f_lineno)
+        warnings.showwarning(warning, HistoryWarning, *place)

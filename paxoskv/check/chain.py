@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, Columns, Value
 from paxoskv.check.normal import NO_ROW, NOT_SEEN, NormalForm, Violated
 from paxoskv.check.semantics import text_of
-from paxoskv.check.sentences import RowFormatter, quote
+from paxoskv.check.sentences import RowFormatter
 
 
 class Chain:
@@ -123,7 +123,7 @@ class Chain:
             if seen.get(initial, form.initial) != form.initial:
                 row = self.reader_of(initial)
                 raise Violated(
-                    f"{self.fmt.describe(row)}, but initially that {self.noun} was {quote(form.initial)}.",
+                    f"{self.fmt.describe(row)}, but initially that {self.noun} was {self.fmt.value(form.initial)}.",
                     row,
                 )
         self.numbers = [initial, *sorted(numbers)]
@@ -218,8 +218,8 @@ class Chain:
             value = self._value_seen(other)
             if self._value_seen(row) != value:
                 raise Violated(
-                    f"{self.fmt.describe(row)}, but {self.fmt.identify(other)} found {quote(value)} at the same "
-                    "version: one version has one value.",
+                    f"{self.fmt.describe(row)}, but {self.fmt.identify(other)} found {self.fmt.value(value)} at the "
+                    "same version, and a version has only one value.",
                     row,
                     other,
                 )
@@ -319,7 +319,7 @@ class Chain:
         noun = self.noun
         if low == high:
             raise Violated(
-                f"{fmt.describe(late)}, but what it returned was written only later, by {fmt.identify(early)}.",
+                f"{fmt.describe(late)}, but that value was written only later, by {fmt.identify(early)}.",
                 late,
                 early,
             )
@@ -327,7 +327,11 @@ class Chain:
             if noun == "list":
                 self._explain_list(early, late)
             because = f"{fmt.identify(late)} had created version {high}" if noun == "version" else fmt.describe(late)
-            raise Violated(f"{fmt.describe(early)}, although it began after {because}: {noun}s must grow.", early, late)
+            raise Violated(
+                f"{fmt.describe(early)}, although it began after {because}, and {noun}s only increase.",
+                early,
+                late,
+            )
         if wrote:
             already = (
                 f"{fmt.identify(late)} had already seen version {high}" if noun == "version" else fmt.describe(late)
@@ -351,10 +355,10 @@ class Chain:
         longest = max(self.form.value_reads, key=lambda row: versions[row] or 0, default=NO_ROW)
         if longest != NO_ROW and (versions[longest] or 0) >= (versions[late] or 0):
             text = f"{fmt.describe(longest)}, where {fmt.identify(early)} comes before {fmt.identify(late)}"
-            raise Violated(f"{text}, although it began only after that had succeeded.", longest, early, late)
+            raise Violated(f"{text}, although the first began after the second had succeeded.", longest, early, late)
         # No read shows the later append, but both returned the list's length.
         text = f"{fmt.describe(early)}, although it began after {fmt.describe(late)}"
-        raise Violated(f"{text}: it must have found a longer list.", early, late)
+        raise Violated(f"{text}, so the list was already longer.", early, late)
 
     def writer_or_reader(self, position: int) -> int | None:
         """The writer of the state at `position`, or else one of its readers."""

@@ -11,6 +11,7 @@ from paxoskv.check.key_value import KeyValueTask
 from paxoskv.check.model import ModelHistory
 from paxoskv.check.model_search import ModelTask
 from paxoskv.check.normal import Tick, codes_of
+from paxoskv.check.observation import is_blind
 from paxoskv.check.runner import Runner, Task, run_here
 from paxoskv.check.schedule import OnKey, Schedule
 from paxoskv.check.verdict import Result, Verdict
@@ -64,6 +65,9 @@ def check(
     if result.operations and not result.answered and result.verdict is Verdict.OK:
         # A history without answers fits any system, so it must not count as a pass.
         result.verdict = Verdict.UNKNOWN
+    has_get = "ok" in result.outcomes.get("get", ())  # Saves loading a key from disk again.
+    if result.operations and result.verdict is Verdict.OK and not has_get and is_blind(history):
+        result.warnings.append("nothing was ever read, so a store that loses every write would pass too")
     return result
 
 
@@ -93,7 +97,8 @@ class _KeyValueSource:
             self._counted.add(key)
             self.clients.update(columns.clients)
             self._calls.update(codes_of(columns))
-        return KeyValueTask(key, columns, history.initial.get(key, (None, None)), history.time_unit, self._orders)
+        initial = history.initial.get(key, (None, None))
+        return KeyValueTask(key, columns, initial, history.time_unit, self._orders, history.notation)
 
     def outcomes(self) -> dict[str, dict[str, int]]:
         by_kind: dict[str, dict[str, int]] = {}

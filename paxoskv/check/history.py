@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Final, cast
 
+from paxoskv.check.keying import Keying
+
 Value = bytes | None
 """A key's value, or None if it is absent."""
 
@@ -224,6 +226,8 @@ class History:
         """Possible problems with the input file. They do not affect the verdict."""
         self.ignored: Counter[str] = Counter()
         """How many input entries were not checked, by reason."""
+        self.keying: Keying | None = None
+        """How the reader divided the input into keys. None if the history was not read from a file."""
         self.notation = "text"
         """How the input wrote values: "text", "edn", or "edn-list" and "edn-string" for keys that are appended to."""
         self._columns: dict[bytes, Columns] = {}

@@ -4,8 +4,8 @@ import copy
 import math
 
 from paxoskv.check.checker import check
-from paxoskv.check.formats.jepsen.key_value import to_edn
 from paxoskv.check.history import CAS, CONDITION_FAILED, GET, OK, UNKNOWN, Columns, History
+from paxoskv.check.stored_values import to_edn
 from paxoskv.check.verdict import Result, Verdict
 
 

@@ -12,7 +12,7 @@ from paxoskv.check.normal import Finding, NormalForm, OutOfBudget, Tick, Violate
 from paxoskv.check.numbering import NotMonotonic, is_counter, is_list, number_counter, number_list
 from paxoskv.check.search import explains, search
 from paxoskv.check.sentences import RowFormatter
-from paxoskv.check.verdict import KeyVerdict, Verdict, Way
+from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, KeyVerdict, Verdict, Way
 from paxoskv.check.zones import AmbiguousWrites, Zones
 
 
@@ -25,6 +25,7 @@ class KeyValueTask:
     initial: tuple[Value, int | None]
     time_unit: str
     keep_order: bool
+    notation: str = "text"
 
     def __len__(self) -> int:
         return len(self.columns)
@@ -33,7 +34,10 @@ class KeyValueTask:
         """Check the key."""
         columns = self.columns
         form = NormalForm(columns, *self.initial)
-        finding, why = _decide(form, RowFormatter(columns, self.time_unit), budget, tick, self.keep_order)
+        fmt = RowFormatter(columns, self.time_unit, self.notation)
+        finding, why = _decide(form, fmt, budget, tick, self.keep_order)
+        if finding.witness and self.notation == "edn":
+            _mention_other_type(finding, columns, fmt)
         order = None
         if self.keep_order and finding.order is not None:
             order = list(map(columns.numbers.__getitem__, finding.order))
@@ -48,6 +52,18 @@ class KeyValueTask:
             order=order,
             states=finding.states,
         )
+
+
+def _mention_other_type(finding: Finding, columns: Columns, fmt: RowFormatter) -> None:
+    """If a read returned "2" and only 2 was written, say so: the client probably converts values."""
+    seen = columns.results[finding.witness[0]]
+    if not isinstance(seen, bytes) or seen in columns.arguments:
+        return
+    for row, written in enumerate(columns.arguments):
+        if isinstance(written, bytes) and written.strip(b'":') == seen.strip(b'":'):
+            finding.sentence += f" It differs in type from the value of {fmt.identify(row)}."
+            finding.witness = tuple(dict.fromkeys((*finding.witness, row)))[:WITNESS_OPERATIONS_MAX]
+            return
 
 
 def _decide(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orders: bool) -> tuple[Finding, str]:

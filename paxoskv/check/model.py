@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast
 
 from paxoskv.check.history import Fault
+from paxoskv.check.keying import Keying
 from paxoskv.check.notation import Notation
 from paxoskv.check.notation import abbreviate as abbreviate
 from paxoskv.check.tagging import tag_types
@@ -224,6 +225,8 @@ class ModelHistory:
         """Possible problems with the file that the history was read from."""
         self.ignored: collections.Counter[str] = collections.Counter()
         """Entries of that file that were skipped, counted by reason."""
+        self.keying: Keying | None = None
+        """As in `History`."""
         self._by_partition: dict[tuple[bytes, Hashable], list[ModelOperation]] = {}
         self._by_name: dict[bytes, list[ModelOperation]] = {}
         self._size = 0

@@ -242,12 +242,12 @@ def contradiction(columns: Columns, row: int) -> str:
             assert isinstance(result, int)
             assert isinstance(argument, int)
             if not (INTEGER_MIN <= result <= INTEGER_MAX and INTEGER_MIN <= result - argument <= INTEGER_MAX):
-                return "no signed 64-bit number gives that sum"
+                return "but the value before or after it is not a signed 64-bit number"
         elif kind == APPEND and result is not None:
             assert isinstance(result, int)
             assert isinstance(argument, bytes)
             if result < len(argument):
-                return "that is shorter than what it appended"
+                return "but that length is less than the length of what it appended"
         elif kind == DELETE and condition is not None:
             if condition == 0 and result is True:
                 return "but its condition required an absent key"

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from paxoskv.check.history import APPEND, FAILED, INCR, Columns
 from paxoskv.check.normal import NormalForm, Violated
 from paxoskv.check.semantics import number_of
-from paxoskv.check.sentences import RowFormatter, quote
+from paxoskv.check.sentences import RowFormatter
 
 Numbers = Sequence[int | None]
 
@@ -137,7 +137,7 @@ def _split_into_appends(
     if longest is None:
         return []
     if not text.startswith(base):
-        raise Violated(f"{fmt.describe(longest)}, but the list began as {quote(base)}.", longest)
+        raise Violated(f"{fmt.describe(longest)}, but the list began as {fmt.value(base)}.", longest)
     lengths = sorted({len(suffix) for suffix in appended})
     ends: list[tuple[int, int]] = []
     used: set[int] = set()
@@ -157,10 +157,12 @@ def _split_into_appends(
                         longest,
                         failed,
                     )
-            raise Violated(f"{fmt.describe(longest)}, of which {quote(rest)} was never appended.", longest)
+            raise Violated(f"{fmt.describe(longest)}, of which {fmt.value(rest)} was never appended.", longest)
         at += length
         if row in used:
-            raise Violated(f"{fmt.describe(longest)}, which has {fmt.identify(row)} in it twice.", longest, row)
+            raise Violated(
+                f"{fmt.describe(longest)}, in which the value of {fmt.identify(row)} appears twice.", longest, row
+            )
         used.add(row)
         ends.append((at, row))
     return ends

@@ -23,7 +23,7 @@ from paxoskv.check.normal import Finding, NormalForm, Tick
 from paxoskv.check.numbering import kinds_of
 from paxoskv.check.reachability import Prefixes, Writes, can_grow_into
 from paxoskv.check.semantics import REFUSED, can_produce, effect, text_of
-from paxoskv.check.sentences import RowFormatter, quote
+from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.symmetry import Symmetry
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 
@@ -424,7 +424,7 @@ class Search:
         writes = Writes(self._form)
         for at, value in self._observed.items():
             if writes.earliest(value) > self._finishes[at]:
-                missing = "deleted the key" if value is None else f"written {quote(value)}"
+                missing = "deleted the key" if value is None else f"written {self._fmt.value(value)}"
                 sentence = f"{self._fmt.describe(self._rows[at])}, but no operation could have {missing} by then."
                 return Finding(Verdict.ILLEGAL, Way.SEARCH, None, sentence, (self._rows[at],))
         return None
@@ -589,6 +589,9 @@ class Search:
         self._last_blocked = dependents[0] if dependents else self._last_need[value]
         return False
 
+    def _describe_write(self, value: object) -> str:
+        return f"can write {self._fmt.value(value)}" if isinstance(value, bytes) else "can delete the key"
+
     def _explain(self, states: int) -> Finding:
         """Describe the conflict at the furthest point reached."""
         fmt, rows = self._fmt, self._rows
@@ -596,12 +599,11 @@ class Search:
         stuck = rows[self._first_due]
         if self._unreachable and self._blocked is None:
             observers = [rows[at] for at in self._unreachable][: WITNESS_OPERATIONS_MAX - 1]
-            text = (
-                f"{fmt.describe(observers[0])}, but no order of the writes and appends explains both that and the rest."
-            )
+            text = f"{fmt.describe(observers[0])}, but no order of the writes and appends explains both this response "
+            text += "and the others."
             return Finding(Verdict.ILLEGAL, Way.SEARCH, None, text, tuple(dict.fromkeys([*observers, stuck])), states)
         held = " or ".join(
-            "an unobserved value" if self._symmetry.is_placeholder(value) else quote(value)
+            "an unobserved value" if self._symmetry.is_placeholder(value) else fmt.value(value)
             for value in list(self._furthest_values)[: _SHOWN_MAX - 1]
         )
         if len(self._furthest_values) >= _SHOWN_MAX:
@@ -618,9 +620,9 @@ class Search:
         else:
             blocked = rows[self._blocked]
             why = (
-                "and versions must grow"
+                "and a key's version never decreases"
                 if self._blocked_by_version
-                else f"and nothing brings {quote(self._needs[self._blocked])} back"  # type: ignore[arg-type]
+                else f"and no remaining operation {self._describe_write(self._needs[self._blocked])} in time"
             )
             text = (
                 f"{fmt.describe(blocked)}, but in every order that explains the earlier responses "

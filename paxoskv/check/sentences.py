@@ -2,14 +2,17 @@
 
 from paxoskv.check.history import Columns, Fault, Operation, Value
 from paxoskv.check.model import ModelOperation
+from paxoskv.check.stored_values import escape, to_edn
 
 _TEXT_CHARACTERS_MAX = 40
 
 
-def quote(value: Value) -> str:
-    """A value as quoted text, or as hex if it is binary. Long values are shortened."""
+def quote(value: Value, notation: str = "text") -> str:
+    """A value as the input wrote it, or as hex if it is binary. Long values are shortened. See `History.notation`."""
     if value is None:
-        return "nothing"
+        return "nil" if notation == "edn" else "nothing"
+    if notation != "text":
+        return printable(_shorten(to_edn(value, notation)))
     try:
         text = value.decode()
         shown = text if text.isprintable() else ""
@@ -21,8 +24,8 @@ def quote(value: Value) -> str:
     if len(shown) > _TEXT_CHARACTERS_MAX:
         # Keep both ends, because appended lists usually differ at the end.
         half = _TEXT_CHARACTERS_MAX // 2
-        return f'"{shown[:half]}...{shown[-half:]}" ({len(value)} bytes)'
-    return f'"{shown}"'
+        return f'"{escape(shown[:half])}...{escape(shown[-half:])}" ({len(value)} bytes)'
+    return f'"{escape(shown)}"'
 
 
 def printable(text: str) -> str:
@@ -32,7 +35,10 @@ def printable(text: str) -> str:
 
 def name(client: int | str) -> str:
     """A client's name, escaped and shortened for display."""
-    text = printable(str(client))
+    return _shorten(printable(str(client)))
+
+
+def _shorten(text: str) -> str:
     half = _TEXT_CHARACTERS_MAX // 2
     return text if len(text) <= _TEXT_CHARACTERS_MAX else f"{text[:half]}...{text[-half:]}"
 
@@ -50,15 +56,17 @@ def _line(time: float) -> str:
     return str(time).removesuffix(".0")
 
 
-def call(operation: Operation) -> str:
+def call(operation: Operation, notation: str = "text") -> str:
     """The operation's kind and arguments."""
     kind, argument, condition = operation.kind, operation.argument, operation.condition
     if isinstance(argument, bytes):
         if kind == "cas":
             assert not isinstance(condition, int)
-            text = f"cas {quote(condition)} to {quote(argument)}"
+            text = f"cas {quote(condition, notation)} to {quote(argument, notation)}"
+        elif kind == "append" and notation == "edn-list":
+            text = f"append {quote(argument, notation)[1:-1]}"
         else:
-            text = f"{kind} {quote(argument)}"
+            text = f"{kind} {quote(argument, notation)}"
     else:
         text = f"{kind} by {argument}" if kind == "incr" else kind
     if isinstance(condition, int):
@@ -66,7 +74,7 @@ def call(operation: Operation) -> str:
     return text
 
 
-def answer(operation: Operation) -> str:
+def answer(operation: Operation, notation: str = "text") -> str:
     """The operation's outcome as a verb phrase."""
     kind, result, version, outcome = operation.kind, operation.result, operation.version, operation.outcome
     condition = operation.condition
@@ -78,11 +86,11 @@ def answer(operation: Operation) -> str:
     at = f" at version {version}" if version else ""
     created = f", creating version {version}" if version else ""
     if outcome != "ok":
-        return f"was refused, finding {quote(seen)}{at}"
+        return f"was refused, finding {quote(seen, notation)}{at}"
     if kind == "get":
-        return f"found nothing{at}" if seen is None else f"returned {quote(seen)}{at}"
+        return f"found nothing{at}" if seen is None and notation != "edn" else f"returned {quote(seen, notation)}{at}"
     if kind == "swap":
-        return f"returned {quote(seen)}{created}"
+        return f"returned {quote(seen, notation)}{created}"
     if kind == "delete":
         if result is None and condition is None:
             return f"succeeded{at}"
@@ -102,27 +110,34 @@ def when(operation: Operation | ModelOperation | Fault, unit: str = "s") -> str:
     return f"{start.removesuffix(' s')} to {seconds(operation.finish, unit)}"
 
 
-def describe(operation: Operation, unit: str = "s") -> str:
+def describe(operation: Operation, unit: str = "s", notation: str = "text") -> str:
     """The call, client, time interval and outcome."""
-    return f"{call(operation)} by client {name(operation.client)} ({when(operation, unit)}) {answer(operation)}"
+    who = f"by client {name(operation.client)} ({when(operation, unit)})"
+    return f"{call(operation, notation)} {who} {answer(operation, notation)}"
 
 
 class RowFormatter:
     """Describes the operations of one key by row."""
 
-    def __init__(self, columns: Columns, unit: str = "s") -> None:
+    def __init__(self, columns: Columns, unit: str = "s", notation: str = "text") -> None:
         self._columns = columns
         self._unit = unit
+        self._notation = notation
 
     def identify(self, row: int) -> str:
         """The call, client and time interval."""
         operation = self._columns.operation(b"", row)
         unknown = ", outcome unknown" if operation.outcome == "unknown" else ""
-        return f"{call(operation)} by client {name(operation.client)} ({when(operation, self._unit)}{unknown})"
+        who = f"by client {name(operation.client)} ({when(operation, self._unit)}{unknown})"
+        return f"{call(operation, self._notation)} {who}"
 
     def describe(self, row: int) -> str:
         """The call, client, time interval and outcome."""
-        return describe(self._columns.operation(b"", row), self._unit)
+        return describe(self._columns.operation(b"", row), self._unit, self._notation)
+
+    def value(self, value: Value) -> str:
+        """A value in the history's notation."""
+        return quote(value, self._notation)
 
     def time(self, time: float) -> str:
         """A time in the history's unit."""

@@ -82,6 +82,8 @@ class Result:
     """Time spent checking, excluding reading the history."""
     timed_out: bool = False
     """Whether the timeout left a key undecided."""
+    warnings: list[str] = field(default_factory=list)
+    """Reasons why a pass proves less than it seems to."""
 
     @property
     def answered(self) -> int:

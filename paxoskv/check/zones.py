@@ -21,7 +21,7 @@ from typing import Final
 from paxoskv.check.history import CAS, DELETE, FAILED, INCR, OK, PUT, SWAP, Value
 from paxoskv.check.normal import Finding, NormalForm, Violated
 from paxoskv.check.semantics import text_of
-from paxoskv.check.sentences import RowFormatter, quote
+from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 
 _NONE: Final = -1
@@ -184,7 +184,7 @@ class Zones:
             if finishes[row] < begun[cluster]:
                 writer = self._writers[cluster]
                 raise Violated(
-                    f"{self._fmt.describe(row)}, but that was written only later, by {self._fmt.identify(writer)}.",
+                    f"{self._fmt.describe(row)}, but that value was written later, by {self._fmt.identify(writer)}.",
                     row,
                     writer,
                 )
@@ -192,9 +192,9 @@ class Zones:
     def _explain_unwritten(self, row: int, value: Value) -> None:
         columns, fmt = self._columns, self._fmt
         if columns.kinds[row] == INCR and row in self._sources:
-            text = f"{fmt.describe(row)}, so the key held {quote(value)} before, which no operation wrote"
+            text = f"{fmt.describe(row)}, so the key held {fmt.value(value)} before, which no operation wrote"
         elif row in self._sources:
-            text = f"{fmt.describe(row)}, so the key held {quote(value)}, which no operation wrote"
+            text = f"{fmt.describe(row)}, so the key held {fmt.value(value)}, which no operation wrote"
         elif value is None:
             text = f"{fmt.describe(row)}, but the key existed initially and was never deleted"
         else:
@@ -226,9 +226,10 @@ class Zones:
                 if source != _INITIAL:
                     witness.append(writers[source])
                 value = sources[row]
-                held = "an absent key" if value is None else quote(value)
+                held = "an absent key" if value is None else fmt.value(value)
                 raise Violated(
-                    f"{fmt.describe(row)} and {fmt.describe(other)}: both replaced {held}, which existed once.",
+                    f"{fmt.describe(row)} and {fmt.describe(other)}: both replaced {held}, "
+                    "but the key was in that state only once.",
                     *witness,
                 )
             after[source] = cluster
@@ -328,16 +329,12 @@ class Zones:
         source = self._before[cluster]
         replacer = self._writers[cluster]
         witness = [late, first, replacer]
-        text = f"{fmt.describe(late)}, but before it began "
-        if first == replacer:
-            text += f"{fmt.describe(first)}"
-        else:
-            text += f"{fmt.describe(first)}"
-            if self._value_of(late) == self._value_of(self._writers[source]):
-                text += f", which {fmt.identify(replacer)} had written over it"
+        text = f"{fmt.describe(late)}, but before it began {fmt.describe(first)}"
+        if first != replacer and self._value_of(late) == self._value_of(self._writers[source]):
+            text += f", a newer value written by {fmt.identify(replacer)}"
         if late != self._writers[source] and source != _INITIAL:
             witness.append(self._writers[source])
-        raise Violated(f"{text}: that had been replaced by then.", *dict.fromkeys(witness))
+        raise Violated(f"{text}, so the older value had already been replaced.", *dict.fromkeys(witness))
 
     def _explain_cycle(self) -> None:
         reached = set()
@@ -353,7 +350,8 @@ class Zones:
         more = f" and {len(rows) - len(shown)} more" if len(rows) > len(shown) else ""
         descriptions = "; ".join(self._fmt.describe(row) for row in shown)
         raise Violated(
-            f"{descriptions}{more}: each replaced what another of them wrote, so none can have been first.", *shown
+            f"{descriptions}{more}: each of these replaced a value that another one wrote, so none can be first.",
+            *shown,
         )
 
     def _explain_overlap(self, one: int, other: int) -> None:
@@ -370,8 +368,8 @@ class Zones:
         text = f"{fmt.describe(late)}, but before it began {fmt.describe(newer)}"
         if one == _INITIAL:
             if self._value_of(late) == self._form.initial:
-                held = "the key was absent" if self._form.initial is None else f"{quote(self._form.initial)} was there"
-                text += f", and {held} only before anything was written."
+                held = "was absent" if self._form.initial is None else f"held {fmt.value(self._form.initial)}"
+                text += f", and the key {held} only before the first write."
             else:
                 text += ", and the returned value had been overwritten by then."
         else:

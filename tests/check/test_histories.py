@@ -53,4 +53,4 @@ def test_the_witness_of_a_list_violation_starts_with_the_read() -> None:
         [violation] = check(read(file)).violations
     assert violation.way is Way.LIST
     assert [each.kind for each in violation.witness] == ["get", "append", "append"]
-    assert 'returned "902 901 "' in violation.sentence
+    assert "returned [902 901]" in violation.sentence

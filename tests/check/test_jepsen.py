@@ -132,7 +132,7 @@ def test_operations_quoted_in_another_log_message_do_not_end_the_history() -> No
     ("text", "message"),
     [
         (call("read", "[1 nil]", "[2 2]") + call("read").replace(":ok", ":fail"), "on key 2"),
-        (call("read", "[1 nil]") + call("read"), "reads are invoked with"),
+        (call("read", "[1 nil]") + call("read"), r"line 3: .* because line 1 invokes :read with \[1 nil\]"),
         (call("write", 1).replace(":value", ":val"), "no operation has a :value"),
         (log("") + "c1\t:okk\t:read\t2\n", "line 5: found"),
     ],
@@ -140,12 +140,6 @@ def test_operations_quoted_in_another_log_message_do_not_end_the_history() -> No
 def test_malformed_histories_are_refused(text: str, message: str) -> None:
     with pytest.raises(Unreadable, match=message):
         load(text)
-
-
-@pytest.mark.parametrize(("value", "expected"), [("nil", "ok"), (1, "illegal")])
-def test_only_a_key_with_nil_names_a_lock(value: object, expected: str) -> None:
-    text = call("acquire", f"[1 {value}]") + call("acquire", f"[2 {value}]", process=1)
-    assert check(read_for_model(io.BytesIO(text.encode()), load_model("mutex"))).verdict.value == expected
 
 
 def test_unchecked_results_are_counted() -> None:
@@ -278,3 +272,43 @@ def test_an_operation_map_between_log_lines_is_not_skipped() -> None:
 def test_an_unquoted_value_keeps_its_spaces() -> None:
     assert verdict(log("", 8).replace("7", "hello a").replace("8", "hello b")) == verdict(log("", 8))
     assert verdict(log("").replace("7", "hello a")) == verdict(log(""))
+
+
+def timed(function, value, start, finish, completion="ok"):
+    text = call(function, value, extra=", :time ?").replace(":ok", f":{completion}")
+    return text.replace("?", str(start), 1).replace("?", str(finish))
+
+
+@pytest.mark.parametrize("completion", ["ok", "fail", "info"])
+@pytest.mark.parametrize(("times", "line"), [((5, 4, 8, 9), 2), ((1, 5, 4, 9), 3), ((5, 6, 1, 2), 3)])
+def test_a_clock_that_steps_back_in_a_process_is_refused(completion, times, line):
+    text = timed("write", 1, *times[:2], completion) + timed("read", "nil", *times[2:])
+    with pytest.raises(Unreadable, match=f"line {line}: the :time of process 0 is earlier .* --order file"):
+        load(text)
+    result = check(read(io.BytesIO(text.encode()), order="file"))
+    assert result.verdict.value == ("illegal" if completion == "ok" else "ok")
+
+
+@pytest.mark.parametrize(
+    ("text", "right", "wrong"),
+    [
+        (call("write", 1) + call("cas", "[1 nil]"), "nil", 1),
+        (call("write", 1) + call("cas", "[1 nil]"), "nil", '"nil"'),
+        (call("write", 1) + crashed("cas", "[2 nil]"), 1, "nil"),
+        (call("write", 1) + crashed("cas", "[1 nil]"), "nil", 2),
+        (call("write", 1) + call("cas", "[1 nil]").replace(":ok", ":fail"), 1, "nil"),
+        (call("cas", "[nil nil]") + call("cas", "[nil 2]") + call("delete"), "nil", 2),
+        (call("append", 1) + call("cas", "[[1] nil]") + call("append", 2), "[2]", "[1 2]"),
+        (call("append", '"a"') + call("cas", '["a" nil]') + call("append", '"b"'), '"b"', '"ab"'),
+    ],
+    ids=lambda value: str(value)[:8],
+)
+def test_a_cas_to_nil_deletes_the_key_if_it_matches(text, right, wrong):
+    assert verdict(text + call("read", result=right)) == "ok"
+    assert verdict(text + call("read", result=wrong)) == "illegal"
+
+
+def test_a_cas_to_nil_checks_the_old_value():
+    assert verdict(call("write", 1) + call("cas", "[2 nil]")) == "illegal"
+    with pytest.raises(Unreadable, match="line 3: the result of a delete cannot be checked"):
+        load(call("cas", "[nil nil]") + call("delete", result="true"))

@@ -45,7 +45,8 @@ def run(*arguments: str, text: str = "") -> Result:
 @pytest.mark.parametrize("name", sorted(path.name for path in CASES.iterdir()))
 def test_each_case_gets_the_verdict_in_its_name(name: str) -> None:
     stem, verdict, _ = name.split(".")
-    flags = ["--model", stem] if stem in BUILT_IN else ["--initial", "0"] if stem == "register-starts-at-zero" else []
+    flags = [f"--model={model}" for model in BUILT_IN if f"{stem}-".startswith(f"{model}-")]
+    flags += ["--initial", "0"] if stem == "register-starts-at-zero" else []
     done = run(str(CASES / name), *flags)
     assert done.exit_code == {"good": 0, "bad": 1}[verdict], done.output
 

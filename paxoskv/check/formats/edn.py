@@ -65,10 +65,13 @@ def parse(text: str) -> Iterator[Any]:
             yield value
 
 
-def read_maps(blocks: Iterable[str], fields: Sequence[str]) -> Iterator[tuple[Any, ...]]:
+def read_maps(
+    blocks: Iterable[str], fields: Sequence[str], on_keys: Callable[[tuple[Any, ...]], None] | None = None
+) -> Iterator[tuple[Any, ...]]:
     """Yield the line number and the given fields (None if missing) of each map. Raises Unreadable.
 
-    The maps may follow one another or be the elements of top-level vectors or lists.
+    The maps may follow one another or be the elements of top-level vectors or lists. `on_keys` is called at least once
+    with each distinct sequence of keys.
     """
     cursor = Cursor(blocks)
     layouts: dict[tuple[Any, ...], _Layout] = {}
@@ -95,6 +98,8 @@ def read_maps(blocks: Iterable[str], fields: Sequence[str]) -> Iterator[tuple[An
             raise Unreadable(line, f"found {show(value)[:60]}, expected a map such as {{:type :invoke, :f :read, ...}}")
         yield line, *map(value.get, fields)
         keys = tuple(value)
+        if on_keys is not None:
+            on_keys(keys)
         if len(layouts) < _LAYOUTS_MAX and keys not in layouts and all(type(key) is Keyword for key in keys):
             layouts[keys] = _Layout(keys, fields, decode)
     if opening:

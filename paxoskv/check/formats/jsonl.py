@@ -2,19 +2,19 @@
 
 import base64
 import binascii
-import difflib
 import itertools
 import json
 import math
 import os
-import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, TextIO
 
-import msgspec
 from msgspec import UNSET, UnsetType
 
 from paxoskv.check.formats import jsonl_transactions
+from paxoskv.check.formats.jsonl_decoder import Decoder, Line, Scalar
+from paxoskv.check.formats.keys import SKIPPED, decide_by_field
+from paxoskv.check.formats.options import ReadOptions
 from paxoskv.check.formats.source import TIME_MAX
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import (
@@ -40,167 +40,127 @@ from paxoskv.check.history import (
     Row,
     Value,
 )
-from paxoskv.check.sentences import printable
 from paxoskv.check.transactions.history import TransactionHistory
 
+_DEFAULTS: Final = ReadOptions()
 _GIVEN_TWICE: Final = '"%s" is given both as text and as "%s_base64"; give only one'
 _WITHOUT_VALUE: Final = {GET: ', use "result" for the value read', DELETE: "", INCR: ', use "by" for the amount'}
-
-_Scalar = str | int | float | UnsetType | None
-
-
-class _Line(msgspec.Struct, gc=False):
-    """The fields of all line types."""
-
-    kind: str = ""
-    client: int | str | None = None
-    key: str | None = None
-    # Integer times stay integers: a float cannot hold nanoseconds since the Unix epoch.
-    start: int | float | None = None
-    finish: int | float | None = None
-    outcome: str | None = None
-    value: _Scalar = UNSET
-    expected: _Scalar = UNSET
-    by: int | UnsetType = UNSET
-    if_version: int | None = None
-    result: _Scalar | bool = UNSET
-    version: int | None = None
-    key_base64: str | None = None
-    value_base64: str | UnsetType = UNSET
-    expected_base64: str | UnsetType = UNSET
-    result_base64: str | UnsetType = UNSET
-    initial: _Scalar = UNSET
-    initial_base64: str | UnsetType = UNSET
-    fault: str | None = None
-    node: int | str | None = None
-    text: str = ""
 
 
 class _InvalidLine(Exception):
     """A line is invalid. The caller adds the line number."""
 
 
-_UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)` - at `\$\[(\d+)\]`", re.DOTALL)
-_NON_OPERATION_FIELDS: Final = frozenset(("initial", "initial_base64", "fault", "node"))
-_UNKNOWN_FIELDS_MAX: Final = 100
-_SIMILARITY_MIN: Final = 0.7
-"""Similarity above which an unknown field, such as "finish_time", is reported as a misspelling."""
-
-
-class _Decoder:
-    """Decodes lines, ignores unknown fields, and warns about those that look misspelled."""
-
-    def __init__(self, warnings: list[str]) -> None:
-        self.single = msgspec.json.Decoder(_Line)
-        self._warnings = warnings
-        self._ignored: list[str] = []
-        self._strict = self._build_strict_decoder()
-
-    def _build_strict_decoder(self) -> "msgspec.json.Decoder[_Line]":
-        """Build a decoder that rejects new field names, which detects them at no extra cost."""
-        if len(self._ignored) > _UNKNOWN_FIELDS_MAX:
-            return self.single
-        fields = [
-            (f"ignored_{number}", msgspec.Raw, msgspec.field(name=name, default=msgspec.Raw()))
-            for number, name in enumerate(self._ignored)
-        ]
-        line = msgspec.defstruct("_StrictLine", fields, bases=(_Line,), forbid_unknown_fields=True, gc=False)
-        return msgspec.json.Decoder(line)
-
-    def decode_lines(self, text: bytes) -> list[_Line]:
-        """Decode each non-blank line. Raises msgspec's errors."""
-        while True:
-            try:
-                return self._strict.decode_lines(text)
-            except msgspec.ValidationError as error:
-                found = _UNKNOWN_FIELD.match(str(error))
-                if found is None:
-                    raise
-            self._ignore_field(found.group(1), self.single.decode_lines(text)[int(found.group(2))])
-
-    def _ignore_field(self, name: str, line: _Line) -> None:
-        self._ignored.append(name)
-        self._strict = self._build_strict_decoder()
-        # A field that the line already has cannot be the intended spelling.
-        missing = [
-            field
-            for field in _Line.__struct_fields__
-            if getattr(line, field) in (None, UNSET) and not (line.kind and field in _NON_OPERATION_FIELDS)
-        ]
-        for intended in difflib.get_close_matches(name.lower(), missing, 1, _SIMILARITY_MIN):
-            self._warnings.append(f'ignored the unknown field "{printable(name)}"; did you mean "{intended}"?')
-
-
-def read(blocks: Iterable[bytes], history: History) -> None:
+def read(blocks: Iterable[bytes], history: History, options: ReadOptions = _DEFAULTS) -> None:
     """Add the entries in blocks of whole lines to `history`. Raises Unreadable."""
-    decoder = _Decoder(history.warnings)
+    for flag, given in (
+        ("--keys pairs", options.keys == "pairs"),
+        ("--order file", options.order == "file"),
+        ("--nil-reads any", options.nil_reads == "any"),
+    ):
+        if given:
+            raise Unreadable(0, f"{flag} applies only to Jepsen histories, not to JSON Lines")
+    decoder = Decoder(history.warnings, options.ignore_fields)
+    reader = _Reader(history, options.keys)
     line = 1
     for block in blocks:
-        _read_block(decoder, block, line, history)
+        reader.add_lines(*decoder.decode(block, line))
         line += block.count(b"\n")
+    reader.finish()
 
 
-def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> None:
-    try:
-        objects = decoder.decode_lines(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        objects = []
-    lines: Iterable[int] = range(line, line + len(objects))
-    if len(objects) != text.count(b"\n") + (not text.endswith(b"\n")):
-        # The block has a blank or invalid line.
-        objects, lines = _read_line_by_line(decoder.single, text, line)
-    rows: dict[bytes, list[Row]] = {}
-    keys: dict[str, bytes] = {}
-    for at, each in zip(lines, objects, strict=True):
-        try:
-            if abs(each.start or 0) > TIME_MAX or abs(each.finish or 0) > TIME_MAX:
-                _check_time_range(each)
-            if each.kind:
-                name = each.key
-                if name is None:
-                    key = _bytes(each.key_base64, "key_base64") if each.key_base64 is not None else b""
-                elif each.key_base64 is not None:
-                    raise _InvalidLine(_GIVEN_TWICE % ("key", "key"))
-                else:
-                    known = keys.get(name)
-                    if known is None:
-                        known = keys[name] = _encode(name)
-                    key = known
-                row = _row(at, each)
+class _Reader:
+    """Adds decoded lines to a history, and collects the evidence for `decide_by_field`."""
+
+    def __init__(self, history: History, keys: str) -> None:
+        self._history = history
+        self._option = keys
+        self._keyed_line = 0
+        self._keyless_line = 0
+        self._held: list[Row] = []
+        """Operations without a key or an effect, until it is known whether the history has keys."""
+
+    def add_lines(self, lines: list[Line], numbers: Sequence[int]) -> None:
+        rows: dict[bytes, list[Row]] = {}
+        keys: dict[str | None, bytes] = {}
+        for at, line in zip(numbers, lines, strict=True):
+            try:
+                if abs(line.start or 0) > TIME_MAX or abs(line.finish or 0) > TIME_MAX:
+                    _check_time_range(line)
+                if not line.kind:
+                    self._add_other(at, line)
+                    continue
+                row = _row(at, line)
+                key = keys.get(line.key) if line.key_base64 is None else None
+                if key is None:
+                    _, _, kind, _, _, outcome, *_ = row
+                    matters = outcome != FAILED and (outcome != UNKNOWN or kind != GET)
+                    key = self._key(at, line, matters)
+                    if _lacks_key(line) and self._option == "auto":
+                        if not self._keyless_line:
+                            self._held.append(row)
+                            continue
+                        if self._held:
+                            rows.setdefault(key, []).extend(self._held)
+                            self._held.clear()
+                    if matters and line.key_base64 is None:
+                        keys[line.key] = key
                 if key in rows:
                     rows[key].append(row)
                 else:
                     rows[key] = [row]
-            else:
-                _read_other(each, history)
-        except _InvalidLine as error:
-            raise Unreadable(at, str(error)) from None
-    for key, new in rows.items():
-        history.extend(key, new)
+            except _InvalidLine as error:
+                raise Unreadable(at, str(error)) from None
+        for key, new in rows.items():
+            self._history.extend(key, new)
+        self._history.keying = decide_by_field(self._option, self._keyed_line, self._keyless_line)
+
+    def finish(self) -> None:
+        if self._held and self._keyed_line:
+            self._history.ignored[SKIPPED] += len(self._held)
+        elif self._held:
+            self._history.extend(b"", self._held)
+
+    def _key(self, at: int, line: Line, matters: bool) -> bytes:
+        if line.key is not None and line.key_base64 is not None:
+            raise _InvalidLine(_GIVEN_TWICE % ("key", "key"))
+        key = _encode(line.key or "") if line.key_base64 is None else _bytes(line.key_base64, "key_base64")
+        if matters and key:
+            self._keyed_line = self._keyed_line or at
+        elif matters and _lacks_key(line):
+            self._keyless_line = self._keyless_line or at
+        return b"" if self._option == "none" else key
+
+    def _add_other(self, at: int, line: Line) -> None:
+        if line.fault is not None:
+            if line.start is None:
+                raise _InvalidLine('"start" of the fault is missing: its start time, in seconds')
+            self._history.faults.append(Fault(line.fault, line.start, line.finish, line.node, line.text))
+        elif line.initial is not UNSET or line.initial_base64 is not UNSET:
+            key = self._key(at, line, True)
+            value = _value(line.initial, line.initial_base64, "initial")
+            if line.version is not None and (line.version < 0 or (line.version == 0 and value is not None)):
+                existing = "" if value is None else " for an existing key"
+                raise _InvalidLine(f'"version" must not be {line.version}{existing}')
+            if self._history.initial.setdefault(key, (value, line.version)) != (value, line.version):
+                raise _InvalidLine(
+                    "another line gives this key a different initial state; does the file contain two histories?"
+                )
+        else:
+            raise _InvalidLine('expected "kind" (an operation), "fault" or "initial"')
 
 
-def _read_line_by_line(decoder: "msgspec.json.Decoder[_Line]", text: bytes, line: int) -> tuple[list[_Line], list[int]]:
-    objects: list[_Line] = []
-    lines: list[int] = []
-    for at, each in enumerate(text.split(b"\n"), line):
-        if not each.strip():
-            continue
-        try:
-            objects.append(decoder.decode(each))
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            expected = "expected one JSON object, an operation or a fault"
-            raise Unreadable(at, f"{expected}: {error}") from None
-        lines.append(at)
-    return objects, lines
+def _lacks_key(line: Line) -> bool:
+    return line.key is None and line.key_base64 is None
 
 
-def _check_time_range(line: _Line) -> None:
+def _check_time_range(line: Line) -> None:
     for name, time in (("start", line.start), ("finish", line.finish)):
         if isinstance(time, int) and abs(time) > TIME_MAX:
             raise _InvalidLine(f'"{name}" is out of range')
 
 
-def _row(number: int, line: _Line) -> Row:
+def _row(number: int, line: Line) -> Row:
     kind = KIND_NUMBERS.get(line.kind)
     if kind is None:
         raise _InvalidLine(f'kind is "{line.kind}", expected one of {", ".join(KIND_NUMBERS)}')
@@ -258,7 +218,7 @@ def _row(number: int, line: _Line) -> Row:
     return number, client, kind, start, finish, outcome, argument, condition, result, version
 
 
-def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer:
+def _result(kind: int, outcome: int, condition: Argument, line: Line) -> Answer:
     if outcome == OK and kind in (PUT, CAS):
         return None
     has_result = line.result is not UNSET or line.result_base64 is not UNSET
@@ -286,7 +246,7 @@ def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer
     return _value(result, line.result_base64, "result")
 
 
-def _value(text: _Scalar, encoded: str | UnsetType, name: str) -> Value:
+def _value(text: Scalar, encoded: str | UnsetType, name: str) -> Value:
     if text is not UNSET and encoded is not UNSET:
         raise _InvalidLine(_GIVEN_TWICE % (name, name))
     if isinstance(text, str):
@@ -309,28 +269,6 @@ def _bytes(encoded: str, name: str) -> bytes:
         return base64.b64decode(encoded, validate=True)
     except (binascii.Error, ValueError):
         raise _InvalidLine(f'"{name}" is not base64') from None
-
-
-def _read_other(line: _Line, history: History) -> None:
-    if line.fault is not None:
-        if line.start is None:
-            raise _InvalidLine('"start" of the fault is missing: its start time, in seconds')
-        history.faults.append(Fault(line.fault, line.start, line.finish, line.node, line.text))
-    elif line.initial is not UNSET or line.initial_base64 is not UNSET:
-        key = _encode(line.key) if line.key is not None else b""
-        if line.key is not None and line.key_base64 is not None:
-            raise _InvalidLine(_GIVEN_TWICE % ("key", "key"))
-        if line.key_base64 is not None:
-            key = _bytes(line.key_base64, "key_base64")
-        value = _value(line.initial, line.initial_base64, "initial")
-        if line.version is not None and (line.version < 0 or (line.version == 0 and value is not None)):
-            raise _InvalidLine(f'"version" must not be {line.version}{"" if value is None else " for an existing key"}')
-        if history.initial.setdefault(key, (value, line.version)) != (value, line.version):
-            raise _InvalidLine(
-                "another line gives this key a different initial state; does the file contain two histories?"
-            )
-    else:
-        raise _InvalidLine('expected "kind" (an operation), "fault" or "initial"')
 
 
 # Writing.

@@ -8,7 +8,6 @@ from paxoskv.check.gaps.configuration import UnknownClass, Unnumbered
 from paxoskv.check.history import CAS, FAILED, PUT, SWAP, UNKNOWN, Value
 from paxoskv.check.normal import NO_ROW, Violated
 from paxoskv.check.semantics import can_produce
-from paxoskv.check.sentences import quote
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX
 
 
@@ -24,8 +23,8 @@ def interrupted_state(chain: Chain, operation: Unnumbered) -> NoReturn:
     )
     fmt = chain.fmt
     raise Violated(
-        f"{fmt.describe(operation.row)}, but {fmt.describe(after)}, the same state that {source}: in between the key "
-        "cannot have been removed.",
+        f"{fmt.describe(operation.row)}, but {fmt.describe(after)}, the same state that {source}, so the key "
+        "cannot have been removed in between.",
         operation.row,
         after,
         *([] if before is None else [before]),
@@ -64,7 +63,7 @@ def missing_writer(chain: Chain, classes: Sequence[UnknownClass], number: int) -
         if columns.starts[producer] > columns.finishes[row]:
             text = f"which {fmt.identify(producer)} wrote, but only later."
         else:
-            text = f"which only {fmt.identify(producer)} can have created, and that cannot have happened then."
+            text = f"which only {fmt.identify(producer)} can have written, and it cannot have taken effect then."
     elif failed:
         text = f"although {fmt.identify(failed[0])} had definitely failed."
         witness.append(failed[0])
@@ -86,7 +85,7 @@ def impossible_transition(chain: Chain, classes: Sequence[UnknownClass], gap: in
     if row < 0:
         missing_writer(chain, classes, following)
     before = chain.writer_or_reader(gap)
-    held = " or ".join(quote(value) for value in contents[:3]) + (" or other values" if len(contents) > 3 else "")
+    held = " or ".join(fmt.value(value) for value in contents[:3]) + (" or other values" if len(contents) > 3 else "")
     source = f", left by {fmt.identify(before)}" if before is not None and len(contents) == 1 else ""
     text = fmt.describe(row)
     witness = [row]

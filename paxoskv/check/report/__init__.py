@@ -164,6 +164,7 @@ def _data(
         "outcomes": result.outcomes,
         "ways": result.ways,
         "time_unit": history.time_unit,
+        "notation": history.notation,
         "kinds": KINDS,
         "outcome_names": OUTCOMES,
         "client_names": chunks.clients,
@@ -197,13 +198,13 @@ def _key(history: History, verdict: KeyVerdict, rows: KeyLocation | None) -> dic
         fields["sentence"] = verdict.sentence
     initial, version = history.initial.get(verdict.key, (None, None))
     if initial is not None:
-        fields["initial"] = quote(initial) + (f" at version {version}" if version else "")
+        fields["initial"] = quote(initial, history.notation) + (f" at version {version}" if version else "")
     if rows is not None:
         fields |= {"chunk": rows.chunk, "offset": rows.offset, "rows": rows.count}
     if verdict.witness:
         witness_rows = [-1] * len(verdict.witness) if rows is None else rows.witness
         fields["witness"] = [
-            {"row": row, "text": describe(operation, history.time_unit)}
+            {"row": row, "text": describe(operation, history.time_unit, history.notation)}
             for operation, row in zip(verdict.witness, witness_rows, strict=True)
         ]
     return fields

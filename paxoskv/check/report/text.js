@@ -20,8 +20,16 @@ function shortened(text, charactersMax) {
   return `${text.slice(0, half).replace(/[\ud800-\udbff]$/, "")}…${text.slice(-half).replace(/^[\udc00-\udfff]/, "")}`;
 }
 
+// A string of a Jepsen history that is stored without its quotes; see stored_values.py.
+const PLAIN_STRING = /^(?!(?:nil|true|false)$)[A-Za-z_][\p{L}\p{N}_ ./@-]*$/u;
+
 function quoted(text, charactersMax = Infinity) {
-  if (text === null) return "nothing";
+  if (text === null) return report.notation === "edn" ? "nil" : "nothing";
+  if (typeof text === "string" && ["edn", "edn-list"].includes(report.notation)) {
+    const isList = report.notation === "edn-list" && (text === "" || text.endsWith(" "));
+    if (isList) return `[${printable(shortened(text.slice(0, -1), charactersMax))}]`;
+    if (!PLAIN_STRING.test(text)) return printable(shortened(text, charactersMax));
+  }
   if (typeof text === "string") return `"${printable(shortened(text, charactersMax))}"`;
   if (!Array.isArray(text)) return String(text);
   if (text[0] === "int") return shortened(text[1], charactersMax);
@@ -78,7 +86,9 @@ function called(operation, charactersMax = Infinity) {
   let what = "";
   if (kind === "cas") what = `${quoted(condition, charactersMax)} to ${quoted(argument, charactersMax)}`;
   else if (kind === "incr") what = `by ${quoted(argument)}`;
-  else if (kind !== "get" && kind !== "delete") what = quoted(argument, charactersMax);
+  else if (kind === "append" && report.notation === "edn-list" && typeof argument === "string") {
+    what = quoted(argument, charactersMax).slice(1, -1);
+  } else if (kind !== "get" && kind !== "delete") what = quoted(argument, charactersMax);
   if (kind !== "cas" && condition !== null) {
     what += condition === 0 ? " if absent" : ` if version ${quoted(condition)}`;
   }

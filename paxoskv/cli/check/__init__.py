@@ -1,6 +1,7 @@
 """`paxoskv check`: decide whether recorded histories are linearizable."""
 
 import contextlib
+import dataclasses
 import json
 from collections import Counter
 from pathlib import Path
@@ -10,6 +11,7 @@ import click
 
 from paxoskv.check.checker import BUDGET
 from paxoskv.check.formats import FORMATS, MODELS
+from paxoskv.check.formats.options import KEYS, NIL_READS, ORDERS, ReadOptions
 from paxoskv.check.model import ModelError
 from paxoskv.check.models import BUILT_IN, load_model
 from paxoskv.check.sentences import printable
@@ -50,6 +52,34 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     "--initial",
     metavar="VALUE",
     help="Initial value of every key, or the model's initial state; in EDN for a Jepsen history.",
+)
+@click.option(
+    "--keys",
+    type=click.Choice(KEYS),
+    default="auto",
+    show_default=True,
+    help="Where keys come from: the key field, values of the form [key value], or none for a single object.",
+)
+@click.option(
+    "--order",
+    type=click.Choice(ORDERS),
+    default="time",
+    show_default=True,
+    help="Order Jepsen entries by :time, or by their position in the file.",
+)
+@click.option(
+    "--nil-reads",
+    type=click.Choice(NIL_READS),
+    default="absent",
+    show_default=True,
+    help="Whether a Jepsen read of nil found the key absent, or fits any state as in Knossos.",
+)
+@click.option(
+    "--ignore-field",
+    "ignore_fields",
+    metavar="NAME",
+    multiple=True,
+    help="Ignore an unknown field that resembles a known one. May be repeated.",
 )
 @click.option(
     "--budget",
@@ -100,7 +130,8 @@ def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
         paxoskv check --model mutex jepsen.log
         zcat history.jsonl.gz | paxoskv check -
     """
-    options = Options(**given)
+    reading = ReadOptions(**{field.name: given.pop(field.name) for field in dataclasses.fields(ReadOptions)})
+    options = Options(reading=reading, **given)
     _validate_usage(files, options)
     if len(files) > 1:
         raise SystemExit(_check_many(files, options, as_json))

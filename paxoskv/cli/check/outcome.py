@@ -54,6 +54,9 @@ class Outcome:
     @classmethod
     def from_result(cls, file: str, history: History | ModelHistory, result: Result, read_s: float) -> Self:
         """The check ran to its end or its time limit."""
+        warnings = [*history.warnings, *result.warnings]
+        keying = history.keying
+        notation = history.notation if isinstance(history, History) else "text"
         fields = {
             "file": file,
             "verdict": result.verdict.value,
@@ -64,7 +67,8 @@ class Outcome:
             "ways": result.ways,
             "read_s": round(read_s, 3),
             "check_s": round(result.seconds, 3),
-            "warnings": history.warnings,
+            "keying": None if keying is None else keying.to_json(),
+            "warnings": warnings,
             "ignored": dict(history.ignored),
             "keys": [_key_fields(key) for key in result.keys],
         }
@@ -73,11 +77,14 @@ class Outcome:
             _EXIT_CODES[result.verdict],
             _headline(result),
             fields,
-            findings=_findings([key for key in ranked if key.sentence], history.time_unit),
+            findings=_findings([key for key in ranked if key.sentence], history.time_unit, notation),
             table=[_table_row(key) for key in ranked[:_KEYS_SHOWN_MAX]],
             statistics=_statistics(result, read_s),
-            notes=[f"ignored {reason}: {count:,}" for reason, count in history.ignored.items()],
-            diagnostics=[f"warning: {warning}" for warning in history.warnings],
+            notes=[
+                *([] if keying is None else [f"keys: {keying}"]),
+                *(f"ignored {reason}: {count:,}" for reason, count in history.ignored.items()),
+            ],
+            diagnostics=[f"warning: {warning}" for warning in warnings],
         )
 
     def add_suggestion(self, initial: str) -> None:
@@ -85,6 +92,14 @@ class Outcome:
         self.fields["suggested_initial"] = initial
         self.notes.append(
             f"If the keys did not start empty: the history passes with --initial {printable(shlex.quote(initial))}"
+        )
+
+    def suggest_nil_reads(self) -> None:
+        """Mention that the history passes with Knossos' reading of nil."""
+        self.fields["suggested_nil_reads"] = "any"
+        self.notes.append(
+            "The history fails only on reads of nil, which Knossos accepts in any state. "
+            "If nil means that a read has no result, use --nil-reads any"
         )
 
     def print_details(self) -> None:
@@ -141,11 +156,11 @@ def _key_fields(key: KeyVerdict) -> dict[str, Any]:
     return fields
 
 
-def _findings(keys: list[KeyVerdict], time_unit: str) -> list[str]:
+def _findings(keys: list[KeyVerdict], time_unit: str, notation: str) -> list[str]:
     lines = []
     for key in keys[:_KEYS_SHOWN_MAX]:
         lines.append(f"{_key_name(key)}: {key.sentence}")
-        lines += [f"    {each.number:>8}  {describe(each, time_unit)}" for each in key.witness]
+        lines += [f"    {each.number:>8}  {describe(each, time_unit, notation)}" for each in key.witness]
         if key.counterexample is not None:
             lines += [f"    {line}" for line in key.counterexample.lines()]
         lines.append("")

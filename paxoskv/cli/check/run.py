@@ -5,25 +5,27 @@ import math
 import os
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from paxoskv.check import History, KeyVerdict, Result, check, write_html
 from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model
+from paxoskv.check.formats.options import ReadOptions
 from paxoskv.check.initial_registers import suggest_registers
 from paxoskv.check.initial_value import suggest_initial
 from paxoskv.check.linearization import write_order
 from paxoskv.check.model import ModelError, ModelHistory
 from paxoskv.check.models import load_model
+from paxoskv.check.nil_reads import fails_only_on_nil_reads
 from paxoskv.check.stopping import Stopped, interruptible, interrupts_after
 from paxoskv.cli.check.model_output import write_in_time
 from paxoskv.cli.check.outcome import ERROR, Outcome
 from paxoskv.cli.check.progress import ShowProgress, progress_bar
 
 _SUGGESTION_S: Final = 5.0
-"""How much longer than the check itself the verification of an --initial suggestion may take."""
+"""How much longer than the check itself the verification of a suggested flag may take."""
 _REPORT_S: Final = 0.5
 """The time that a model's report gets even after the time limit."""
 
@@ -41,6 +43,7 @@ class Options:
     exhaustive: bool
     html: Path | None
     linearization: Path | None
+    reading: ReadOptions
     progress: bool = True
 
 
@@ -96,6 +99,11 @@ class _FileCheck:
                 outcome.fields["suggested_initial"] = found.initial
                 return outcome
             outcome.add_suggestion(found.initial)
+        if options.reading.nil_reads == "absent":
+            timeout = min(self._remaining_s(), result.seconds + _SUGGESTION_S)
+            with contextlib.suppress(MemoryError):
+                if timeout and fails_only_on_nil_reads(history, result, budget=options.budget, timeout=timeout):
+                    outcome.suggest_nil_reads()
         if options.html is not None:
             try:
                 source = "" if self._file == "-" else self._file
@@ -123,12 +131,12 @@ class _FileCheck:
             done += count
             self._show("reading", done, size)
 
+        common: dict[str, Any] = asdict(options.reading) | {"format": options.format, "progress": on_bytes}
         with contextlib.nullcontext(sys.stdin.buffer) if self._file == "-" else open(self._file, "rb") as source:
             if options.model not in MODELS:
-                model = load_model(options.model)
-                return read_for_model(source, model, format=options.format, initial=options.initial, progress=on_bytes)
+                return read_for_model(source, load_model(options.model), initial=options.initial, **common)
             initial = None if options.initial is None else os.fsencode(options.initial)
-            return read(source, format=options.format, model=options.model, initial=initial, progress=on_bytes)
+            return read(source, model=options.model, initial=initial, **common)
 
     def _check(self, history: History | ModelHistory) -> Result:
         options = self._options

@@ -1,12 +1,13 @@
 """Pairs invocations with completions by process, and gives every entry a distinct time."""
 
+import copy
 import itertools
 import math
 import operator
 from array import array
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +22,7 @@ from paxoskv.check.sentences import printable
 from paxoskv.check.tagging import is_same
 
 _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
+_USE_FILE_ORDER: Final = "if the file is in chronological order, pass --order file"
 
 
 class Call(msgspec.Struct, gc=False):
@@ -35,10 +37,8 @@ class Call(msgspec.Struct, gc=False):
     outcome: int = UNKNOWN
     result: Any = None
     version: int | None = None
-
-    def has_pairs(self) -> bool:
-        """Whether the argument, and the result if there is one, could be [key value]."""
-        return is_pair(self.argument) and (self.outcome != OK or self.result is None or is_pair(self.result))
+    inner_key: Any = None
+    """The key that was inside the value, until `formats.keys` has combined it with the :key field in `key`."""
 
     def written_value(self) -> Any:
         """The completion's value if it has one, as in Knossos; otherwise the invocation's."""
@@ -68,21 +68,22 @@ class Recording:
     time_unit: str
     faults: list[Fault]
     ignored: Counter[str]
+    warnings: list[str] = field(default_factory=list)
 
     def error(self, entry: int, message: str) -> Unreadable:
         """An error at the line of an entry."""
         return Unreadable(self.lines[entry], message)
 
-    def split_keys(self, calls: Iterable[Call]) -> None:
-        """Unwrap values of the form [key value], as jepsen.independent writes them."""
-        for call in calls:
-            call.key, call.argument = call.argument
-            if call.outcome == OK and call.result is not None:
-                key, call.result = call.result
-                if not is_same(key, call.key):
-                    raise _key_mismatch(call, key, self.lines)
-            else:
-                call.result = call.result[1] if is_pair(call.result) else None
+    def skip(self, calls: Iterable[Call], reason: str) -> None:
+        """Remove calls, and count them as ignored."""
+        if skipped := {call.invoked for call in calls}:
+            self.calls[:] = [call for call in self.calls if call.invoked not in skipped]
+            self.ignored[reason] += len(skipped)
+
+    def copy(self, calls: Iterable[Call]) -> "Recording":
+        """A recording of these calls that can be converted without changing this one."""
+        copies = list(map(copy.copy, calls))
+        return replace(self, calls=copies, ignored=self.ignored.copy(), warnings=self.warnings.copy())
 
 
 def is_pair(value: Any) -> bool:
@@ -90,10 +91,14 @@ def is_pair(value: Any) -> bool:
     return type(value) is tuple and len(value) == 2
 
 
-def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
-    """Validate and pair entries, counting those that are not client operations in `ignored`. Raises Unreadable."""
+def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "time") -> Recording:
+    """Validate and pair entries, counting those that are not client operations in `ignored`. Raises Unreadable.
+
+    If `order` is "file", :time is ignored.
+    """
     calls: list[Call] = []
     pending: dict[int | str, Call] = {}
+    latest: dict[int | str, int] = {}
     nemesis: list[tuple[int, str, Any]] = []
     lines = array("q")
     times: list[float] = []
@@ -106,7 +111,9 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
             function = _to_name(function, "f", line)
         if not isinstance(type_, str):
             type_ = _to_name(type_, "type", line)
-        if time is not None and not (type(time) in (int, float) and abs(time) < TIME_MAX):
+        if order == "file":
+            time = None
+        elif time is not None and not (type(time) in (int, float) and abs(time) < TIME_MAX):
             raise Unreadable(line, f":time is {edn.show(time)}, expected nanoseconds")
         lines.append(line)
         times.append(time if time is not None else times[-1] if times else 0)
@@ -123,6 +130,13 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
             untimed_line = untimed_line or line
         else:
             timed = True
+            # A process runs one call at a time, so sorting its entries by a clock that stepped back would reorder them.
+            previous = latest.get(process, index)
+            latest[process] = index
+            if time < times[previous]:
+                raise Unreadable(
+                    line, f"the :time of process {process} is earlier than on line {lines[previous]}; {_USE_FILE_ORDER}"
+                )
         if type_ == "invoke":
             if call is not None:
                 earlier = f":{call.function} of line {lines[call.invoked]}"
@@ -140,11 +154,9 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
             raise Unreadable(line, f"process {process} completes :{function}, but {earlier}")
         call.completed, call.outcome, call.result = index, outcome, value
         if key is not None and outcome == OK and not is_same(key, call.key):
-            raise _key_mismatch(call, key, lines)
-        if outcome != UNKNOWN and not untimed_line and time < times[call.invoked]:
-            raise Unreadable(line, f":time is earlier than that of the invocation on line {lines[call.invoked]}")
+            raise key_mismatch(call, key, call.key, lines)
     if timed and untimed_line:
-        raise Unreadable(untimed_line, "the entry has no :time, but other client entries have one")
+        raise Unreadable(untimed_line, f"the entry has no :time, but others have one; {_USE_FILE_ORDER}")
     share_lines = any(map(operator.eq, lines, itertools.islice(lines, 1, None)))
     numbers: Sequence[int] = range(1, len(lines) + 1) if share_lines else lines
     distinct = _to_distinct_seconds(times) if timed else array("d", map(float, numbers))
@@ -152,17 +164,19 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
     return Recording(calls, lines, numbers, distinct, "s" if timed else "line", faults, ignored)
 
 
-def _to_name(value: Any, field: str, line: int) -> str:
+def _to_name(value: Any, name: str, line: int) -> str:
     if value is None:
-        raise Unreadable(line, f"the entry has no :{field}")
+        raise Unreadable(line, f"the entry has no :{name}")
     return printable(str(value) if isinstance(value, str) else edn.show(value))
 
 
-def _key_mismatch(call: Call, key: Any, lines: Sequence[int]) -> Unreadable:
+def key_mismatch(call: Call, completed: Any, invoked: Any, lines: Sequence[int]) -> Unreadable:
+    """The error for a completion that names another key than its invocation."""
     return Unreadable(
         lines[call.completed],
-        f"process {call.client} completes an operation on key {edn.show(key)}, "
-        f"but line {lines[call.invoked]} invoked it on key {edn.show(call.key)}",
+        f"process {call.client} completes an operation on key {edn.show(completed)}, "
+        f"but line {lines[call.invoked]} invoked it on key {edn.show(invoked)}; "
+        "if these are not keys, pass --keys none",
     )
 
 

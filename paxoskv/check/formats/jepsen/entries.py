@@ -4,7 +4,7 @@ import functools
 import json
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
@@ -12,6 +12,15 @@ from paxoskv.check.formats.source import DEPTH_MAX, Cursor
 from paxoskv.check.formats.unreadable import Unreadable
 
 FIELDS: Final = ("process", "type", "f", "value", "time", "key")
+SYNONYMS: Final = {
+    "value": ("v", "arg", "args", "argument", "input", "output", "result", "response", "ret", "return"),
+    "time": ("t", "ts", "timestamp", "time_ns", "nanos"),
+    "key": ("k", "register", "object", "key_id", "key_name"),
+}
+"""The fields that may be left out, and other names that recorders give them."""
+
+OnFields = Callable[[Collection[Any]], None]
+"""Called at least once with each distinct set of field names."""
 
 Entry = tuple[Any, ...]
 """A line number followed by the unvalidated FIELDS. A missing field is None."""
@@ -31,12 +40,12 @@ _RUN_END: Final = re.compile(r"jepsen\.core\b\W*+(?:Analyzing|Analysis complete)
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*+m")
 
 
-def read_edn(blocks: Iterable[str]) -> Iterator[Entry]:
+def read_edn(blocks: Iterable[str], on_fields: OnFields | None = None) -> Iterator[Entry]:
     """Read EDN maps, one after another or in a vector or list."""
-    return edn.read_maps(blocks, FIELDS)
+    return edn.read_maps(blocks, FIELDS, on_fields)
 
 
-def read_json(blocks: Iterable[str]) -> Iterator[Entry]:
+def read_json(blocks: Iterable[str], on_fields: OnFields | None = None) -> Iterator[Entry]:
     """Read JSON objects, one after another or in an array."""
     cursor = Cursor(blocks)
     decoder = json.JSONDecoder()
@@ -59,6 +68,8 @@ def read_json(blocks: Iterable[str]) -> Iterator[Entry]:
             raise Unreadable(line, "a number has too many digits") from None
         if not isinstance(entry, dict):
             raise Unreadable(line, 'expected an object such as {"type": "invoke", "f": "read", ...}')
+        if on_fields is not None:
+            on_fields(entry)
         yield line, *[_from_json(entry.get(field), line, 1) for field in FIELDS]
     if array_line:
         raise Unreadable(array_line, '"[" is never closed')

@@ -2,12 +2,12 @@
 
 from typing import Any
 
-from paxoskv.check.formats.jepsen.calls import Call, Recording
+from paxoskv.check.formats.jepsen.calls import Recording
 from paxoskv.check.formats.jepsen.key_value import key_encoder
 from paxoskv.check.formats.jepsen.model_values import notation_of, to_model_value
 from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
 from paxoskv.check.model import Model, ModelHistory, ModelOperation
-from paxoskv.check.models import BUILT_IN, Mutex, Set
+from paxoskv.check.models import BUILT_IN, Set
 from paxoskv.check.tagging import is_same
 
 
@@ -16,8 +16,6 @@ def to_history(recording: Recording, model: Model[Any], format: str) -> ModelHis
     calls, times = recording.calls, recording.times
     # A user's model gets values as recorded, because only it knows what a pair or a completion means.
     built_in = type(model) in BUILT_IN.values()
-    if built_in and all(_has_wrapped_key(call, model) for call in calls):
-        recording.split_keys(calls)
     encode_key = key_encoder(calls)
     history = ModelHistory(model, faults=recording.faults)
     history.time_unit, history.ignored = recording.time_unit, recording.ignored
@@ -49,10 +47,3 @@ def to_history(recording: Recording, model: Model[Any], format: str) -> ModelHis
         except ValueError as error:
             raise recording.error(call.invoked, str(error)) from None
     return history
-
-
-def _has_wrapped_key(call: Call, model: Model[Any]) -> bool:
-    if call.key is not None or not call.has_pairs() or type(call.argument[0]) is tuple:
-        return False
-    # Lock operations take no argument, so only [key nil] names a lock.
-    return not isinstance(model, Mutex) or call.argument[1] is None

@@ -2,16 +2,18 @@
 
 A register value becomes its EDN text, and nil an absent key. A list becomes its elements, each followed by a space, so
 that appending an element is appending bytes. If strings are appended to strings, values are the strings themselves.
+
+No key-value operation deletes a key only if it holds a given value. In a history with a compare-and-set to nil, nil is
+therefore an ordinary value, which every key holds at first.
 """
 
 import math
-import re
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen import workloads
+from paxoskv.check.formats.jepsen import knossos, workloads
 from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
 from paxoskv.check.formats.jepsen.workloads import DECREMENTS, KIND_BY_FUNCTION, KINDS_BY_MODEL
 from paxoskv.check.formats.unreadable import Unreadable
@@ -19,6 +21,7 @@ from paxoskv.check.history import (
     APPEND,
     CAS,
     DELETE,
+    FAILED,
     GET,
     INCR,
     OK,
@@ -31,19 +34,19 @@ from paxoskv.check.history import (
     Row,
     Value,
 )
+from paxoskv.check.stored_values import NIL, NOT_A_STRING, PLAIN_STRING
 from paxoskv.check.tagging import is_same
 
-_PLAIN: Final = re.compile(r"(?!(?:nil|true|false)\Z)[A-Za-z_][\w ./@-]*+\Z")
-_NOT_A_STRING: Final = "#edn "
-"""Marks other values in a history of appended strings, so that 1 differs from "1"."""
 _BATCH_CALLS: Final = 50_000
 
 
-def add_calls(recording: Recording, history: History, model: str, initial: Value) -> None:
-    """Move the calls of `recording` into `history`. `initial` is every key's initial value, in EDN."""
-    workloads.unwrap(recording)
+def add_calls(recording: Recording, history: History, model: str, initial: Value, nil_reads: str = "absent") -> None:
+    """Move calls that have their keys into `history`. `initial` is every key's initial value, in EDN."""
+    workloads.split_versions(recording)
+    if nil_reads == "any":
+        knossos.ignore_nil_reads(recording)
     converter = _Converter(recording, model, workloads.find_kinds(recording, model, initial is not None))
-    _skip_writes_of_unknown_values(recording, history)
+    _skip_writes_of_unknown_values(recording)
     calls = recording.calls
     encode_key = key_encoder(calls)
     # Calls are released in batches, so that a large history is never in memory twice.
@@ -63,32 +66,21 @@ def add_calls(recording: Recording, history: History, model: str, initial: Value
     history.notation = converter.notation
 
 
-def _skip_writes_of_unknown_values(recording: Recording, history: History) -> None:
+def _skip_writes_of_unknown_values(recording: Recording) -> None:
     """Where writes report their value on completion, a crashed write of nil is not a delete: its value is unknown."""
     writes = [call for call in recording.calls if call.argument is None and KIND_BY_FUNCTION[call.function] == PUT]
-    crashed = {call.invoked for call in writes if call.outcome == UNKNOWN and call.operand() is None}
+    crashed = [call for call in writes if call.outcome == UNKNOWN and call.operand() is None]
     if crashed and any(call.outcome == OK and call.result is not None for call in writes):
-        recording.calls[:] = [call for call in recording.calls if call.invoked not in crashed]
-        recording.ignored["crashed writes without a value"] += len(crashed)
-        history.warnings.append(
-            f"line {recording.lines[min(crashed)]}: a crashed write has no value and was skipped, so a read of its "
-            "value is reported as a violation; record values in invocations"
+        recording.skip(crashed, "crashed writes without a value")
+        recording.warnings.append(
+            f"line {recording.lines[crashed[0].invoked]}: a crashed write has no value and was skipped, so a read of "
+            "its value is reported as a violation; record values in invocations"
         )
 
 
 def key_encoder(calls: list[Call]) -> Callable[[Any], Value]:
     """Keys are plain text if all are strings. Otherwise they are EDN, which keeps 1 and "1" apart."""
     return _encode_string if {type(call.key) for call in calls} <= {str, type(None)} else _encode_value
-
-
-def to_edn(value: bytes, notation: str) -> str:
-    """The EDN text that is read as `value` in a history with this notation."""
-    text = value.decode()
-    if notation == "edn-list" and text.endswith(" "):
-        return f"[{text[:-1]}]"
-    if notation == "edn-string" and text.startswith(_NOT_A_STRING):
-        return text.removeprefix(_NOT_A_STRING)
-    return edn.show(text) if notation == "edn-string" or _PLAIN.match(text) else text
 
 
 class _Converter:
@@ -106,7 +98,26 @@ class _Converter:
             self.notation, self._encode = "edn", _encode_value
         if kinds <= KINDS_BY_MODEL["counter"] and (INCR in kinds or model == "counter"):
             self._unwritten = b"0"
+        self._nil_is_value = self._unwritten is None and CAS in kinds and any(map(self._swaps_to_nil, calls))
+        if self._nil_is_value:
+            self._unwritten = NIL if self.notation == "edn" else b""
+            self._refuse_tests_for_absence()
         self._returning_totals = {call.function for call in calls if _returns_total(call)} if INCR in kinds else set()
+
+    def _swaps_to_nil(self, call: Call) -> bool:
+        if call.function != "cas" or call.outcome == FAILED:
+            return False
+        value = call.written_value()
+        value = value if is_pair(value) else call.argument
+        return is_pair(value) and not value[1] and self._encode(value[1]) is None
+
+    def _refuse_tests_for_absence(self) -> None:
+        """Refuse the operations that need nil to be an absent key."""
+        for call in self._recording.calls:
+            kind = KIND_BY_FUNCTION[call.function]
+            if kind == INCR or (kind == DELETE and call.outcome == OK and isinstance(call.result, bool)):
+                what = "an increment" if kind == INCR else "the result of a delete"
+                raise self._recording.error(call.invoked, f"{what} cannot be checked in a history with a :cas to nil")
 
     def encode_initial(self, text: bytes) -> Value:
         try:
@@ -152,7 +163,9 @@ class _Converter:
         times = self._recording.times
         number, start = self._recording.numbers[call.invoked], times[call.invoked]
         finish = math.inf if outcome == UNKNOWN else times[call.completed]
-        return number, call.client, kind, start, finish, outcome, argument, condition, result, call.version
+        # Version 0 means an absent key, which does not exist if nil is a value.
+        version = None if self._nil_is_value and not call.version else call.version
+        return number, call.client, kind, start, finish, outcome, argument, condition, result, version
 
     def _encode_state(self, value: Any) -> Value:
         encoded = self._encode(value)
@@ -163,9 +176,10 @@ class _Converter:
         if value is not False and not is_pair(value) and is_pair(call.argument):
             self._recording.ignored[":cas results that are not [old new]"] += 1
             value = call.argument
-        if not is_pair(value) or (new := self._encode(value[1])) is None:
+        if not is_pair(value):
             raise self._invalid(call, value, "[old new]")
-        return self._encode_state(value[0]), new
+        new = self._encode_state(value[1])
+        return self._encode_state(value[0]), NIL if new is None else new
 
     def _convert_increment(self, call: Call) -> tuple[int, int | None]:
         if call.function in self._returning_totals:
@@ -199,9 +213,14 @@ def _returns_total(call: Call) -> bool:
 
 def _appends_strings(calls: list[Call]) -> bool:
     """Whether appends extend a string rather than add elements to a list."""
-    return all(type(call.operand()) is str for call in calls if call.function == "append") and not any(
-        isinstance(call.result, tuple) for call in calls if call.outcome == OK
+    if not all(type(call.operand()) is str for call in calls if call.function == "append"):
+        return False
+    results = (
+        call.result if call.function == "cas" and is_pair(call.result) else (call.result,)
+        for call in calls
+        if call.outcome == OK
     )
+    return not any(isinstance(value, tuple) for values in results for value in values)
 
 
 def _encode_value(value: Any) -> Value:
@@ -210,7 +229,7 @@ def _encode_value(value: Any) -> Value:
         return b"%d" % value
     if value is None:
         return None
-    return (value if type(value) is str and _PLAIN.match(value) else edn.show(value)).encode()
+    return (value if type(value) is str and PLAIN_STRING.match(value) else edn.show(value)).encode()
 
 
 def _encode_list(value: Any) -> Value:
@@ -227,5 +246,5 @@ def _encode_string(value: Any) -> Value:
     return (
         _encode_value(value)
         if value is None or type(value) is edn.Symbol
-        else (_NOT_A_STRING + edn.show(value)).encode()
+        else (NOT_A_STRING + edn.show(value)).encode()
     )

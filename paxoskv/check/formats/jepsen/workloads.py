@@ -23,6 +23,8 @@ KINDS_BY_MODEL: Final = {
     "append": frozenset((GET, APPEND)),
 }
 
+_NEED_VALUES: Final = ("cas", "swap", "get-and-set", "txn")
+_BLANK: Final = "unsuccessful operations without a value"
 _NO_MODEL: Final = "which no built-in model checks; define one and pass --model module:Class"
 _OTHER_WORKLOADS: Final = {
     **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex, or semaphore if it has tokens"),
@@ -36,14 +38,11 @@ _OTHER_WORKLOADS: Final = {
 }
 
 
-def unwrap(recording: Recording) -> None:
-    """Move keys and versions out of values, so that every call is one plain operation on one key."""
+def unwrap_steps(recording: Recording) -> None:
+    """Turn each transaction of one step into a plain call. Raises Unreadable if the workload is not key-value."""
     calls = recording.calls
-    keyed = any(map(_is_keyed_read, calls))
-    kept = [call for call in calls if not _is_blank(call, keyed)]
-    if len(kept) < len(calls):
-        recording.ignored["unsuccessful operations without a value"] += len(calls) - len(kept)
-        calls[:] = kept
+    blank = [call for call in calls if call.argument is None and call.outcome == FAILED]
+    recording.skip((call for call in blank if call.function in _NEED_VALUES), _BLANK)
     for call in calls:
         if call.function == "txn":
             _unwrap_transaction(recording, call)
@@ -51,26 +50,21 @@ def unwrap(recording: Recording) -> None:
             raise recording.error(
                 call.invoked, f"this read is a transaction, as in the long-fork workload, {_NO_MODEL}"
             )
-    # The per-key files of jepsen.independent have versions but no keys.
-    if not _split_versions(recording):
-        keyless = [call for call in calls if call.key is None]
-        if all(map(_has_wrapped_values, keyless)):
-            recording.split_keys(keyless)
-        elif keyed:
-            call = next(call for call in keyless if not _has_wrapped_values(call))
-            raise recording.error(call.invoked, "expected [key value], because reads are invoked with [key nil]")
-        _split_versions(recording)
+    for call in _first_calls(calls):
+        if workload := _OTHER_WORKLOADS.get(call.function):
+            raise recording.error(call.invoked, f":{call.function} belongs to {workload}")
+
+
+def _first_calls(calls: list[Call]) -> list[Call]:
+    """The first call of each function."""
+    return sorted({call.function: call for call in reversed(calls)}.values(), key=lambda call: call.invoked)
 
 
 def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
     """The operation kinds of an unwrapped history. Raises Unreadable unless they fit the key-value `model`."""
     calls = recording.calls
-    first_calls = sorted({call.function: call for call in reversed(calls)}.values(), key=lambda call: call.invoked)
-    for call in first_calls:
-        if workload := _OTHER_WORKLOADS.get(call.function):
-            raise recording.error(call.invoked, f":{call.function} belongs to {workload}")
     kinds = set()
-    for call in first_calls:
+    for call in _first_calls(calls):
         kind = KIND_BY_FUNCTION.get(call.function)
         if kind is None:
             raise recording.error(
@@ -101,24 +95,10 @@ def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
     return kinds
 
 
-def _is_keyed_read(call: Call) -> bool:
-    is_read = KIND_BY_FUNCTION.get(call.function) == GET
-    return is_read and call.key is None and is_pair(call.argument) and call.argument[1] is None
-
-
-def _is_blank(call: Call, keyed: bool) -> bool:
-    """Whether a call had no effect and lacks the value that converting it would need."""
-    if call.argument is not None or call.outcome == OK:
-        return False
-    if call.outcome == FAILED:
-        return keyed or call.function in ("cas", "swap", "get-and-set", "txn")
-    return keyed and KIND_BY_FUNCTION.get(call.function) == GET
-
-
 def _unwrap_transaction(recording: Recording, call: Call) -> None:
     function, key, call.argument = _only_step(recording, call.invoked, call.argument)
     call.function = function if isinstance(function, str) else edn.show(function)
-    call.key = key if call.key is None else (call.key, key)
+    call.inner_key = key
     if call.outcome == OK:
         *completed, call.result = _only_step(recording, call.completed, call.result)
         if completed[0] != function or not is_same(completed[1], key):
@@ -161,23 +141,29 @@ def _is_wrapped(function: str, value: Any) -> bool:
     return type(value) is tuple and len(value) == 2 and (function != "cas" or is_pair(value[1]))
 
 
-def _has_wrapped_values(call: Call) -> bool:
-    return call.has_pairs() and (call.function != "cas" or is_pair(call.argument[1]))
-
-
 def _is_versioned(function: str, value: Any) -> bool:
     return _is_wrapped(function, value) and (value[0] is None or (type(value[0]) is int and value[0] >= 0))
 
 
-def _split_versions(recording: Recording) -> bool:
+def split_versions(recording: Recording) -> None:
     """Unwrap [version value], if the history uses it as Jepsen's etcd tests do. Invocations have a nil version."""
     calls = recording.calls
-    if not all(_is_wrapped(call.function, call.argument) and call.argument[0] is None for call in calls):
-        return False
+    read = next((call for call in calls if call.argument == (None, None) and _is_read(call)), None)
+    if read is not None:
+        blank = [call for call in calls if call.argument is None and call.outcome != OK]
+        recording.skip((call for call in blank if call.outcome == FAILED or _is_read(call)), _BLANK)
+    for call in calls:
+        if not _is_wrapped(call.function, call.argument) or call.argument[0] is not None:
+            if read is not None:
+                because = f"line {recording.lines[read.invoked]} invokes a read with [nil nil]"
+                raise recording.error(
+                    call.invoked, f"expected [nil value] for a version and a value, because {because}"
+                )
+            return
     completed = [call for call in calls if call.outcome == OK]
     has_version = any(_is_versioned(call.function, call.result) and call.result[0] is not None for call in completed)
     if not has_version and not any(call.argument == (None, None) for call in calls):
-        return False  # These are ordinary vectors that start with nil.
+        return  # These are ordinary vectors that start with nil.
     for call in completed:
         if not _is_versioned(call.function, call.result):
             raise recording.error(call.completed, f"the :value is {edn.show(call.result)}, expected [version value]")
@@ -186,4 +172,7 @@ def _split_versions(recording: Recording) -> bool:
         call.argument = call.argument[1]
         if call.outcome != OK:
             call.result = call.result[1] if is_pair(call.result) else None
-    return True
+
+
+def _is_read(call: Call) -> bool:
+    return KIND_BY_FUNCTION.get(call.function) == GET
