@@ -10,7 +10,7 @@ print(result.verdict, [key.sentence for key in result.violations])
 from paxoskv.check.assertion import HistoryWarning, NotLinearizable, assert_linearizable
 from paxoskv.check.checker import BUDGET, check
 from paxoskv.check.counterexample import Counterexample
-from paxoskv.check.formats import Unreadable, read, write, write_jsonl
+from paxoskv.check.formats import Unreadable, read, read_transactions, write, write_jsonl
 from paxoskv.check.history import Fault, History, Operation
 from paxoskv.check.keying import Keying
 from paxoskv.check.model import Model, ModelError, ModelHistory, ModelOperation
@@ -61,6 +61,7 @@ __all__ = [
     "check",
     "check_transactions",
     "read",
+    "read_transactions",
     "write",
     "write_html",
     "write_jsonl",

@@ -4,6 +4,7 @@ import inspect
 import tempfile
 import warnings
 from pathlib import Path
+from types import FrameType
 
 from paxoskv.check.checker import BUDGET, check
 from paxoskv.check.formats.jsonl import write_jsonl
@@ -54,7 +55,7 @@ def assert_linearizable(
         raise ValueError(f"none of the {len(history):,} calls was answered, so the history proves nothing")
     if result.verdict is Verdict.OK:
         for message in (*history.warnings, *result.warnings):
-            _warn(message)
+            warn(message)
         return
     lines = ["the history is not linearizable" if result.violations else "no verdict on the history"]
     failing = [*result.violations, *(key for key in result.keys if key.verdict is Verdict.UNKNOWN)]
@@ -80,10 +81,10 @@ def assert_linearizable(
     raise NotLinearizable("\n".join(lines))
 
 
-def _warn(message: str) -> None:
+def warn(message: str) -> None:
     """Warn at the first caller outside this package."""
     frame, level = inspect.currentframe(), 1
-    while frame is not None and frame.f_back is not None and frame.f_globals.get("__package__") == __package__:
+    while frame is not None and frame.f_back is not None and _is_ours(frame):
         frame, level = frame.f_back, level + 1
     try:
         warnings.warn(message, HistoryWarning, stacklevel=level)
@@ -91,3 +92,7 @@ def _warn(message: str) -> None:
         # The history is linearizable, so `-W error` must not fail the test. pytest still lists a warning that is shown.
         place = ("", 0) if frame is None else (frame.f_code.co_filename, frame.f_lineno)
         warnings.showwarning(warning, HistoryWarning, *place)
+
+
+def _is_ours(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith(f"{__package__}.")

@@ -95,10 +95,10 @@ def test_ignored_entries_are_counted_by_reason() -> None:
     [
         (call("read", result="{0 5, 1 5}") + call("transfer", "{:from 0, :to 1, :amount 2}"), "bank"),
         (call("read", result="{0 5, 1 5}"), "bank"),
-        (call("txn", "[[:r 1 nil] [:r 2 nil]]") + call("txn", "[[:append 1 2]]"), "Elle's list-append"),
-        (call("txn", "[[:w 1 2] [:r 1 nil]]"), "Elle's rw-register"),
+        (call("txn", "[[:r 1 nil] [:r 2 nil]]") + call("txn", "[[:append 1 2]]"), "--model list-append"),
+        (call("txn", "[[:w 1 2] [:r 1 nil]]"), "--model rw-register"),
         (call("txn", "[3 [[:write 1 2]]]"), "--model multi-register"),
-        (call("read", "[[:r 1 nil] [:r 2 nil]]") + call("write", "[[:w 1 1]]"), "long-fork"),
+        (call("read", "[[:r 1 nil] [:r 2 nil]]") + call("write", "[[:w 1 1]]"), "read_transactions"),
         (call("acquire"), "--model mutex"),
         (call("enqueue", 1), "--model queue"),
         (call("add", 1) + call("read", result="[1]"), "--model set"),

@@ -1,7 +1,8 @@
 """Reads and writes transactions as JSON Lines. See docs/reference/history-format.md."""
 
+import contextlib
+import io
 import json
-import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
@@ -19,9 +20,6 @@ from paxoskv.check.transactions.history import (
     TransactionHistory,
 )
 
-_MARKER: Final = re.compile(
-    rb'"kind"\s*+:\s*+"txn"|^\s*+\{\s*+"model"\s*+:\s*+"(?:list-append|rw-register|bank)"\s*+\}', re.MULTILINE
-)
 _PLAIN_TYPES: Final = frozenset((int, str))
 
 
@@ -50,9 +48,21 @@ class _Line(msgspec.Struct, gc=False):
     text: str = ""
 
 
+class _Header(msgspec.Struct):
+    kind: Any = None
+    model: Any = None
+
+
 def is_transactional(head: bytes) -> bool:
-    """Whether the start of a JSON Lines file shows that it holds transactions."""
-    return _MARKER.search(head) is not None
+    """Whether the first operation in these lines is a transaction, or there is none and a line names a model."""
+    names_model = False
+    for text in io.BytesIO(head):
+        with contextlib.suppress(ValueError, msgspec.DecodeError, RecursionError):
+            line = msgspec.json.decode(text, type=_Header)
+            if line.kind is not None:
+                return bool(line.kind == "txn")
+            names_model = names_model or line.model in TRANSACTION_MODELS
+    return names_model
 
 
 def read(blocks: Iterable[bytes], model: str) -> TransactionHistory:

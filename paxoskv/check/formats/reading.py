@@ -4,10 +4,10 @@ import itertools
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, NamedTuple
 
-from paxoskv.check.formats import jsonl
-from paxoskv.check.formats.jepsen import entries, generic, key_value, knossos, workloads
+from paxoskv.check.formats import jsonl, jsonl_transactions, transactions
+from paxoskv.check.formats.jepsen import bank, elle, entries, generic, key_value, knossos, workloads
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
 from paxoskv.check.formats.jepsen.model_values import apply_initial, notation_of
 from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
@@ -20,9 +20,11 @@ from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
 from paxoskv.check.model import Model, ModelHistory
 from paxoskv.check.models import MultiRegister
 from paxoskv.check.notation import printing_in
+from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS, TransactionHistory
 
 FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-json", "jepsen-log")
 MODELS: Final = ("auto", *KINDS_BY_MODEL)
+NIL_READS_UNSUPPORTED: Final = "--nil-reads any applies only to key-value histories and the multi-register model"
 
 _DETECTION_BYTES: Final = 64 * 1024
 _BOM: Final = b"\xef\xbb\xbf"
@@ -58,28 +60,100 @@ def read(
     check_choice("model", model, MODELS)
     options = ReadOptions(keys, order, nil_reads, ignore_fields)
     format, blocks = _open(source, format, progress)
+    parsed = blocks if format == "jsonl" else _read_jepsen(format, blocks, options)
+    return _to_key_values(parsed, model, initial, options, rows_max, progress)
 
+
+def read_transactions(
+    source: BinaryIO,
+    *,
+    format: str = "auto",
+    model: str = "auto",
+    initial: str | bytes | None = None,
+    progress: Progress | None = None,
+    keys: str = "auto",
+    order: str = "time",
+    ignore_fields: Collection[str] = (),
+) -> TransactionHistory:
+    """Read a history of transactions from a binary stream. Raises Unreadable.
+
+    `model` is "list-append", "rw-register" or "bank"; the first two can be detected. `initial` is the text of
+    `--initial`: the state of every key, or a map from keys to states. The other arguments are those of `read`.
+    """
+    check_choice("model", model, ("auto", *TRANSACTION_MODELS))
+    options = ReadOptions(keys, order, ignore_fields=ignore_fields)
+    format, blocks = _open(source, format, progress)
+    parsed = blocks if format == "jsonl" else _read_jepsen_or_completions(format, blocks, options)
+    return _to_transactions(parsed, model, initial, options)
+
+
+def read_detected(
+    source: BinaryIO, format: str, initial: Value, options: ReadOptions, progress: Progress | None
+) -> History | TransactionHistory:
+    """Read transactions if the history has any with several steps, and otherwise key-value operations."""
+    format, blocks = _open(source, format, progress)
+    if format == "jsonl":
+        head = next(blocks)
+        blocks = itertools.chain([head], blocks)
+        if jsonl_transactions.is_transactional(head):
+            return _to_transactions(blocks, "auto", initial, options)
+        return _to_key_values(blocks, "auto", initial, options, ROWS_MAX, progress)
+    parsed = _read_jepsen_or_completions(format, blocks, options)
+    if isinstance(parsed, Recording) and not elle.has_several_steps(parsed):
+        return _to_key_values(parsed, "auto", initial, options, ROWS_MAX, progress)
+    return _to_transactions(parsed, "auto", initial, options)
+
+
+def _to_key_values(
+    parsed: Iterator[bytes] | Recording,
+    model: str,
+    initial: Value,
+    options: ReadOptions,
+    rows_max: int,
+    progress: Progress | None,
+) -> History:
     def convert(recording: Recording) -> History:
         history = History(faults=recording.faults, rows_max=rows_max)
-        key_value.add_calls(recording, history, model, initial, nil_reads)
+        key_value.add_calls(recording, history, model, initial, options.nil_reads)
         history.time_unit, history.ignored = recording.time_unit, recording.ignored
         history.warnings += recording.warnings
         return history
 
-    if format == "jsonl":
+    if isinstance(parsed, Recording):
+        workloads.unwrap_steps(parsed)
+        history = convert_with_keys(parsed, options.keys, None, convert, progress)
+    else:
         history = History(rows_max=rows_max)
-        jsonl.read(blocks, history, options)
+        jsonl.read(parsed, history, options)
         if model != "auto":
             _check_kinds(history, model)
         if initial is not None:
             for key in history.keys:
                 history.initial.setdefault(key, (initial, None))
-    else:
-        recording = _read_jepsen(format, blocks, options)
-        workloads.unwrap_steps(recording)
-        history = convert_with_keys(recording, keys, None, convert, progress)
     if not len(history):
         raise Unreadable(0, _EMPTY)
+    return history
+
+
+def _to_transactions(
+    parsed: Iterator[bytes] | Recording | elle.Completions,
+    model: str,
+    initial: str | bytes | None,
+    options: ReadOptions,
+) -> TransactionHistory:
+    if options.nil_reads == "any":
+        raise Unreadable(0, NIL_READS_UNSUPPORTED)
+    if isinstance(parsed, Recording):
+        history = bank.to_history(parsed) if model == BANK else elle.to_history(parsed, model, options.keys)
+    elif isinstance(parsed, elle.Completions):
+        history = elle.completions_to_history(parsed, model, options.keys)
+    else:
+        history = jsonl_transactions.read(parsed, model)
+    if not len(history):
+        raise Unreadable(0, _EMPTY)
+    # A transaction's number is its line, unless entries share lines.
+    lines = {} if isinstance(parsed, Iterator) else dict(zip(parsed.numbers, parsed.lines, strict=True))
+    transactions.complete(history, initial.encode() if isinstance(initial, str) else initial, lines)
     return history
 
 
@@ -102,7 +176,7 @@ def read_for_model(
     """
     options = ReadOptions(keys, order, nil_reads, ignore_fields)
     if nil_reads == "any" and not isinstance(model, MultiRegister):
-        raise Unreadable(0, "--nil-reads any applies only to key-value histories and the multi-register model")
+        raise Unreadable(0, NIL_READS_UNSUPPORTED)
     format, blocks = _open(source, format, progress)
     if format == "jsonl":
         raise Unreadable(
@@ -141,7 +215,9 @@ def _detect_format(head: bytes) -> str:
         raise Unreadable(0, _EMPTY)
     if found := _JSON.match(head):
         fields = _object_fields(head, found.end())
-        if {b"type", b"f"} <= fields and not {b"kind", b"start"} <= fields:
+        # Elle's transactions need no "f".
+        is_entry = {b"type", b"f"} <= fields or ({b"type", b"value"} <= fields and not {b"key", b"fault"} & fields)
+        if is_entry and not {b"kind", b"start"} <= fields:
             return "jepsen-json"
         if found[1]:
             raise Unreadable(1, "a JSON array, expected JSON Lines; convert it with: jq -c '.[]'")
@@ -169,7 +245,20 @@ def _object_fields(text: bytes, start: int) -> set[bytes]:
     return fields
 
 
-def _read_jepsen(format: str, blocks: Iterator[bytes], options: ReadOptions) -> Recording:
+class _Entries(NamedTuple):
+    """The entries of a Jepsen history. The other fields fill up as they are read."""
+
+    stream: Iterator[entries.Entry]
+    ignored: Counter[str]
+    warnings: list[str]
+
+    def pair(self, options: ReadOptions) -> Recording:
+        recording = pair_entries(self.stream, self.ignored, options.order)
+        recording.warnings += self.warnings
+        return recording
+
+
+def _read_entries(format: str, blocks: Iterator[bytes], options: ReadOptions) -> _Entries:
     # Invalid UTF-8 is an error only if it reaches a key or a value.
     text = (block.decode(errors="surrogateescape") for block in blocks)
     ignored: Counter[str] = Counter()
@@ -179,9 +268,22 @@ def _read_jepsen(format: str, blocks: Iterator[bytes], options: ReadOptions) -> 
     else:
         spelling = Spelling(entries.SYNONYMS, (*entries.FIELDS, *options.ignore_fields), warnings)
         stream = (entries.read_edn if format == "jepsen-edn" else entries.read_json)(text, spelling.check_entry)
-    recording = pair_entries(stream, ignored, options.order)
-    recording.warnings += warnings
-    return recording
+    return _Entries(elle.with_default_function(stream), ignored, warnings)
+
+
+def _read_jepsen(format: str, blocks: Iterator[bytes], options: ReadOptions) -> Recording:
+    return _read_entries(format, blocks, options).pair(options)
+
+
+def _read_jepsen_or_completions(
+    format: str, blocks: Iterator[bytes], options: ReadOptions
+) -> Recording | elle.Completions:
+    found = _read_entries(format, blocks, options)
+    head = list(itertools.islice(found.stream, 1))
+    stream = itertools.chain(head, found.stream)
+    if any(map(elle.is_completion, head)):
+        return elle.Completions(list(stream), found.warnings)
+    return found._replace(stream=stream).pair(options)
 
 
 def _check_kinds(history: History, model: str) -> None:

@@ -1,19 +1,20 @@
 """The last stage of reading transactions in any format: the initial state from --initial, and validation."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Mapping
 from typing import Any
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.transactions import to_account, to_atom, to_state
+from paxoskv.check.formats.jepsen.bank import to_account
+from paxoskv.check.formats.jepsen.elle import to_atom, to_state
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.transactions.history import BANK, TransactionHistory
 from paxoskv.check.transactions.text import show
 from paxoskv.check.transactions.validation import InvalidTransaction, check_history, index_writes
 
 
-def complete(history: TransactionHistory, initial: bytes | None, line_of: Callable[[int], int]) -> None:
-    """Apply `initial` and validate. `line_of` maps a transaction's number to its line. Raises Unreadable."""
+def complete(history: TransactionHistory, initial: bytes | None, lines: Mapping[int, int]) -> None:
+    """Apply `initial` and validate. `lines` maps transaction numbers to line numbers. Raises Unreadable."""
     try:
         check_history(history, history)
         if initial is not None:
@@ -22,7 +23,7 @@ def complete(history: TransactionHistory, initial: bytes | None, line_of: Callab
         if history.model != BANK:
             index_writes(history, history)
     except InvalidTransaction as error:
-        raise Unreadable(error.number and line_of(error.number), error.problem) from None
+        raise Unreadable(lines.get(error.number, error.number), error.problem) from None
 
 
 def _parse_initial(history: TransactionHistory, text: bytes) -> dict[Any, Any]:

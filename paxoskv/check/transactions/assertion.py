@@ -3,7 +3,7 @@
 import tempfile
 from pathlib import Path
 
-from paxoskv.check.assertion import HISTORY_NAME, REPORT_NAME
+from paxoskv.check.assertion import HISTORY_NAME, REPORT_NAME, warn
 from paxoskv.check.checker import BUDGET
 from paxoskv.check.formats.jsonl import write_jsonl
 from paxoskv.check.report import write_html
@@ -31,7 +31,8 @@ def assert_consistent(
     """Raise NotConsistent if `history` has an anomaly or is undecided. See `check_transactions` for the arguments.
 
     On failure the history and a report are written to `directory`, by default a new temporary one. On success the
-    result says whether the pass is `confirmed`. Raises ValueError if no transaction committed.
+    result says whether the pass is `confirmed`, and doubts are issued as HistoryWarning.
+    Raises ValueError if no transaction committed.
     """
     __tracebackhide__ = True
     if isinstance(history, TransactionRecorder):
@@ -40,6 +41,8 @@ def assert_consistent(
     if not result.outcomes.get("ok"):
         raise ValueError(result.reason)
     if result.verdict is Verdict.OK:
+        for message in (*history.warnings, *result.warnings, *([] if result.confirmed else [result.reason])):
+            warn(message)
         return result
     lines = [result.headline, *(line for anomaly in result.anomalies for line in explain(anomaly, history.time_unit))]
     try:

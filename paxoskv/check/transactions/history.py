@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxoskv.check.history import Fault
+from paxoskv.check.keying import Keying
 
 LIST_APPEND: Final = "list-append"
 RW_REGISTER: Final = "rw-register"
@@ -89,6 +90,8 @@ class TransactionHistory:
         """Possible problems with the file that the history was read from."""
         self.ignored: collections.Counter[str] = collections.Counter()
         """Entries of that file that were skipped, counted by reason."""
+        self.keying: Keying | None = None
+        """Set if that file's transactions are under keys of their own, as with jepsen.independent."""
 
     def __len__(self) -> int:
         return len(self.transactions)

@@ -12,15 +12,18 @@ import click
 from paxoskv.check.checker import BUDGET
 from paxoskv.check.formats import FORMATS, MODELS
 from paxoskv.check.formats.options import KEYS, NIL_READS, ORDERS, ReadOptions
+from paxoskv.check.formats.reading import NIL_READS_UNSUPPORTED
 from paxoskv.check.model import ModelError
 from paxoskv.check.models import BUILT_IN, load_model
 from paxoskv.check.sentences import printable
+from paxoskv.check.transactions.history import TRANSACTION_MODELS
+from paxoskv.check.transactions.result import CONSISTENCY_LEVELS, STRICT_SERIALIZABLE
 from paxoskv.cli import Number, check_not_input, check_writable, json_option
 from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
 from paxoskv.cli.check.run import Options, check_file
 
-_MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN]) + ", file.py:Class or module:Class"
+_MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN, *TRANSACTION_MODELS]) + ", file.py:Class or module:Class"
 _OUTPUT_FILE: Final = click.Path(dir_okay=False, path_type=Path)
 
 
@@ -30,12 +33,12 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
             load_model(name)
         except ModelError as error:
             raise click.BadParameter(str(error)) from None
-    elif name not in (*MODELS, *BUILT_IN):
+    elif name not in (*MODELS, *BUILT_IN, *TRANSACTION_MODELS):
         raise click.BadParameter(f"{name!r} is not one of {_MODEL_NAMES}")
     return name
 
 
-@click.command(short_help="Check recorded histories for linearizability.")
+@click.command(short_help="Check recorded histories for linearizability or isolation.")
 @click.argument(
     "files", metavar="FILE...", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
 )
@@ -46,8 +49,16 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     default="auto",
     show_default=True,
     callback=_validate_model,
-    help=f"One of {_MODEL_NAMES}. auto accepts every key-value operation.",
+    help=f"One of {_MODEL_NAMES}. auto accepts key-value operations, list-append and rw-register.",
 )
+@click.option(
+    "--consistency",
+    type=click.Choice(CONSISTENCY_LEVELS),
+    default=STRICT_SERIALIZABLE,
+    show_default=True,
+    help="The isolation level that transactions must satisfy.",
+)
+@click.option("--overdrafts/--no-overdrafts", default=None, help="Whether the balances of a bank may be negative.")
 @click.option(
     "--initial",
     metavar="VALUE",
@@ -111,23 +122,25 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
 )
 @json_option("Print one JSON object per file.")
 def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
-    """Check whether the history in each FILE is linearizable. Each file is checked on its own; - is standard input.
+    """Check whether the history in each FILE is linearizable, or its transactions are isolated.
 
-    Reads paxoskv's JSON Lines and Jepsen histories as EDN, JSON, history.txt or jepsen.log
-    (docs/reference/history-format.md). Explains each violation and lists the operations that prove it.
+    Each file is checked on its own; - is standard input. Reads paxoskv's JSON Lines, and Jepsen and Elle histories as
+    EDN, JSON, history.txt or jepsen.log (docs/reference/history-format.md). Explains each violation and lists the
+    operations that prove it.
 
     \b
     Exit codes (for several files, the first that applies):
-        1  not linearizable
+        1  not linearizable, or a transaction anomaly
         2  unreadable history, faulty model, or --html cannot be written
         3  undecided: out of time, budget or memory, or no call was answered
-        0  linearizable
+        0  linearizable, or no anomaly found
 
     \b
     Examples:
         paxoskv check history.jsonl --html report.html
         paxoskv check --jobs 4 --timeout 60 store/*/*/history.edn
         paxoskv check --model mutex jepsen.log
+        paxoskv check --model list-append --consistency snapshot-isolation history.edn
         zcat history.jsonl.gz | paxoskv check -
     """
     reading = ReadOptions(**{field.name: given.pop(field.name) for field in dataclasses.fields(ReadOptions)})
@@ -154,13 +167,23 @@ def _validate_usage(files: tuple[str, ...], options: Options) -> None:
         raise click.UsageError("--html and --linearization must be different files")
     if files.count("-") > 1:
         raise click.UsageError("standard input can be read only once")
+    if options.consistency != STRICT_SERIALIZABLE and options.model not in ("auto", *TRANSACTION_MODELS):
+        raise click.UsageError(f"--consistency {options.consistency} needs --model {', '.join(TRANSACTION_MODELS)}")
+    if options.overdrafts is not None and options.model not in ("auto", "bank"):
+        raise click.UsageError("--overdrafts and --no-overdrafts apply only to --model bank")
+    has_transactions = options.consistency != STRICT_SERIALIZABLE or options.model in TRANSACTION_MODELS
+    if has_transactions and options.reading.nil_reads == "any":
+        raise click.UsageError(NIL_READS_UNSUPPORTED)
 
 
 def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:
     counts: Counter[int] = Counter()
+    good, bad = "linearizable", "not linearizable"
     with contextlib.closing(check_files(files, options)) as outcomes:
         for number, (file, outcome) in enumerate(zip(files, outcomes, strict=True), 1):
             counts[outcome.exit_code] += 1
+            if "anomalies" in outcome.fields:
+                good, bad = "passed", "failed"
             if as_json:
                 click.echo(json.dumps(outcome.fields))
                 continue
@@ -170,7 +193,7 @@ def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:
                 click.echo(f"    {line}")
     if not as_json:
         click.echo(
-            f"{len(files):,} files: {counts[LINEARIZABLE]:,} linearizable, {counts[ILLEGAL]:,} not linearizable, "
+            f"{len(files):,} files: {counts[LINEARIZABLE]:,} {good}, {counts[ILLEGAL]:,} {bad}, "
             f"{counts[UNDECIDED]:,} undecided, {counts[ERROR]:,} with errors"
         )
     return next((code for code in (ILLEGAL, ERROR, UNDECIDED) if counts[code]), LINEARIZABLE)

@@ -3,13 +3,13 @@
 import errno
 from collections.abc import Callable
 
-from paxoskv.check import History, ModelHistory
+from paxoskv.check import History, ModelHistory, TransactionHistory
 from paxoskv.check.stopping import Stopped, interruptible
 
 
-def write_in_time(history: History | ModelHistory, write: Callable[[], None]) -> None:
+def write_in_time(history: History | ModelHistory | TransactionHistory, write: Callable[[], None]) -> None:
     """Write a report or an order. Raises TimeoutError if the history has a model and the time limit interrupts it."""
-    if isinstance(history, History):
+    if not isinstance(history, ModelHistory):
         write()
         return
     try:

@@ -18,7 +18,7 @@ ILLEGAL: Final = 1
 ERROR: Final = 2
 UNDECIDED: Final = 3
 
-_EXIT_CODES: Final = {Verdict.ILLEGAL: ILLEGAL, Verdict.UNKNOWN: UNDECIDED, Verdict.OK: LINEARIZABLE}
+EXIT_CODES: Final = {Verdict.ILLEGAL: ILLEGAL, Verdict.UNKNOWN: UNDECIDED, Verdict.OK: LINEARIZABLE}
 _RANKS: Final = {Verdict.ILLEGAL: 0, Verdict.UNKNOWN: 1, Verdict.OK: 2}
 _KEYS_SHOWN_MAX: Final = 20
 
@@ -74,7 +74,7 @@ class Outcome:
         }
         ranked = sorted(result.keys, key=lambda key: (_RANKS[key.verdict], key.way is not Way.SEARCH))
         return cls(
-            _EXIT_CODES[result.verdict],
+            EXIT_CODES[result.verdict],
             _headline(result),
             fields,
             findings=_findings([key for key in ranked if key.sentence], history.time_unit, notation),

@@ -5,14 +5,16 @@ import math
 import os
 import sys
 import time
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from paxoskv.check import History, KeyVerdict, Result, check, write_html
-from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model
+from paxoskv.check import History, KeyVerdict, Result, TransactionHistory, check, check_transactions, write_html
+from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model, read_transactions
 from paxoskv.check.formats.options import ReadOptions
+from paxoskv.check.formats.reading import read_detected
 from paxoskv.check.initial_registers import suggest_registers
 from paxoskv.check.initial_value import suggest_initial
 from paxoskv.check.linearization import write_order
@@ -20,14 +22,20 @@ from paxoskv.check.model import ModelError, ModelHistory
 from paxoskv.check.models import load_model
 from paxoskv.check.nil_reads import fails_only_on_nil_reads
 from paxoskv.check.stopping import Stopped, interruptible, interrupts_after
+from paxoskv.check.transactions.checker import BANK_NEEDS_SNAPSHOTS
+from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS
+from paxoskv.check.transactions.result import READ_COMMITTED, STRICT_SERIALIZABLE
 from paxoskv.cli.check.model_output import write_in_time
 from paxoskv.cli.check.outcome import ERROR, Outcome
 from paxoskv.cli.check.progress import ShowProgress, progress_bar
+from paxoskv.cli.check.transactions import to_outcome
 
 _SUGGESTION_S: Final = 5.0
 """How much longer than the check itself the verification of a suggested flag may take."""
 _REPORT_S: Final = 0.5
 """The time that a model's report gets even after the time limit."""
+
+_AnyHistory = History | ModelHistory | TransactionHistory
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +44,8 @@ class Options:
 
     format: str
     model: str
+    consistency: str
+    overdrafts: bool | None
     initial: str | None
     budget: int
     timeout: float | None
@@ -72,9 +82,14 @@ class _FileCheck:
         self._orders_error: str | None = None
 
     def run(self) -> Outcome:
-        options = self._options
         history = interruptible(self._read)
         read_s = time.perf_counter() - self._began
+        if isinstance(history, TransactionHistory):
+            return self._run_transactions(history, read_s)
+        return self._run_linearizability(history, read_s)
+
+    def _run_linearizability(self, history: History | ModelHistory, read_s: float) -> Outcome:
+        options = self._options
         result = self._check(history)
         outcome = Outcome.from_result(self._file, history, result, read_s)
         if self._orders_error is not None:
@@ -104,22 +119,52 @@ class _FileCheck:
             with contextlib.suppress(MemoryError):
                 if timeout and fails_only_on_nil_reads(history, result, budget=options.budget, timeout=timeout):
                     outcome.suggest_nil_reads()
-        if options.html is not None:
-            try:
-                source = "" if self._file == "-" else self._file
-                with interrupts_after(max(self._remaining_s(), _REPORT_S)):
-                    write_in_time(history, partial(write_html, options.html, history, result, source=source))
-                outcome.fields["report"] = str(options.html)
-            except (OSError, MemoryError) as error:
-                reason = error.strerror if isinstance(error, OSError) else "out of memory"
-                outcome.diagnostics.append(f"the report cannot be written to {options.html}: {reason}")
-                outcome.exit_code = outcome.exit_code or ERROR
+        self._write_report(outcome, history, lambda path, source: write_html(path, history, result, source=source))
         return outcome
+
+    def _run_transactions(self, history: TransactionHistory, read_s: float) -> Outcome:
+        options, steps = self._options, 0
+        if options.linearization is not None:
+            return Outcome.error(
+                self._file, "unreadable", "it holds transactions, for which --linearization is not available"
+            )
+        if history.model == BANK and options.consistency == READ_COMMITTED:
+            return Outcome.error(self._file, "unreadable", BANK_NEEDS_SNAPSHOTS)
+
+        def on_steps(count: int) -> None:
+            nonlocal steps
+            steps += count
+            self._show(f"checking {len(history):,} transactions: {steps:,} steps", 0, None)
+
+        result = check_transactions(
+            history,
+            consistency=options.consistency,
+            overdrafts=options.overdrafts,
+            budget=options.budget,
+            timeout=None if options.timeout is None else self._remaining_s(),
+            tick=on_steps,
+        )
+        outcome = to_outcome(self._file, history, result, read_s)
+        self._write_report(outcome, history, lambda path, source: write_html(path, history, result, source=source))
+        return outcome
+
+    def _write_report(self, outcome: Outcome, history: _AnyHistory, write: Callable[[Path, str], None]) -> None:
+        path = self._options.html
+        if path is None:
+            return
+        try:
+            with interrupts_after(max(self._remaining_s(), _REPORT_S)):
+                write_in_time(history, partial(write, path, "" if self._file == "-" else self._file))
+            outcome.fields["report"] = str(path)
+        except (OSError, MemoryError) as error:
+            reason = error.strerror if isinstance(error, OSError) else "out of memory"
+            outcome.diagnostics.append(f"the report cannot be written to {path}: {reason}")
+            outcome.exit_code = outcome.exit_code or ERROR
 
     def _remaining_s(self) -> float:
         return max(0.0, self._began + (self._options.timeout or math.inf) - time.perf_counter())
 
-    def _read(self) -> History | ModelHistory:
+    def _read(self) -> _AnyHistory:
         options = self._options
         size = None if self._file == "-" else os.path.getsize(self._file) or None
         done = 0
@@ -133,9 +178,14 @@ class _FileCheck:
 
         common: dict[str, Any] = asdict(options.reading) | {"format": options.format, "progress": on_bytes}
         with contextlib.nullcontext(sys.stdin.buffer) if self._file == "-" else open(self._file, "rb") as source:
+            initial = None if options.initial is None else os.fsencode(options.initial)
+            if options.model in TRANSACTION_MODELS or options.consistency != STRICT_SERIALIZABLE:
+                del common["nil_reads"]
+                return read_transactions(source, model=options.model, initial=initial, **common)
+            if options.model == "auto":
+                return read_detected(source, options.format, initial, options.reading, on_bytes)
             if options.model not in MODELS:
                 return read_for_model(source, load_model(options.model), initial=options.initial, **common)
-            initial = None if options.initial is None else os.fsencode(options.initial)
             return read(source, model=options.model, initial=initial, **common)
 
     def _check(self, history: History | ModelHistory) -> Result:

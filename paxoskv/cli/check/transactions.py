@@ -26,6 +26,7 @@ def to_outcome(file: str, history: TransactionHistory, result: TransactionResult
         "outcomes": {"txn": result.outcomes},
         "read_s": round(read_s, 3),
         "check_s": round(result.seconds, 3),
+        "keying": None if history.keying is None else history.keying.to_json(),
         "warnings": warnings,
         "ignored": dict(history.ignored),
         "keys": [],
@@ -34,7 +35,8 @@ def to_outcome(file: str, history: TransactionHistory, result: TransactionResult
     if result.reason:
         fields["message"] = result.reason
     counts = ", ".join(f"{result.outcomes.get(outcome, 0):,} {name}" for outcome, name in _OUTCOME_NAMES.items())
-    notes = [f"ignored {reason}: {count:,}" for reason, count in history.ignored.items()]
+    notes = [] if history.keying is None else [f"keys: {history.keying}"]
+    notes += [f"ignored {reason}: {count:,}" for reason, count in history.ignored.items()]
     if result.verdict is Verdict.OK and not result.confirmed:
         notes.append(f"This pass is not a proof: {result.reason}.")
     return Outcome(

@@ -4,4 +4,6 @@
 2. `calls` pairs each invocation with its completion, orders them in time, and sets the nemesis aside.
 3. `formats.keys` decides where keys come from, and has `pairs` unwrap them.
 4. `key_value` converts the calls to key-value operations, or `generic` to the operations of a `Model`.
+
+For transactions, `elle` or `bank` takes the place of the last two stages.
 """

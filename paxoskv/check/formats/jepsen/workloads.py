@@ -26,13 +26,17 @@ KINDS_BY_MODEL: Final = {
 _NEED_VALUES: Final = ("cas", "swap", "get-and-set", "txn")
 _BLANK: Final = "unsuccessful operations without a value"
 _NO_MODEL: Final = "which no built-in model checks; define one and pass --model module:Class"
+_TRANSACTIONS: Final = (
+    "this is a transaction and not a key-value operation; use --model list-append, --model rw-register or "
+    "--model multi-register, or read_transactions in Python"
+)
 _OTHER_WORKLOADS: Final = {
     **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex, or semaphore if it has tokens"),
     **dict.fromkeys(("enqueue", "dequeue"), "a queue workload; use --model queue"),
     "drain": f"a total-queue workload, {_NO_MODEL}",
     "remove": "a set workload; use --model set",
     **dict.fromkeys(("send", "poll", "assign", "subscribe"), f"a Kafka workload, {_NO_MODEL}"),
-    "transfer": f"a bank workload, {_NO_MODEL}",
+    "transfer": "a bank workload; use --model bank",
     "generate": f"a unique-ID workload, {_NO_MODEL}",
     "broadcast": f"a broadcast workload, {_NO_MODEL}",
 }
@@ -47,9 +51,7 @@ def unwrap_steps(recording: Recording) -> None:
         if call.function == "txn":
             _unwrap_transaction(recording, call)
         elif call.function == "read" and _is_transactional_read(call.argument):
-            raise recording.error(
-                call.invoked, f"this read is a transaction, as in the long-fork workload, {_NO_MODEL}"
-            )
+            raise recording.error(call.invoked, _TRANSACTIONS)
     for call in _first_calls(calls):
         if workload := _OTHER_WORKLOADS.get(call.function):
             raise recording.error(call.invoked, f":{call.function} belongs to {workload}")
@@ -89,8 +91,8 @@ def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
             if call.outcome == OK and isinstance(call.result, dict):
                 raise recording.error(
                     call.completed,
-                    f"reads return maps and nothing writes, as in a bank workload, {_NO_MODEL}, "
-                    "or pass --model register if the maps are register values",
+                    "reads return maps and nothing writes; use --model bank, "
+                    "or --model register if the maps are register values",
                 )
     return kinds
 
@@ -112,14 +114,7 @@ def _only_step(recording: Recording, entry: int, value: Any) -> Any:
         return steps[0]
     if not steps:
         raise recording.error(entry, "the :value of a :txn must be a vector of [f key value]")
-    calls = recording.calls
-    if any(call.function == "append" or any(step[0] == "append" for step in _steps(call.argument)) for call in calls):
-        raise recording.error(entry, "this is Elle's list-append workload; check its transactions with Elle")
-    raise recording.error(
-        entry,
-        "this is a multi-register workload or Elle's rw-register; use --model multi-register to check "
-        "strict serializability, or Elle for weaker isolation levels",
-    )
+    raise recording.error(entry, _TRANSACTIONS)
 
 
 def _is_transactional_read(value: Any) -> bool:

@@ -1,0 +1,208 @@
+"""Converts Jepsen entries whose values are Elle's vectors of [f key value] steps to transactions."""
+
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from paxoskv.check.formats import edn
+from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.formats.jepsen.entries import Entry
+from paxoskv.check.formats.keys import decide_by_field
+from paxoskv.check.formats.unreadable import Unreadable
+from paxoskv.check.history import FAILED, OK, OUTCOMES, UNKNOWN
+from paxoskv.check.keying import Keying
+from paxoskv.check.transactions.history import (
+    LIST_APPEND,
+    RW_REGISTER,
+    Literal,
+    Step,
+    Transaction,
+    TransactionHistory,
+)
+
+_ACTIONS: Final = {"r": "r", "read": "r", "w": "w", "write": "w", "append": "append"}
+_PLAIN_TYPES: Final = frozenset((int, str))
+_OUTCOME_BY_TYPE: Final = {"ok": "ok", "fail": "failed", "info": "unknown"}
+
+
+class Completions:
+    """The entries of a history without invocations, which Elle accepts. `lines` and `numbers` are as in `Recording`."""
+
+    def __init__(self, entries: list[Entry], warnings: list[str]) -> None:
+        self.entries = entries
+        self.warnings = warnings
+        self.lines = [entry[0] for entry in entries]
+        self.numbers: Sequence[int] = self.lines if len(set(self.lines)) == len(entries) else range(1, len(entries) + 1)
+
+
+def is_completion(entry: Entry) -> bool:
+    """Whether an entry completes a transaction."""
+    _, process, type_, function, value, *_ = entry
+    return process != "nemesis" and function == "txn" and type_ in ("ok", "fail") and _has_steps(value)
+
+
+def with_default_function(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Elle does not need :f. Give it to transactions that lack it, and to their completions."""
+    omitting = set()
+    for entry in entries:
+        if entry[3] is None:
+            line, process, type_, _, value, *rest = entry
+            if isinstance(process, int | str | None) and (process in omitting or _has_steps(value)):
+                omitting.add(process)
+                entry = line, process, type_, "txn", value, *rest
+        yield entry
+
+
+def has_several_steps(recording: Recording) -> bool:
+    """Whether a call needs the transaction checker. A :txn of one step is a plain key-value operation."""
+    for call in recording.calls:
+        if call.function in ("txn", "read") and call.argument and _has_steps(call.argument):
+            key, steps = _unwrap(call.argument)
+            if call.function == "txn" and (key is not None or len(steps) > 1):
+                return True
+            # The long-fork workload. A register's value could have the same shape, but is not known to an invocation.
+            if call.function == "read" and steps and all(step[0] == "r" and step[2] is None for step in steps):
+                return True
+    return False
+
+
+def to_history(recording: Recording, model: str, keys: str) -> TransactionHistory:
+    """`model` may be "auto", and `keys` is the option. Raises Unreadable."""
+    if model == "auto":
+        calls = recording.calls
+        model = _detect_model((recording.lines[call.invoked], call.argument or call.result) for call in calls)
+    converter = _Converter(model, keys)
+    history = from_calls(recording, model, (converter.call_steps(recording, call) for call in recording.calls))
+    history.keying = converter.keying()
+    return history
+
+
+def from_calls(recording: Recording, model: str, steps: Iterable[tuple[Step, ...]]) -> TransactionHistory:
+    """The history in which each call has these steps."""
+    history = TransactionHistory(model, faults=recording.faults)
+    history.time_unit, history.ignored, history.warnings = recording.time_unit, recording.ignored, recording.warnings
+    for call, its_steps in zip(recording.calls, steps, strict=True):
+        finish = None if call.outcome == UNKNOWN else recording.times[call.completed]
+        number, start = recording.numbers[call.invoked], recording.times[call.invoked]
+        history.transactions.append(Transaction(number, call.client, start, finish, OUTCOMES[call.outcome], its_steps))
+    return history
+
+
+def completions_to_history(completions: Completions, model: str, keys: str) -> TransactionHistory:
+    """Like `to_history`. Without invocations, no transaction is known to precede another."""
+    entries = completions.entries
+    history = TransactionHistory(_detect_model((each[0], each[4]) for each in entries) if model == "auto" else model)
+    history.time_unit, history.warnings = "line", completions.warnings
+    history.warnings.append("the history has no invocations, so real time is not checked: all transactions overlap")
+    converter = _Converter(history.model, keys)
+    for number, (line, process, type_, _, value, _, key) in zip(completions.numbers, entries, strict=True):
+        if process == "nemesis":
+            history.ignored["nemesis entries"] += 1
+            continue
+        if type_ == "invoke":
+            raise Unreadable(entries[0][0], f"a completion without an invocation, although line {line} has one")
+        if not isinstance(type_, str) or type_ not in _OUTCOME_BY_TYPE:
+            raise Unreadable(line, f":type is {edn.show(type_)}, expected :ok, :fail or :info")
+        client = process if type(process) is int else edn.show(process)
+        steps = converter.to_steps(line, key, value, is_answered=type_ == "ok")
+        finish = None if type_ == "info" else number
+        history.transactions.append(Transaction(number, client, 1, finish, _OUTCOME_BY_TYPE[type_], steps))
+    history.keying = converter.keying()
+    return history
+
+
+def to_atom(value: Any) -> Any:
+    """Keep apart the values that Python takes for equal: :a and "a", or 1, 1.0 and true."""
+    return value if value is None or type(value) in _PLAIN_TYPES else Literal(edn.show(value))
+
+
+def to_state(model: str, value: Any) -> Any:
+    """What a key holds. A value of the wrong type is left for validation to report."""
+    if model != LIST_APPEND or type(value) is not tuple:
+        return to_atom(value)
+    return value if _PLAIN_TYPES.issuperset(map(type, value)) else tuple(map(to_atom, value))
+
+
+def _unwrap(value: Any) -> tuple[Any, Any]:
+    """The key in which jepsen.independent has wrapped the steps, or None; and the steps."""
+    return value if is_pair(value) and type(value[0]) is not tuple else (None, value)
+
+
+def _has_steps(value: Any) -> bool:
+    steps = _unwrap(value)[1]
+    if type(steps) is not tuple:
+        return False
+    for step in steps:
+        if type(step) is not tuple or len(step) != 3 or not isinstance(step[0], str) or step[0] not in _ACTIONS:
+            return False
+    return True
+
+
+def _detect_model(values: Iterable[tuple[int, Any]]) -> str:
+    """The model that Elle's own names for steps identify. `values` are line numbers and transactions."""
+    first_line, actions = 0, set()
+    for line, value in values:
+        if _has_steps(value):
+            first_line = first_line or line
+            actions.update([step[0] for step in _unwrap(value)[1]])
+            if "append" in actions:
+                return LIST_APPEND
+    # :read and :write are the names in Knossos' multi-register workload, whose registers need not start empty.
+    if "w" in actions and actions <= {"r", "w"}:
+        return RW_REGISTER
+    if not first_line:
+        raise Unreadable(0, "no :value is a vector of [f key value] steps; for a bank workload, use --model bank")
+    raise Unreadable(
+        first_line,
+        "the steps do not show the workload; use --model multi-register, or rw-register or list-append if every "
+        "written value is unique",
+    )
+
+
+class _Converter:
+    def __init__(self, model: str, keys: str) -> None:
+        self._model = model
+        self._keys = keys
+        self._first_lines: dict[tuple[bool, bool], int] = {}
+        """By whether a transaction has a key field, and whether it is wrapped in a key."""
+
+    def keying(self) -> Keying | None:
+        """Where the keys of whole transactions came from, if they have any. Raises Unreadable if only some do."""
+        forms = sorted(self._first_lines, key=sum, reverse=True)
+        if not forms or not any(forms[0]):
+            return None
+        line, *others = (self._first_lines[form] for form in forms)
+        keying = decide_by_field(self._keys, line, next(iter(others), 0))
+        return Keying("pairs", f"line {line} is [key steps]") if self._keys == "auto" and forms[0][1] else keying
+
+    def call_steps(self, recording: Recording, call: Call) -> tuple[Step, ...]:
+        invoked = recording.lines[call.invoked]
+        if call.argument is None:
+            if _has_steps(call.result):
+                return self.to_steps(recording.lines[call.completed], call.key, call.result, call.outcome == OK)
+            if call.outcome == FAILED:
+                return ()
+        requested = self.to_steps(invoked, call.key, call.argument, is_answered=False)
+        if call.outcome != OK or (call.result is None and all(step[0] != "r" for step in requested)):
+            return requested
+        steps = self.to_steps(recording.lines[call.completed], call.key, call.result, is_answered=True)
+        if tuple([(step[0], step[1], None) if step[0] == "r" else step for step in steps]) != requested:
+            raise recording.error(call.completed, f"the transaction differs from its invocation on line {invoked}")
+        return steps
+
+    def to_steps(self, line: int, field: Any, value: Any, is_answered: bool) -> tuple[Step, ...]:
+        if not _has_steps(value):
+            raise Unreadable(line, f"the :value is {edn.show(value)[:60]}, expected a vector of [f key value] steps")
+        wrapper, steps = _unwrap(value)
+        form = field is not None, wrapper is not None
+        self._first_lines.setdefault(form, line)
+        prefix = tuple(itertools.compress((field, wrapper), form)) if self._keys != "none" else ()
+        converted = []
+        for name, key, operand in steps:
+            action = _ACTIONS[name]
+            if action == "r":
+                operand = to_state(self._model, operand) if is_answered else None
+            else:
+                operand = to_atom(operand)
+            converted.append((action, to_atom((*prefix, key) if prefix else key), operand))
+        return tuple(converted)
