@@ -40,7 +40,7 @@ help:
 	@echo "make fuzz          fuzz each parser for ten minutes"
 	@echo "make sim           run 2,000 simulations with faults, on all cores"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
-	@echo "make agreement     compare the checker with exhaustive search on 200,000 random histories"
+	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"
 	@echo "make bench         run the micro-benchmarks; AGAINST=COMMIT compares with that commit"
 	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
 	@echo "make compiled      compile the hot modules with mypyc into $(COMPILED_VENV); needs a C compiler"
@@ -115,6 +115,7 @@ fuzz: $(INSTALLED)
 
 agreement: $(INSTALLED)
 	cd tests && "$(abspath $(BIN))/python" -m check.test_agreement 0 200000
+	cd tests && "$(abspath $(BIN))/python" -m check.transactions.test_agreement 0 200000
 
 bench: $(INSTALLED)
 	$(BIN)/python -m bench.run $(if $(AGAINST),--against $(AGAINST))

@@ -1,0 +1,1 @@
+"""Tests of the transaction checker, and their shared helpers."""

@@ -1,0 +1,220 @@
+"""Verifies a reported anomaly against the history, from the definitions in Adya (1999) and Elle (2020)."""
+
+import itertools
+
+from check.transactions.oracle import COMMITTED, SERIALIZABLE, SNAPSHOT, STRICT
+
+_CYCLES = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
+_ALWAYS = {"G0", "G1a", "G1b", "G1c", "internal", "future-read", "garbage-read", "duplicate-elements"}
+FORBIDDEN = {COMMITTED: _ALWAYS | {"incompatible-order", "no-valid-order"}}
+FORBIDDEN[SNAPSHOT] = FORBIDDEN[COMMITTED] | {"G-single", "G-nonadjacent", "lost-update"}
+FORBIDDEN[SNAPSHOT] |= {"wrong-total", "negative-balance"}
+FORBIDDEN[SERIALIZABLE] = FORBIDDEN[SNAPSHOT] | {"G2-item"}
+FORBIDDEN[STRICT] = FORBIDDEN[SERIALIZABLE] | {f"{name}-realtime" for name in _CYCLES}
+
+
+def name_cycle(kinds):
+    if kinds.count("rw") > 1:
+        adjacent = any(kinds[at - 1] == kind == "rw" for at, kind in enumerate(kinds))
+        name = "G2-item" if adjacent else "G-nonadjacent"
+    else:
+        name = "G-single" if "rw" in kinds else "G1c" if "wr" in kinds else "G0"
+    return f"{name}-realtime" if "realtime" in kinds else name
+
+
+def _writes(steps, key):
+    return [value for kind, other, value in steps if kind != "r" and other == key]
+
+
+class Evidence:
+    """What a history proves about the order of its transactions. Values are compared as lists of elements."""
+
+    def __init__(self, history, level):
+        self.history = history
+        self.level = level
+        self.lists = history.model == "list-append"
+        self.by_number = {each.number: each for each in history}
+        self.keys = {str(key): key for each in history for _, key, _ in each.steps}
+        self.writers = {(key, value): each for each in history for kind, key, value in each.steps if kind != "r"}
+        self.reads = {key: [] for key in self.keys.values()}
+        """For each key: the reader, the position of the read among its steps, and the elements that it saw."""
+        for each in history:
+            for at, (kind, key, result) in enumerate(each.steps):
+                if kind == "r" and each.outcome == "ok":
+                    self.reads[key].append((each, at, self._elements(result)))
+
+    def _elements(self, result):
+        return () if result is None else result if self.lists else (result,)
+
+    def _initial(self, key):
+        return self._elements(self.history.initial.get(key))
+
+    def _seen_by(self, reader, key):
+        return [seen for each, _, seen in self.reads[key] if each is reader]
+
+    def _has_committed(self, transaction):
+        return transaction.outcome == "ok" or (
+            transaction.outcome == "unknown"
+            and any(
+                kind != "r" and value in seen for kind, key, value in transaction.steps for *_, seen in self.reads[key]
+            )
+        )
+
+    def _has_read_from(self, reader, writer, key):
+        return any(value in seen for seen in self._seen_by(reader, key) for value in _writes(writer.steps, key))
+
+    def _overwriters(self, first, key):
+        """The transactions whose write to a register must follow that of `first`."""
+        writers = [each for each in self.history if _writes(each.steps, key) and self._has_committed(each)]
+        found, pending = [], [first]
+        while pending:
+            earlier = pending.pop()
+            for later in writers:
+                if later not in found and later is not earlier and self._has_read_from(later, earlier, key):
+                    found.append(later)
+                    pending.append(later)
+        return found
+
+    def justifies(self, source, target, kind, key):
+        """Whether the dependency holds in every execution, directly or through later versions of the key."""
+        if source is target or not (self._has_committed(source) and self._has_committed(target)):
+            return False
+        if kind == "realtime":
+            return source.outcome == "ok" and source.finish < target.start
+        if kind == "wr":
+            return self._has_read_from(target, source, key)
+        later = _writes(target.steps, key)
+        if kind == "rw" and self.lists:
+            return any(value not in seen for seen in self._seen_by(source, key) for value in later)
+        if kind == "rw":
+            return bool(later) and any(
+                seen == self._initial(key)
+                or (
+                    seen
+                    and (key, seen[0]) in self.writers
+                    and target in self._overwriters(self.writers[key, seen[0]], key)
+                )
+                for seen in self._seen_by(source, key)
+            )
+        if not self.lists:
+            return bool(_writes(source.steps, key)) and target in self._overwriters(source, key)
+        return any(
+            first in seen and second not in seen[: seen.index(first)]
+            for *_, seen in self.reads[key]
+            for first in _writes(source.steps, key)
+            for second in later
+        )
+
+    def _direct_dependencies(self):
+        """Yield the dependencies that Elle's paper derives from adjacent versions."""
+        for key, reads in self.reads.items():
+            if self.lists:
+                order = max([seen for *_, seen in reads], key=len, default=())
+                versions = [(order[:at], order[at]) for at in range(len(order))]
+            else:
+                versions = [
+                    (seen, _writes(each.steps, key)[-1])
+                    for each, at, seen in reads
+                    if _writes(each.steps[at:], key) and not _writes(each.steps[:at], key)
+                ]
+            external = [(each, seen) for each, at, seen in reads if not _writes(each.steps[:at], key)]
+            for reader, seen in external:
+                yield seen and self.writers.get((key, seen[-1])), reader, "wr"
+            for old, new in versions:
+                writer = self.writers.get((key, new))
+                yield old and self.writers.get((key, old[-1])), writer, "ww"
+                yield from ((reader, writer, "rw") for reader, seen in external if seen == old)
+
+    def shortest_cycle(self, name):
+        """The length of the shortest cycle of direct dependencies with that name. Takes exponential time."""
+        edges = [(a.number, b.number, kind) for a, b, kind in self._direct_dependencies() if a and b and a is not b]
+        for a, b in itertools.permutations(self.history, 2):
+            if self.justifies(a, b, "realtime", None):
+                edges.append((a.number, b.number, "realtime"))
+        # Of several edges between two transactions, the one that makes the most serious anomaly counts.
+        kinds = {(a, b): kind for each in ("rw", "realtime", "wr", "ww") for a, b, kind in edges if kind == each}
+        for length in range(2, len(self.history) + 1):
+            for ring in itertools.permutations(self.by_number, length):
+                path = [kinds.get(pair) for pair in itertools.pairwise((*ring, ring[0]))]
+                if None not in path and name_cycle(path) == name:
+                    return length
+        return None
+
+    def _cycle_error(self, anomaly):
+        numbers = [each.number for each in anomaly.transactions]
+        if len(set(numbers)) != len(numbers):
+            return "visits a transaction twice"
+        if [(edge.source, edge.target) for edge in anomaly.cycle] != list(itertools.pairwise([*numbers, numbers[0]])):
+            return "is not a closed path through its transactions"
+        if (name := name_cycle([edge.kind for edge in anomaly.cycle])) != anomaly.name:
+            return f"has the edges of {name}"
+        for edge in anomaly.cycle:
+            source, target = self.by_number[edge.source], self.by_number[edge.target]
+            if not (edge.sentence and self.justifies(source, target, edge.kind, self.keys.get(edge.key))):
+                return f"has an unjustified edge: {edge}"
+        return None
+
+    def _read_anomalies(self, reader, at, key, seen):
+        """Yield the names of the anomalies that one read shows."""
+        own = tuple(_writes(reader.steps[:at], key))
+        initial = self._initial(key)
+        writers = [self.writers.get((key, value)) for value in seen]
+        earlier = [other for each, before, other in self.reads[key] if each is reader and before < at]
+        if any(writer and writer.outcome == "failed" for writer in writers):
+            yield "G1a"
+        if any(not writer and value not in initial for writer, value in zip(writers, seen, strict=True)):
+            yield "garbage-read"
+        if initial and not seen and not self.lists:
+            yield "garbage-read"
+        if len(set(seen)) < len(seen):
+            yield "duplicate-elements"
+        if set(seen) & set(_writes(reader.steps[at:], key)):
+            yield "future-read"
+        if own and (seen[-len(own) :] != own if self.lists else seen != own[-1:]):
+            yield "internal"
+        if self.level != COMMITTED and len({self._without_own(reader, key, each) for each in [*earlier, seen]}) > 1:
+            yield "internal"
+        for writer in writers:
+            if writer and writer is not reader and _writes(writer.steps, key)[-1] not in seen:
+                yield "G1b"
+        if self.lists:
+            others = [other for *_, other in self.reads[key]]
+            if seen[: len(initial)] != initial or any(seen[: len(other)] != other[: len(seen)] for other in others):
+                yield "incompatible-order"
+            for writer in filter(None, writers):
+                written = _writes(writer.steps, key)
+                if (visible := [value for value in seen if value in written]) != written[: len(visible)]:
+                    yield "incompatible-order"
+        if _writes(reader.steps, key) and any(
+            other is not reader
+            and _writes(other.steps, key)
+            and self._without_own(other, key, theirs) == self._without_own(reader, key, seen)
+            for other, _, theirs in self.reads[key]
+        ):
+            yield "lost-update"
+
+    def _without_own(self, reader, key, seen):
+        return tuple(value for value in seen if self.writers.get((key, value)) is not reader)
+
+    def _shown_by(self, transaction):
+        """The names of the anomalies that a transaction's reads show."""
+        reads = [(at, key, seen) for key, own in self.reads.items() for each, at, seen in own if each is transaction]
+        if self.history.model != "bank":
+            return {name for read in reads for name in self._read_anomalies(transaction, *read)}
+        balances = [balance for *_, seen in reads for balance in seen]
+        shown = {
+            "wrong-total": bool(reads) and sum(balances) != sum(self.history.initial.values()),
+            "negative-balance": min(balances, default=0) < 0,
+        }
+        return {name for name in shown if shown[name]}
+
+    def error(self, anomaly):
+        """Return what is wrong with a reported anomaly, or None."""
+        if anomaly.name not in FORBIDDEN[self.level]:
+            return "is allowed at this level"
+        if any(self.by_number[each.number] != each for each in anomaly.transactions):
+            return "names a transaction that is not in the history"
+        if anomaly.cycle or anomaly.name.removesuffix("-realtime") in _CYCLES:
+            return self._cycle_error(anomaly)
+        shown = [name for each in anomaly.transactions for name in self._shown_by(self.by_number[each.number])]
+        return None if anomaly.name in (*shown, "no-valid-order") else "is not shown by its transactions"

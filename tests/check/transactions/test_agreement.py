@@ -1,0 +1,108 @@
+"""The checker agrees with exhaustive search on small random histories.
+
+To compare the seeds from FIRST up to LAST, run in tests/: python -m check.transactions.test_agreement FIRST LAST
+"""
+
+import collections
+import sys
+from dataclasses import replace
+
+import pytest
+
+from check.transactions.evidence import FORBIDDEN, Evidence
+from check.transactions.generator import MODELS, generate
+from check.transactions.oracle import COMMITTED, LEVELS, STRICT, find_execution
+from paxoskv.check import Verdict, check_transactions
+from paxoskv.check.transactions.history import TransactionHistory
+
+
+def _checks(model):
+    """The levels and options with which a model is checked."""
+    if model != "bank":
+        return [(level, {}) for level in LEVELS]
+    return [(level, {"overdrafts": legal}) for level in LEVELS if level != COMMITTED for legal in (True, False)]
+
+
+def disagreement(history, level, options, tally):
+    """Return how the checker's result differs from the oracle's, or None."""
+    result = check_transactions(history, consistency=level, **options)
+    if all(each.outcome != "ok" for each in history):
+        return None if result.verdict is Verdict.UNKNOWN else f"nothing committed, but: {result.headline}"
+    legal = find_execution(history, level, **options) is not None
+    tally[history.model, level, legal] += 1
+    tally.update(anomaly.name for anomaly in result.anomalies)
+    allowed = [(Verdict.OK, True) if legal else (Verdict.ILLEGAL, False)]
+    if history.model == "bank" and level != STRICT:
+        allowed.append((Verdict.OK, False))
+    if (result.verdict, result.confirmed) not in allowed:
+        return f"the oracle says {'legal' if legal else 'illegal'}, but: {result.headline}"
+    if bool(result.anomalies) != (result.verdict is Verdict.ILLEGAL):
+        return f"{len(result.anomalies)} anomalies, but: {result.headline}"
+    evidence = Evidence(history, level)
+    for anomaly in result.anomalies:
+        if error := evidence.error(anomaly):
+            return f"{anomaly.name} {error}"
+    # After an impossible read, the order of versions is a matter of choice, and so is the shortest cycle.
+    if all(anomaly.cycle for anomaly in result.anomalies):
+        for anomaly in result.anomalies:
+            if len(anomaly.cycle) > 2 and (evidence.shortest_cycle(anomaly.name) or 99) < len(anomaly.cycle):
+                return f"{anomaly.name} is not a shortest cycle"
+    return None
+
+
+def _smaller(history):
+    """Yield the history without one transaction, or without one step."""
+    for at, each in enumerate(history):
+        shorter = [each.steps[:cut] + each.steps[cut + 1 :] for cut in range(len(each.steps))]
+        for rest in [[], *[[replace(each, steps=steps)] for steps in shorter if history.model != "bank"]]:
+            transactions = [*history.transactions[:at], *rest, *history.transactions[at + 1 :]]
+            yield TransactionHistory(history.model, transactions, initial=history.initial)
+
+
+def _describe(history, level, options):
+    """Minimise a history on which the two disagree, and print it."""
+    scratch = collections.Counter()
+    while smaller := next((each for each in _smaller(history) if disagreement(each, level, options, scratch)), None):
+        history = smaller
+    lines = [f"{history.model}, {level} {options}: {disagreement(history, level, options, scratch)}"]
+    lines += [f"initially {history.initial}"]
+    lines += [f"{each.number}: {each.start} to {each.finish}, {each.outcome}, {each.steps}" for each in history]
+    return "\n    ".join(lines)
+
+
+def compare_seed(seed, tally):
+    """Return the first disagreement on a seed's history, or None."""
+    history = generate(seed)
+    for level, options in _checks(history.model):
+        if disagreement(history, level, options, tally):
+            return f"seed {seed}, {_describe(history, level, options)}"
+    return None
+
+
+@pytest.mark.parametrize("seeds", [range(600), pytest.param(range(600, 10_000), marks=pytest.mark.extended)], ids=str)
+def test_the_checker_agrees_with_exhaustive_search(seeds):
+    tally = collections.Counter()
+    for seed in seeds:
+        found = compare_seed(seed, tally)
+        assert not found, found
+    for model in MODELS:
+        for level, _ in _checks(model):
+            assert min(tally[model, level, True], tally[model, level, False]) >= len(seeds) // 20, (model, level)
+    assert FORBIDDEN[STRICT] <= set(tally), "the sample lacks an anomaly"
+
+
+def main():
+    tally = collections.Counter()
+    seeds = range(int(sys.argv[1]), int(sys.argv[2]))
+    disagreements = 0
+    for seed in seeds:
+        if found := compare_seed(seed, tally):
+            disagreements += 1
+            print(found, flush=True)
+    anomalies = {name: tally[name] for name in sorted(FORBIDDEN[STRICT])}
+    print(f"{len(seeds):,} histories of transactions, {disagreements} disagreements: {anomalies}")
+    sys.exit(bool(disagreements))
+
+
+if __name__ == "__main__":
+    main()
