@@ -1,7 +1,7 @@
 """CPU time and peak memory of `paxoskv check` on EDN histories like Elle's, including reading the file.
 
-Ten clients run transactions of one to four steps on ten keys. A key is replaced after 32 or 256 writes. In the histories
-with anomalies, one read in a hundred misses the latest write. It takes about five minutes.
+Ten clients run transactions of one to four steps on ten keys. A key is replaced after 32 or 256 writes. In the
+histories with anomalies, one read in a hundred misses the latest write. It takes about five minutes.
 """
 
 import os
@@ -74,7 +74,8 @@ def generate(model: str, transactions: int, writes_per_key: int, stale_rate: flo
             del running[process]
         elif kind:
             value = " ".join(f"[{step} {key} {argument}]" for step, key, argument in steps)
-            yield f"{{:index {index}, :time {index * 1000}, :type {kind}, :process {process}, :f :txn, :value [{value}]}}\n"
+            fields = f":index {index}, :time {index * 1000}, :type {kind}, :process {process}"
+            yield f"{{{fields}, :f :txn, :value [{value}]}}\n"
             index += 1
             if kind == ":info":
                 # As in Jepsen, a client whose transaction went unanswered continues as a new process.

@@ -1,9 +1,13 @@
 """The oracle and the verifier of anomalies give the textbook answers, and reject false reports."""
 
+import random
+
 import pytest
 
+from check.transactions import databases
 from check.transactions.evidence import Evidence
 from check.transactions.oracle import COMMITTED, LEVELS, SERIALIZABLE, SNAPSHOT, STRICT, find_execution
+from check.transactions.workload import Workload, run
 from paxoskv.check.transactions.history import Transaction, TransactionHistory
 from paxoskv.check.transactions.result import Anomaly, Edge
 
@@ -63,3 +67,19 @@ def test_only_a_true_report_of_write_skew_is_accepted(model, level, name, edges,
     anomaly = Anomaly(name, "Text.", tuple(history), tuple(Edge(*edge, "Text.") for edge in edges))
     found = Evidence(history, level).error(anomaly)
     assert found.startswith(error) if error else found is None
+
+
+@pytest.mark.parametrize(
+    ("database", "level"),
+    [
+        (databases.StrictSerializable, STRICT),
+        (databases.Serializable, SERIALIZABLE),
+        (databases.SnapshotIsolation, SNAPSHOT),
+        (databases.ReadCommitted, COMMITTED),
+        (databases.StaleReadCommitted, COMMITTED),
+    ],
+)
+def test_the_oracle_accepts_each_simulated_database_at_its_level(database, level):
+    for seed in range(60):
+        workload = Workload(("list-append", "rw-register")[seed % 2], 6, clients=3, keys=2, timeout_rate=0.2)
+        assert find_execution(run(database, workload, random.Random(seed)), level) is not None, seed
