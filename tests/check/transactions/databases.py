@@ -150,7 +150,7 @@ class IntermediateReads(StrictSerializable):
             super().install([step])
 
     def choose_snapshot(self):
-        return max(0, len(self.states) - 1 - self.misbehaves())
+        return max(0, len(self.states) - 1 - self.misbehaves() * self.rng.randint(1, 3))
 
 
 class WriteAppliedTwice(StrictSerializable):

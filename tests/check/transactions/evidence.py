@@ -26,6 +26,10 @@ def _writes(steps, key):
     return [value for kind, other, value in steps if kind != "r" and other == key]
 
 
+def _precedes(first, second):
+    return first.outcome == "ok" and first.finish < second.start
+
+
 class Evidence:
     """What a history proves about the order of its transactions. Values are compared as lists of elements."""
 
@@ -35,7 +39,9 @@ class Evidence:
         self.lists = history.model == "list-append"
         self.by_number = {each.number: each for each in history}
         self.keys = {str(key): key for each in history for _, key, _ in each.steps}
-        self.writers = {(key, value): each for each in history for kind, key, value in each.steps if kind != "r"}
+        # A failed attempt may have the same values as its retry, which then counts as their writer.
+        attempts = sorted(history, key=lambda each: each.outcome != "failed")
+        self.writers = {(key, value): each for each in attempts for kind, key, value in each.steps if kind != "r"}
         self.reads = {key: [] for key in self.keys.values()}
         """For each key: the reader, the position of the read among its steps, and the elements that it saw."""
         for each in history:
@@ -63,24 +69,40 @@ class Evidence:
     def _has_read_from(self, reader, writer, key):
         return any(value in seen for seen in self._seen_by(reader, key) for value in _writes(writer.steps, key))
 
-    def _overwriters(self, first, key):
-        """The transactions whose write to a register must follow that of `first`."""
+    def _is_overwritten(self, value, target, key, real_time):
+        """Whether the write of `target` to a register must follow that of `value`."""
+        if (key, value) not in self.writers:
+            return False
         writers = [each for each in self.history if _writes(each.steps, key) and self._has_committed(each)]
-        found, pending = [], [first]
+        witnesses = {
+            writer.number: [
+                writer,
+                *(each for each, _, seen in self.reads[key] if {*seen} & {*_writes(writer.steps, key)}),
+            ]
+            for writer in [*writers, self.writers[key, value]]
+        }
+
+        def follows(earlier, later):
+            pairs = itertools.product(witnesses[earlier.number], witnesses[later.number]) if real_time else ()
+            return self._has_read_from(later, earlier, key) or any(_precedes(*pair) for pair in pairs)
+
+        found, pending = [], [self.writers[key, value]]
         while pending:
             earlier = pending.pop()
-            for later in writers:
-                if later not in found and later is not earlier and self._has_read_from(later, earlier, key):
-                    found.append(later)
-                    pending.append(later)
-        return found
+            later = [each for each in writers if each not in found and each is not earlier and follows(earlier, each)]
+            found += later
+            pending += later
+        return target in found
 
-    def justifies(self, source, target, kind, key):
-        """Whether the dependency holds in every execution, directly or through later versions of the key."""
+    def justifies(self, source, target, kind, key, real_time=False):
+        """Whether the dependency holds in every execution, directly or through later versions of the key.
+
+        With `real_time`, the versions of a register are also ordered by when they were written and read.
+        """
         if source is target or not (self._has_committed(source) and self._has_committed(target)):
             return False
         if kind == "realtime":
-            return source.outcome == "ok" and source.finish < target.start
+            return _precedes(source, target)
         if kind == "wr":
             return self._has_read_from(target, source, key)
         later = _writes(target.steps, key)
@@ -88,16 +110,11 @@ class Evidence:
             return any(value not in seen for seen in self._seen_by(source, key) for value in later)
         if kind == "rw":
             return bool(later) and any(
-                seen == self._initial(key)
-                or (
-                    seen
-                    and (key, seen[0]) in self.writers
-                    and target in self._overwriters(self.writers[key, seen[0]], key)
-                )
+                seen == self._initial(key) or (seen and self._is_overwritten(seen[0], target, key, real_time))
                 for seen in self._seen_by(source, key)
             )
         if not self.lists:
-            return bool(_writes(source.steps, key)) and target in self._overwriters(source, key)
+            return any(self._is_overwritten(value, target, key, real_time) for value in _writes(source.steps, key))
         return any(
             first in seen and second not in seen[: seen.index(first)]
             for *_, seen in self.reads[key]
@@ -129,7 +146,7 @@ class Evidence:
         """The length of the shortest cycle of direct dependencies with that name. Takes exponential time."""
         edges = [(a.number, b.number, kind) for a, b, kind in self._direct_dependencies() if a and b and a is not b]
         for a, b in itertools.permutations(self.history, 2):
-            if self.justifies(a, b, "realtime", None):
+            if _precedes(a, b):
                 edges.append((a.number, b.number, "realtime"))
         # Of several edges between two transactions, the one that makes the most serious anomaly counts.
         kinds = {(a, b): kind for each in ("rw", "realtime", "wr", "ww") for a, b, kind in edges if kind == each}
@@ -146,11 +163,14 @@ class Evidence:
             return "visits a transaction twice"
         if [(edge.source, edge.target) for edge in anomaly.cycle] != list(itertools.pairwise([*numbers, numbers[0]])):
             return "is not a closed path through its transactions"
-        if (name := name_cycle([edge.kind for edge in anomaly.cycle])) != anomaly.name:
+        name = name_cycle([edge.kind for edge in anomaly.cycle])
+        # An edge between two versions of a register may itself rest on real time.
+        may_use_time = anomaly.name.endswith("-realtime") and not self.lists
+        if anomaly.name != name and not (may_use_time and anomaly.name == f"{name}-realtime"):
             return f"has the edges of {name}"
         for edge in anomaly.cycle:
-            source, target = self.by_number[edge.source], self.by_number[edge.target]
-            if not (edge.sentence and self.justifies(source, target, edge.kind, self.keys.get(edge.key))):
+            source, target, key = self.by_number[edge.source], self.by_number[edge.target], self.keys.get(edge.key)
+            if not (edge.sentence and self.justifies(source, target, edge.kind, key, may_use_time)):
                 return f"has an unjustified edge: {edge}"
         return None
 
@@ -159,7 +179,7 @@ class Evidence:
         own = tuple(_writes(reader.steps[:at], key))
         initial = self._initial(key)
         writers = [self.writers.get((key, value)) for value in seen]
-        earlier = [other for each, before, other in self.reads[key] if each is reader and before < at]
+        snapshots = {self._foreign(key, *read) for read in self.reads[key] if read[0] is reader} - {None}
         if any(writer and writer.outcome == "failed" for writer in writers):
             yield "G1a"
         if any(not writer and value not in initial for writer, value in zip(writers, seen, strict=True)):
@@ -172,11 +192,13 @@ class Evidence:
             yield "future-read"
         if own and (seen[-len(own) :] != own if self.lists else seen != own[-1:]):
             yield "internal"
-        if self.level != COMMITTED and len({self._without_own(reader, key, each) for each in [*earlier, seen]}) > 1:
+        if self.level != COMMITTED and len(snapshots) > 1:
             yield "internal"
         for writer in writers:
-            if writer and writer is not reader and _writes(writer.steps, key)[-1] not in seen:
-                yield "G1b"
+            if writer and writer is not reader:
+                written = _writes(writer.steps, key)
+                if [value for value in seen if value in written][-1] != written[-1]:
+                    yield "G1b"
         if self.lists:
             others = [other for *_, other in self.reads[key]]
             if seen[: len(initial)] != initial or any(seen[: len(other)] != other[: len(seen)] for other in others):
@@ -186,15 +208,15 @@ class Evidence:
                 if (visible := [value for value in seen if value in written]) != written[: len(visible)]:
                     yield "incompatible-order"
         if _writes(reader.steps, key) and any(
-            other is not reader
-            and _writes(other.steps, key)
-            and self._without_own(other, key, theirs) == self._without_own(reader, key, seen)
-            for other, _, theirs in self.reads[key]
+            other is not reader and _writes(other.steps, key) and self._foreign(key, other, *read) in snapshots
+            for other, *read in self.reads[key]
         ):
             yield "lost-update"
 
-    def _without_own(self, reader, key, seen):
-        return tuple(value for value in seen if self.writers.get((key, value)) is not reader)
+    def _foreign(self, key, reader, at, seen):
+        """A read without the reader's own earlier writes, or None if those hide the rest."""
+        own = len(_writes(reader.steps[:at], key))
+        return seen[: len(seen) - own] if self.lists or not own else None
 
     def _shown_by(self, transaction):
         """The names of the anomalies that a transaction's reads show."""

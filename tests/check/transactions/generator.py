@@ -44,16 +44,17 @@ def generate(seed):
         timeout_rate=rng.choice((0, 0, 0.3)),
         clock_step=rng.choice((1, 1, 4, 10)),
     )
-    source = rng.random()
-    if model == "bank" or source < 0.4:
+    if model == "bank" or rng.random() < 0.3:
         history = run(rng.choice(rng.choice((_CORRECT, _FAULTY))), workload, rng, bug_rate=0.4)
     else:
         history = run(databases.StrictSerializable, replace(workload, clients=1), rng)
-        (_plant_cycle if source < 0.6 else _redraw_reads)(history, rng)
+        rng.choice((_plant_cycle, _redraw_reads, _hide_write_order))(history, rng)
     for _ in range(rng.choice((0, 0, 0, 1, 1, 2))):
         at = rng.randrange(len(history))
         corrupt = rng.choice((_change_read, _change_read, _change_outcome, _move_in_time, _swap_steps))
         history.transactions[at] = corrupt(history.transactions[at], history, rng)
+    if rng.random() < 0.1:
+        history.transactions.append(replace(rng.choice(history.transactions), number=99, outcome="failed"))
     rng.shuffle(history.transactions)
     return history
 
@@ -114,6 +115,25 @@ def _plant_cycle(history, rng):
         replace(template, number=at, client=at, start=min(time), finish=time[1], outcome="ok", steps=tuple(own))
         for at, (own, time) in enumerate(zip(steps, times, strict=True), 1)
     ]
+
+
+def _hide_write_order(history, rng):
+    """Replace the steps by ones that seldom reveal the order of a key's writes, which leaves it to the search."""
+    lists = history.model == "list-append"
+    size = rng.randint(4, 7)
+    written = [rng.sample(range(10, 15), rng.randint(1, 2)) for _ in range(size)]
+    template, history.transactions = history.transactions[0], []
+    for at, keys in enumerate(written):
+        steps = []
+        for key in rng.sample([key for key in range(10, 15) if key not in keys], rng.randint(1, 3)):
+            writers = [other for other in range(at) if key in written[other]]
+            if lists or writers:
+                steps.append(("r", key, None if lists else rng.choice(writers)))
+        steps += [("append" if lists else "w", key, at) for key in keys]
+        start, finish = at - rng.choice((0, 2, 9)), at + rng.choice((0, 2, 9))
+        history.transactions.append(
+            replace(template, number=at + 1, client=at, start=start, finish=finish, outcome="ok", steps=tuple(steps))
+        )
 
 
 def _change_read(transaction, history, rng):

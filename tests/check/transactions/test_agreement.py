@@ -31,6 +31,7 @@ def disagreement(history, level, options, tally):
     legal = find_execution(history, level, **options) is not None
     tally[history.model, level, legal] += 1
     tally.update(anomaly.name for anomaly in result.anomalies)
+    tally.update((history.model, level, anomaly.name) for anomaly in result.anomalies)
     allowed = [(Verdict.OK, True) if legal else (Verdict.ILLEGAL, False)]
     if history.model == "bank" and level != STRICT:
         allowed.append((Verdict.OK, False))
