@@ -86,7 +86,8 @@ class Bank:
             if each.outcome == "ok" or (each.outcome == "unknown" and not _is_read(each))
         ]
         initial = tuple(history.initial.get(account) or 0 for account in accounts) if history.initial else None
-        task = ModelTask(b"", _Accounts(initial), operations, history.time_unit, False, UNSET)
+        model = _Accounts(initial, overdrafts=self._overdrafts is not False)
+        task = ModelTask(b"", model, operations, history.time_unit, False, UNSET)
         found = task.decide(budget, self._progress.report)
         if found.verdict is Verdict.UNKNOWN:
             raise OutOfBudget
@@ -121,15 +122,18 @@ class _Accounts(Model[_Amounts | None]):
 
     anonymous = True
 
-    def __init__(self, balances: _Amounts | None) -> None:
+    def __init__(self, balances: _Amounts | None, *, overdrafts: bool) -> None:
         self._balances = balances
+        self._overdrafts = overdrafts
 
     def initial(self) -> _Amounts | None:
         return self._balances
 
     def step(self, state: _Amounts | None, operation: ModelOperation) -> Iterator[_Amounts | None]:
         if operation.kind == "transfer":
-            yield None if state is None else tuple(map(operator.add, state, operation.argument))
+            after = None if state is None else tuple(map(operator.add, state, operation.argument))
+            if after is None or self._overdrafts or min(after, default=0) >= 0:
+                yield after
         elif state is None or state == operation.argument:
             yield operation.argument
 

@@ -129,14 +129,15 @@ class _Check:
         result.warnings += bank.warnings
         if self._findings.anomalies():
             return
-        self._confirm(lambda: bank.search(len(self._history) + self._budget // _BANK_STATE_COST))
+        goal = "explains all reads without an overdraft" if overdrafts is False else "explains all reads"
+        self._confirm(lambda: bank.search(len(self._history) + self._budget // _BANK_STATE_COST), goal)
         if result.anomalies and result.consistency != STRICT_SERIALIZABLE:
             result.anomalies.clear()
             result.reason = "the totals are right, but only orders that respect real time are searched, and none fits"
         if bank.open_question:
             result.verdict, result.confirmed, result.reason = Verdict.UNKNOWN, False, bank.open_question
 
-    def _confirm(self, search: Callable[[], DeadEnd | None]) -> None:
+    def _confirm(self, search: Callable[[], DeadEnd | None], goal: str = "explains all reads") -> None:
         """Settle a history in which no anomaly was found. A search that does not finish leaves that verdict."""
         result = self._result
         result.verdict = Verdict.OK
@@ -154,7 +155,7 @@ class _Check:
             if dead_end is not None:
                 remaining = tuple(self._history.transactions[index] for index in dead_end.remaining)
                 sentence = (
-                    f"No order of the transactions explains all reads. The search placed at most {dead_end.placed:,}, "
+                    f"No order of the transactions {goal}. The search placed at most {dead_end.placed:,}, "
                     f"and the earliest of the rest are {', '.join(map(label, remaining))}."
                 )
                 result.anomalies.append(Anomaly("no-valid-order", sentence, remaining))

@@ -186,3 +186,11 @@ def test_only_the_caller_can_say_whether_a_negative_balance_is_allowed():
     history = parse("bank", "a>b7 | a?-2 b?12", {"a": 5, "b": 5})
     verdicts = [check_transactions(history, overdrafts=each).verdict for each in (None, True, False)]
     assert verdicts == [Verdict.UNKNOWN, Verdict.OK, Verdict.ILLEGAL]
+
+
+def test_without_overdrafts_no_order_may_pass_through_a_negative_balance():
+    hidden = parse("bank", "@1 a>b7 | @2 b>a7 | @3 a?5 b?5", {"a": 5, "b": 5})
+    assert check_transactions(hidden, overdrafts=True).confirmed
+    assert names(hidden, overdrafts=False) == ["no-valid-order"]
+    concurrent = parse("bank", "a>b7 | b>a3 | a?1 b?9", {"a": 5, "b": 5})
+    assert check_transactions(concurrent, overdrafts=False).confirmed
