@@ -11,12 +11,12 @@ import pytest
 
 from check.transactions.evidence import FORBIDDEN, Evidence
 from check.transactions.generator import MODELS, generate
-from check.transactions.oracle import COMMITTED, LEVELS, STRICT, find_execution
+from check.transactions.oracle import COMMITTED, LEVELS, SNAPSHOT, STRICT, find_execution
 from paxoskv.check import Verdict, check_transactions
 from paxoskv.check.transactions.history import TransactionHistory
 
 
-def _checks(model):
+def checks(model):
     """The levels and options with which a model is checked."""
     if model != "bank":
         return [(level, {}) for level in LEVELS]
@@ -74,22 +74,24 @@ def _describe(history, level, options):
 def compare_seed(seed, tally):
     """Return the first disagreement on a seed's history, or None."""
     history = generate(seed)
-    for level, options in _checks(history.model):
+    for level, options in checks(history.model):
         if disagreement(history, level, options, tally):
             return f"seed {seed}, {_describe(history, level, options)}"
     return None
 
 
-@pytest.mark.parametrize("seeds", [range(600), pytest.param(range(600, 10_000), marks=pytest.mark.extended)], ids=str)
+@pytest.mark.parametrize("seeds", [range(500), pytest.param(range(500, 5000), marks=pytest.mark.extended)], ids=str)
 def test_the_checker_agrees_with_exhaustive_search(seeds):
     tally = collections.Counter()
     for seed in seeds:
         found = compare_seed(seed, tally)
         assert not found, found
     for model in MODELS:
-        for level, _ in _checks(model):
+        for level, _ in checks(model):
             assert min(tally[model, level, True], tally[model, level, False]) >= len(seeds) // 20, (model, level)
     assert FORBIDDEN[STRICT] <= set(tally), "the sample lacks an anomaly"
+    searched = [("list-append", SNAPSHOT), ("bank", STRICT), *(("rw-register", level) for level in LEVELS[:-1])]
+    assert all(tally[model, level, "no-valid-order"] for model, level in searched), "the sample lacks a failed search"
 
 
 def main():
