@@ -143,14 +143,19 @@ class AbortedWritesStay(StrictSerializable):
 
 
 class IntermediateReads(StrictSerializable):
-    """A commit becomes visible one write at a time."""
+    """A read may return the version from a committed transaction's first write to the key, instead of its last."""
+
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self.first_versions = {}
 
     def install(self, writes):
-        for step in writes:
-            super().install([step])
+        self.first_versions |= {step[1]: apply(self.states[-1], step) for step in reversed(writes)}
+        super().install(writes)
 
-    def choose_snapshot(self):
-        return max(0, len(self.states) - 1 - self.misbehaves() * self.rng.randint(1, 3))
+    def visible_state(self, session, key):
+        state = super().visible_state(session, key)
+        return self.first_versions.get(key, state) if self.misbehaves() else state
 
 
 class WriteAppliedTwice(StrictSerializable):

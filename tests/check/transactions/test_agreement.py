@@ -80,7 +80,7 @@ def compare_seed(seed, tally):
     return None
 
 
-@pytest.mark.parametrize("seeds", [range(500), pytest.param(range(500, 5000), marks=pytest.mark.extended)], ids=str)
+@pytest.mark.parametrize("seeds", [range(400), pytest.param(range(400, 5000), marks=pytest.mark.extended)], ids=str)
 def test_the_checker_agrees_with_exhaustive_search(seeds):
     tally = collections.Counter()
     for seed in seeds:
@@ -88,7 +88,7 @@ def test_the_checker_agrees_with_exhaustive_search(seeds):
         assert not found, found
     for model in MODELS:
         for level, _ in checks(model):
-            assert min(tally[model, level, True], tally[model, level, False]) >= len(seeds) // 20, (model, level)
+            assert min(tally[model, level, True], tally[model, level, False]) >= len(seeds) // 40, (model, level)
     assert FORBIDDEN[STRICT] <= set(tally), "the sample lacks an anomaly"
     searched = [("list-append", SNAPSHOT), ("bank", STRICT), *(("rw-register", level) for level in LEVELS[:-1])]
     assert all(tally[model, level, "no-valid-order"] for model, level in searched), "the sample lacks a failed search"

@@ -24,7 +24,7 @@ def anomalies(history, level, **options):
     """Check a history, verify each reported anomaly, and return their names."""
     result = check_transactions(history, consistency=level, **options)
     assert result.verdict is (Verdict.ILLEGAL if result.anomalies else Verdict.OK), result.headline
-    if history.model == LIST and not result.anomalies:
+    if not result.anomalies and (history.model == LIST or level == STRICT):
         assert result.confirmed, result.reason
     for anomaly in result.anomalies:
         assert Evidence(history, level).error(anomaly) is None, anomaly
@@ -65,7 +65,8 @@ def test_a_database_passes_its_level_and_fails_the_next(database, level, anomaly
 )
 @pytest.mark.parametrize("overdrafts", [True, False])
 def test_a_bank_passes_the_level_of_its_database(database, level, overdrafts, seed, transactions):
-    history = run(database, Workload(BANK, transactions), random.Random(seed), overdrafts=overdrafts)
+    # Each unanswered transfer multiplies the states of the search.
+    history = run(database, Workload(BANK, transactions, timeout_rate=0.005), random.Random(seed), overdrafts=overdrafts)
     for weaker in LEVELS[LEVELS.index(level) : -1]:
         assert not anomalies(history, weaker, overdrafts=overdrafts), weaker
 
