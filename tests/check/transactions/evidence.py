@@ -142,14 +142,22 @@ class Evidence:
                 yield old and self.writers.get((key, old[-1])), writer, "ww"
                 yield from ((reader, writer, "rw") for reader, seen in external if seen == old)
 
+    def _has_stronger_edge(self, source, target, kind):
+        kinds = ("ww", "wr", "rw", "realtime")
+        return any(
+            self.justifies(self.by_number[source], self.by_number[target], stronger, key, self.level == STRICT)
+            for stronger in kinds[: kinds.index(kind)]
+            for key in self.reads
+        )
+
     def shortest_cycle(self, name):
         """The length of the shortest cycle of direct dependencies with that name. Takes exponential time."""
         edges = [(a.number, b.number, kind) for a, b, kind in self._direct_dependencies() if a and b and a is not b]
         for a, b in itertools.permutations(self.history, 2):
             if _precedes(a, b):
                 edges.append((a.number, b.number, "realtime"))
-        # Of several edges between two transactions, the one that makes the most serious anomaly counts.
-        kinds = {(a, b): kind for each in ("rw", "realtime", "wr", "ww") for a, b, kind in edges if kind == each}
+        # Of several dependencies between two transactions, only the first of ww, wr, rw and real time counts.
+        kinds = {(a, b): kind for a, b, kind in edges if not self._has_stronger_edge(a, b, kind)}
         for length in range(2, len(self.history) + 1):
             for ring in itertools.permutations(self.by_number, length):
                 path = [kinds.get(pair) for pair in itertools.pairwise((*ring, ring[0]))]
