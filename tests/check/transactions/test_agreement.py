@@ -46,7 +46,10 @@ def disagreement(history, level, options, tally):
     # After an impossible read, the order of versions is a matter of choice, and so is the shortest cycle.
     if all(anomaly.cycle for anomaly in result.anomalies):
         for anomaly in result.anomalies:
-            if len(anomaly.cycle) > 2 and (evidence.shortest_cycle(anomaly.name) or 99) < len(anomaly.cycle):
+            shortest = len(anomaly.cycle) > 2 and evidence.shortest_cycle(anomaly.name)
+            # Each transaction yields one path back in time, so a cycle of another name may hide one that is no shorter.
+            rivals = result.anomalies if anomaly.name.endswith("-realtime") else [anomaly]
+            if shortest and shortest < min(len(each.cycle) for each in rivals):
                 return f"{anomaly.name} is not a shortest cycle"
     return None
 
