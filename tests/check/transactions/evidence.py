@@ -150,20 +150,21 @@ class Evidence:
             for key in self.reads
         )
 
-    def shortest_cycle(self, name):
-        """The length of the shortest cycle of direct dependencies with that name. Takes exponential time."""
+    def cycles(self, shorter_than):
+        """Yield the name and length of each simple cycle of direct dependencies. Takes exponential time."""
+        if shorter_than <= 2:
+            return
         edges = [(a.number, b.number, kind) for a, b, kind in self._direct_dependencies() if a and b and a is not b]
         for a, b in itertools.permutations(self.history, 2):
             if _precedes(a, b):
                 edges.append((a.number, b.number, "realtime"))
         # Of several dependencies between two transactions, only the first of ww, wr, rw and real time counts.
         kinds = {(a, b): kind for a, b, kind in edges if not self._has_stronger_edge(a, b, kind)}
-        for length in range(2, len(self.history) + 1):
+        for length in range(2, shorter_than):
             for ring in itertools.permutations(self.by_number, length):
                 path = [kinds.get(pair) for pair in itertools.pairwise((*ring, ring[0]))]
-                if None not in path and name_cycle(path) == name:
-                    return length
-        return None
+                if None not in path:
+                    yield name_cycle(path), length
 
     def _cycle_error(self, anomaly):
         numbers = [each.number for each in anomaly.transactions]

@@ -44,13 +44,14 @@ def disagreement(history, level, options, tally):
         if error := evidence.error(anomaly):
             return f"{anomaly.name} {error}"
     # After an impossible read, the order of versions is a matter of choice, and so is the shortest cycle.
-    if all(anomaly.cycle for anomaly in result.anomalies):
-        for anomaly in result.anomalies:
-            shortest = len(anomaly.cycle) > 2 and evidence.shortest_cycle(anomaly.name)
-            # Each transaction yields one path back in time, so a cycle of another name may hide one that is no shorter.
-            rivals = result.anomalies if anomaly.name.endswith("-realtime") else [anomaly]
-            if shortest and shortest < min(len(each.cycle) for each in rivals):
-                return f"{anomaly.name} is not a shortest cycle"
+    if result.anomalies and all(anomaly.cycle for anomaly in result.anomalies):
+        lengths = {anomaly.name: len(anomaly.cycle) for anomaly in result.anomalies}
+        for name, length in evidence.cycles(shorter_than=max(lengths.values())):
+            # The checker follows one path back in time from each transaction, so it may pass over a real-time cycle
+            # for one of another name that is no longer.
+            bound = lengths[name] if name in lengths and not name.endswith("-realtime") else min(lengths.values())
+            if name in FORBIDDEN[level] and length < bound:
+                return f"a {name} cycle of {length} transactions is shorter than {lengths}"
     return None
 
 
