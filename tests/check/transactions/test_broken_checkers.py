@@ -54,7 +54,12 @@ MUTANTS = [
         ("a transaction's appends may be reordered", "_check_elements", "write.previous not in seen", "False"),
         ("an intermediate list may be read", "_add_read_dependency", "if not write.is_final:", "if False:"),
         ("unread appends are ignored", "_add_dependencies", "element not in shown and", "False and"),
-        ("unread appends count even if they aborted", "_add_dependencies", " and write.writer in self.committed", ""),
+        (
+            "an unread append need not follow the others",
+            "_add_dependencies",
+            "graph.add(last.writer, write.writer, Dependency(WW, _UNREAD, key, order[-1], element))",
+            "pass",
+        ),
         (
             "a list may show its reader's later appends",
             "_add_reads",
@@ -149,11 +154,13 @@ MUTANTS = [
 ]
 # Seeds known to catch a mutant, to save time. The other seeds are tried afterwards.
 FIRST_SEEDS = {
+    "a list may lack its reader's appends": 872,
+    "a list may lose its initial elements": 2725,
+    "an unread append need not follow the others": 117,
     "a read does not prove that its writer committed": 253,
     "elements may repeat": 730,
     "a transaction's appends may be reordered": 5680,
     "an intermediate list may be read": 2577,
-    "unread appends count even if they aborted": 17006,
     "an intermediate value may be read": 3216,
     "snapshot isolation allows a long fork": 290,
     "the first cycle is taken for the shortest": 1573,
