@@ -45,7 +45,11 @@ def test_labels_with_the_same_letter_are_defined_in_one_file():
 
 def test_each_cited_label_is_defined():
     citations = {
-        (label, path) for path, text in read_files(*CITING_FILES).items() for label in re.findall(rf"\b{LABEL}\b", text)
+        (label, path)
+        for path, text in read_files(*CITING_FILES).items()
+        for label in re.findall(rf"\b{LABEL}\b", text)
+        # The transaction checker has its own names: G for Adya's anomalies, and T for transactions.
+        if not (label[0] in "GT" and re.search("check.*transaction", str(path)))
     }
     assert citations
     defined = find_definitions()
