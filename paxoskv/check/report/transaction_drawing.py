@@ -74,7 +74,7 @@ def legend(cycle: Sequence[Edge]) -> str:
     """A sample and an explanation of each kind of arrow in the cycle."""
     kinds = {edge.kind for edge in cycle}
     items = "".join(
-        f'<li><svg class="{kind}" viewBox="0 0 48 12" aria-hidden="true"><path class="shaft" d="M0 6H38"/>'
+        f'<li><svg class="{kind}" viewBox="0 0 48 12" aria-hidden="true"><path class="shaft" d="M 0 6H38"/>'
         f"{_head_right(48, 6)}</svg><span><b>{kind}</b>: {meaning}</span></li>"
         for kind, meaning in _MEANINGS.items()
         if kind in kinds
