@@ -89,9 +89,11 @@ def _check(model: str, path: Path, expected_code: int) -> dict[str, float]:
         with subprocess.Popen(arguments, stdout=output, stderr=output) as process:
             _, status, usage = os.wait4(process.pid, 0)
             process.returncode = os.waitstatus_to_exitcode(status)
-        if process.returncode != expected_code:
-            output.seek(0)
-            raise click.ClickException(f"exit code {process.returncode} instead of {expected_code}:\n{output.read()}")
+        output.seek(0)
+        text = output.read()
+    # A crash exits with the same code as an anomaly.
+    if process.returncode != expected_code or "Traceback" in text:
+        raise click.ClickException(f"expected exit code {expected_code}, got {process.returncode}:\n{text}")
     return {"cpu_s": usage.ru_utime + usage.ru_stime, "peak_mb": usage.ru_maxrss * _MAXRSS_BYTES / 1e6}
 
 
