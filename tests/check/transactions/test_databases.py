@@ -66,7 +66,9 @@ def test_a_database_passes_its_level_and_fails_the_next(database, level, anomaly
 @pytest.mark.parametrize("overdrafts", [True, False])
 def test_a_bank_passes_the_level_of_its_database(database, level, overdrafts, seed, transactions):
     # Each unanswered transfer multiplies the states of the search.
-    history = run(database, Workload(BANK, transactions, timeout_rate=0.005), random.Random(seed), overdrafts=overdrafts)
+    history = run(
+        database, Workload(BANK, transactions, timeout_rate=0.005), random.Random(seed), overdrafts=overdrafts
+    )
     for weaker in LEVELS[LEVELS.index(level) : -1]:
         assert not anomalies(history, weaker, overdrafts=overdrafts), weaker
 
