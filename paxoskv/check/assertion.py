@@ -14,6 +14,8 @@ from paxoskv.check.model_recorder import ModelRecorder
 from paxoskv.check.recorder import Recorder
 from paxoskv.check.report import write_html
 from paxoskv.check.sentences import describe, quote
+from paxoskv.check.transactions.history import TransactionHistory
+from paxoskv.check.transactions.recorder import TransactionRecorder
 from paxoskv.check.verdict import Verdict
 
 Checkable = History | Recorder | ModelHistory | ModelRecorder
@@ -46,6 +48,8 @@ def assert_linearizable(
     issued as HistoryWarning, which is never raised, even if warnings are errors.
     """
     __tracebackhide__ = True
+    if isinstance(history, TransactionHistory | TransactionRecorder):
+        raise TypeError("these are transactions; check them with assert_consistent")
     if isinstance(history, Recorder | ModelRecorder):
         history = history.history()
     if not len(history):

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from paxoskv.check.formats.options import ReadOptions
 from paxoskv.check.formats.source import TIME_MAX
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import Fault
@@ -65,8 +66,10 @@ def is_transactional(head: bytes) -> bool:
     return names_model
 
 
-def read(blocks: Iterable[bytes], model: str) -> TransactionHistory:
+def read(blocks: Iterable[bytes], model: str, options: ReadOptions) -> TransactionHistory:
     """Read blocks of whole lines. `model` may be "auto". Raises Unreadable."""
+    if options.order != "time" or options.keys not in ("auto", "none"):
+        raise Unreadable(0, "--order and --keys do not apply to transactions in JSON Lines")
     transactions: list[Transaction] = []
     faults: list[Fault] = []
     initial: dict[Any, Any] = {}
@@ -74,6 +77,8 @@ def read(blocks: Iterable[bytes], model: str) -> TransactionHistory:
         if abs(line.start or 0) > TIME_MAX or abs(line.finish or 0) > TIME_MAX:
             raise Unreadable(number, '"start" or "finish" is out of range')
         if line.kind is not None or line.steps is not None:
+            if line.key is not None and options.keys == "auto":
+                raise Unreadable(number, 'a transaction has no "key"; put it into the steps, or pass --keys none')
             transactions.append(_to_transaction(number, line))
         elif line.fault is not None and line.start is not None:
             faults.append(Fault(line.fault, line.start, line.finish, line.node, line.text))

@@ -99,7 +99,7 @@ def read_detected(
             return _to_transactions(blocks, "auto", initial, options)
         return _to_key_values(blocks, "auto", initial, options, ROWS_MAX, progress)
     parsed = _read_jepsen_or_completions(format, blocks, options)
-    if isinstance(parsed, Recording) and not elle.has_several_steps(parsed):
+    if isinstance(parsed, Recording) and not elle.needs_transactions(parsed, initial):
         return _to_key_values(parsed, "auto", initial, options, ROWS_MAX, progress)
     return _to_transactions(parsed, "auto", initial, options)
 
@@ -148,7 +148,7 @@ def _to_transactions(
     elif isinstance(parsed, elle.Completions):
         history = elle.completions_to_history(parsed, model, options.keys)
     else:
-        history = jsonl_transactions.read(parsed, model)
+        history = jsonl_transactions.read(parsed, model, options)
     if not len(history):
         raise Unreadable(0, _EMPTY)
     # A transaction's number is its line, unless entries share lines.

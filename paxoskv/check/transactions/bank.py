@@ -3,9 +3,11 @@
 Balances repeat, so a read does not identify the transfers that it saw, and there is no dependency graph.
 """
 
+import itertools
 import operator
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from paxoskv.check.model import UNSET, Model, ModelOperation
@@ -22,6 +24,12 @@ _Amounts = tuple[int, ...]
 """One number per account."""
 _AMOUNTS_MAX: Final = 20_000_000
 """The search holds one number per account and transaction, and is not tried beyond this many."""
+_UNORDERED_MAX: Final = 200
+"""Without real time, any transaction can come next, and a search among more has no chance to finish."""
+
+
+class TooLarge(Exception):
+    """The search was not tried. The message gives the limit."""
 
 
 class Bank:
@@ -53,7 +61,13 @@ class Bank:
             total = Counter(reads.values()).most_common(1)[0][0]
             witnesses = [next(index for index, found in reads.items() if found == total)]
             template = "{0} read balances that add up to {found}, but {1} read a total of {total}."
-            self.warnings.append(f"took the total of {show(total)} from the reads; give the balances with --initial")
+            self.warnings.append(
+                f"took the total of {show(total)} and the initial balances from the reads; give them with --initial"
+            )
+        nils = ((index, key) for index in reads for _, key, value in history.transactions[index].steps if value is None)
+        for index, account in itertools.islice(nils, 1):
+            reader = label(history.transactions[index])
+            self.warnings.append(f"{reader} read nil in account {show(account)}; every nil counts as a balance of 0")
         for index, found in self._progress.over(reads.items()):
             if found != total:
                 self.findings.add("wrong-total", template, index, *witnesses, found=found, total=total)
@@ -71,21 +85,30 @@ class Bank:
                 f"{show(account)}; say with --overdrafts or --no-overdrafts whether the workload allows that"
             )
 
-    def search(self, budget: int) -> DeadEnd | None:
-        """None if a serial order that respects real time explains all reads. Raises OutOfBudget."""
+    def search(self, budget: int, *, respects_real_time: bool) -> DeadEnd | None:
+        """None if a serial order explains all reads. Raises OutOfBudget or TooLarge."""
         history = self._history
         accounts = dict.fromkeys(history.initial)
         for transaction in self._progress.over(history):
             for action, key, _ in transaction.steps:
                 accounts.update(dict.fromkeys((key,) if action == "r" else key))
         if len(accounts) * len(history) > _AMOUNTS_MAX:
-            raise OutOfBudget
+            raise TooLarge(f"an order is searched only if accounts times transactions is at most {_AMOUNTS_MAX:,}")
         operations = [
             _to_operation(index, each, list(accounts))
             for index, each in enumerate(self._progress.over(history))
             if each.outcome == "ok" or (each.outcome == "unknown" and not _is_read(each))
         ]
+        if not respects_real_time:
+            if len(operations) > _UNORDERED_MAX:
+                raise TooLarge(
+                    f"no order that respects real time explains all reads, and other orders are searched only for up "
+                    f"to {_UNORDERED_MAX} transactions"
+                )
+            operations = [replace(each, start=0, finish=0 if each.answered else None) for each in operations]
         initial = tuple(history.initial.get(account) or 0 for account in accounts) if history.initial else None
+        if initial is None:
+            operations += _guess_balances(operations)
         model = _Accounts(initial, overdrafts=self._overdrafts is not False)
         task = ModelTask(b"", model, operations, history.time_unit, False, UNSET)
         found = task.decide(budget, self._progress.report)
@@ -93,7 +116,9 @@ class Bank:
             raise OutOfBudget
         if (example := found.counterexample) is None:
             return None
-        return DeadEnd(len(example.order), [step.operation.number for step in example.blocked])
+        return DeadEnd.between(
+            [number for number in example.order if number >= 0], [step.operation.number for step in example.blocked]
+        )
 
 
 def _is_read(transaction: Transaction) -> bool:
@@ -117,8 +142,17 @@ def _to_operation(index: int, transaction: Transaction, accounts: list[Atom]) ->
     return ModelOperation(index, transaction.client, kind, *times, transaction.outcome, tuple(amounts.values()))
 
 
+def _guess_balances(operations: list[ModelOperation]) -> list[ModelOperation]:
+    """Optional operations that each set unknown balances to what a read shows that may be the first."""
+    reads = [each for each in operations if each.kind == "read"]
+    start = min(each.start for each in operations)
+    deadline = min((each.finish for each in reads if each.finish is not None), default=start)
+    guesses = dict.fromkeys(each.argument for each in reads if each.start <= deadline)
+    return [ModelOperation(-1 - at, "", "guess", start, None, "unknown", each) for at, each in enumerate(guesses)]
+
+
 class _Accounts(Model[_Amounts | None]):
-    """The balances, or None until the first read if the initial ones are unknown."""
+    """The balances, or None while they are unknown. A read never sets them, so that the search need not branch on it."""
 
     anonymous = True
 
@@ -134,8 +168,8 @@ class _Accounts(Model[_Amounts | None]):
             after = None if state is None else tuple(map(operator.add, state, operation.argument))
             if after is None or self._overdrafts or min(after, default=0) >= 0:
                 yield after
-        elif state is None or state == operation.argument:
+        elif state == (None if operation.kind == "guess" else operation.argument):
             yield operation.argument
 
     def is_read_only(self, operation: ModelOperation) -> bool:
-        return operation.kind == "read" and self._balances is not None
+        return operation.kind == "read"

@@ -7,11 +7,10 @@ from typing import Final
 
 from paxoskv.check.checker import BUDGET
 from paxoskv.check.normal import OutOfBudget, Tick
-from paxoskv.check.transactions.bank import Bank
+from paxoskv.check.transactions.bank import Bank, TooLarge
 from paxoskv.check.transactions.cycles import find_cycles
 from paxoskv.check.transactions.findings import Findings
 from paxoskv.check.transactions.history import BANK, LIST_APPEND, TransactionHistory
-from paxoskv.check.transactions.inference import Inference
 from paxoskv.check.transactions.list_append import ListAppend
 from paxoskv.check.transactions.order_search import DeadEnd, OrderSearch
 from paxoskv.check.transactions.progress import Progress, TimedOut
@@ -32,8 +31,9 @@ BANK_NEEDS_SNAPSHOTS: Final = "read committed allows a bank to show any total; u
 
 _CYCLES: Final = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 _CYCLE_ORDER: Final = (*_CYCLES, *(f"{name}-realtime" for name in _CYCLES))
-_BANK_STATE_COST: Final = 10
-"""A state of the bank's search takes about as long as this many of the other search."""
+
+_Search = Callable[[int, bool], DeadEnd | None]
+"""Takes a budget, and whether the order must respect real time. Returns None if there is an order."""
 
 
 def check_transactions(
@@ -53,6 +53,11 @@ def check_transactions(
     If no anomaly is found but the reads leave the order of writes open, a search of up to `budget` states tries to
     confirm the history. `tick` gets the number of steps done since its last call.
     """
+    if not isinstance(history, TransactionHistory):
+        raise TypeError(
+            f"expected transactions, not a {type(history).__name__}; for single operations, use check or "
+            "assert_linearizable"
+        )
     if consistency not in CONSISTENCY_LEVELS:
         raise ValueError(f"consistency is {consistency!r}; it must be one of {', '.join(CONSISTENCY_LEVELS)}")
     if timeout is not None and not timeout >= 0:
@@ -106,20 +111,15 @@ class _Check:
         self._findings = inference.findings
         inference.run()
         find_cycles(inference.graph, history.transactions, consistency, self._progress, self._cycles)
-        if not self._cycles and not self._findings.anomalies():
-            self._confirm(lambda: self._search_order(inference) if inference.open_orders() else None)
 
-    def _search_order(self, inference: Inference) -> DeadEnd | None:
-        is_split, budget = inference.consistency == SNAPSHOT_ISOLATION, self._budget
-        if inference.consistency == STRICT_SERIALIZABLE:
-            return OrderSearch(inference, is_split=False, respects_real_time=True).run(budget)
-        # Most stores respect real time even where they do not promise it, and that leaves far fewer choices.
-        try:
-            if OrderSearch(inference, is_split=is_split, respects_real_time=True).run(budget // 2) is None:
+        def search(budget: int, real_time: bool) -> DeadEnd | None:
+            if not inference.open_orders():
                 return None
-        except OutOfBudget:
-            pass
-        return OrderSearch(inference, is_split=is_split, respects_real_time=False).run(budget // 2)
+            is_split = consistency == SNAPSHOT_ISOLATION
+            return OrderSearch(inference, is_split=is_split, respects_real_time=real_time).run(budget)
+
+        if not self._cycles and not self._findings.anomalies():
+            self._confirm(search)
 
     def _check_bank(self, overdrafts: bool | None) -> None:
         result = self._result
@@ -129,36 +129,47 @@ class _Check:
         result.warnings += bank.warnings
         if self._findings.anomalies():
             return
-        goal = "explains all reads without an overdraft" if overdrafts is False else "explains all reads"
-        self._confirm(lambda: bank.search(len(self._history) + self._budget // _BANK_STATE_COST), goal)
-        if result.anomalies and result.consistency != STRICT_SERIALIZABLE:
-            result.anomalies.clear()
-            result.reason = "the totals are right, but only orders that respect real time are searched, and none fits"
+        # Transfers read nothing, so a bank that satisfies snapshot isolation is also serializable.
+        self._confirm(
+            lambda budget, real_time: bank.search(budget, respects_real_time=real_time),
+            "explains all reads without an overdraft" if overdrafts is False else "explains all reads",
+        )
         if bank.open_question:
             result.verdict, result.confirmed, result.reason = Verdict.UNKNOWN, False, bank.open_question
 
-    def _confirm(self, search: Callable[[], DeadEnd | None], goal: str = "explains all reads") -> None:
-        """Settle a history in which no anomaly was found. A search that does not finish leaves that verdict."""
+    def _confirm(self, search: _Search, goal: str = "explains all reads") -> None:
+        """Settle a history in which no anomaly was found. A search that gives up leaves that verdict."""
         result = self._result
-        result.verdict = Verdict.OK
         try:
-            dead_end = search()
+            dead_end = self._run_search(search)
         except OutOfBudget:
-            result.reason = "the search for an order that explains all reads ran out of its budget; raise --budget"
-        except MemoryError:
-            result.reason = "the search for an order that explains all reads ran out of memory"
-        except TimedOut:
-            result.timed_out = True
-            result.reason = "the search for an order that explains all reads timed out; raise --timeout"
+            result.reason = f"the search for an order that {goal} ran out of its budget; raise --budget"
+        except TooLarge as error:
+            result.reason = str(error)
         else:
             result.confirmed = dead_end is None
             if dead_end is not None:
-                remaining = tuple(self._history.transactions[index] for index in dead_end.remaining)
+                nearby = tuple(self._history.transactions[index] for index in dead_end.nearby)
                 sentence = (
-                    f"No order of the transactions {goal}. The search placed at most {dead_end.placed:,}, "
-                    f"and the earliest of the rest are {', '.join(map(label, remaining))}."
+                    f"No order of the transactions {goal}. The longest attempt ended after {dead_end.placed:,} of "
+                    f"them, among {', '.join(map(label, nearby))}."
                 )
-                result.anomalies.append(Anomaly("no-valid-order", sentence, remaining))
+                result.anomalies.append(Anomaly("no-valid-order", sentence, nearby))
+        result.verdict = Verdict.OK
+        if result.confirmed and result.consistency == STRICT_SERIALIZABLE and not self._history.has_real_time:
+            result.confirmed, result.reason = False, "the history is serializable, but says nothing about real time"
+
+    def _run_search(self, search: _Search) -> DeadEnd | None:
+        if self._result.consistency == STRICT_SERIALIZABLE:
+            return search(self._budget, True)
+        # Most stores respect real time even where they do not promise it, and that leaves far fewer choices.
+        try:
+            if search(self._budget // 2, True) is None:
+                return None
+        except OutOfBudget:
+            if self._history.model == BANK:
+                raise  # Its other search is only for short histories, and takes longer.
+        return search(self._budget // 2, False)
 
     def _warn_about_weak_pass(self) -> None:
         steps = (step for each in self._history if each.outcome == "ok" for step in each.steps)

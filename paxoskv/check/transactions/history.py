@@ -86,6 +86,8 @@ class TransactionHistory:
         """The list, value or balance of each key that existed before the history."""
         self.time_unit = "s"
         """As in `History`."""
+        self.has_real_time = True
+        """False if the input did not say when transactions began. Strict serializability is then never confirmed."""
         self.warnings: list[str] = []
         """Possible problems with the file that the history was read from."""
         self.ignored: collections.Counter[str] = collections.Counter()

@@ -27,6 +27,10 @@ class _Read(NamedTuple):
     """How many of the elements precede the reader's own appends."""
 
 
+def _have_same_snapshot(one: _Read, other: _Read) -> bool:
+    return one.foreign == other.foreign and one.elements[: one.foreign] == other.elements[: other.foreign]
+
+
 class ListAppend(Inference):
     def __init__(self, history: TransactionHistory, consistency: str, progress: Progress) -> None:
         super().__init__(history, consistency, progress)
@@ -54,19 +58,19 @@ class ListAppend(Inference):
     def _collect_reads(self, index: int, transaction: Transaction) -> None:
         appended: dict[Atom, list[Atom]] = {}
         first_reads: dict[Atom, _Read] = {}
-        self.progress.advance(len(transaction.steps))
         for action, key, value in transaction.steps:
+            self.progress.advance()
             if action != "r":
                 appended.setdefault(key, []).append(value)
                 continue
-            elements, own = value or (), tuple(appended.get(key, ()))
+            elements, own = value or (), appended.get(key, ())
             read = _Read(index, elements, len(elements) - len(own))
-            if own and elements[-len(own) :] != own:
-                template = "{0} appended {own} to {key} and then read {result}, which does not end with that."
-                self.findings.add("internal", template, index, key=key, own=own, result=elements)
+            if own and list(elements[-len(own) :]) != own:
+                template = "{0} read {key} = {result}, which does not end with its own appends up to {own}."
+                self.findings.add("internal", template, index, key=key, own=own[-1], result=elements)
                 continue
             first = first_reads.setdefault(key, read)
-            if self.has_snapshots and first is not read and first.elements[: first.foreign] != elements[: read.foreign]:
+            if self.has_snapshots and first is not read and not _have_same_snapshot(first, read):
                 template = "{0} read {key} = {first} and later {result}, which its own appends do not explain."
                 self.findings.add("internal", template, index, key=key, first=first.elements, result=elements)
             self._reads[key].append(read)

@@ -12,25 +12,35 @@ if placing it early can never block another. Safe events are placed as soon as p
 """
 
 import bisect
+import math
 import random
-from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from paxoskv.check.normal import OutOfBudget
 from paxoskv.check.transactions.inference import Inference, OpenOrder
 
-_TESTS_PER_STATE: Final = 4
-"""Testing this many waiting events counts as a state, so that the budget also limits time."""
-_BLOCKED_MAX: Final = 8
+_STATES_PER_FAILED_TEST: Final = 0.25
+"""An event that cannot be placed yet counts as part of a state, so that the budget also limits time."""
+_BEFORE_MAX: Final = 3
+_REMAINING_MAX: Final = 8
+
+
+_Rank = tuple[float, int]
+"""An event's priority and number."""
 
 
 class DeadEnd(NamedTuple):
     """The furthest that the search got."""
 
     placed: int
-    remaining: list[int]
-    """The earliest transactions that were left."""
+    nearby: list[int]
+    """The last transactions that were placed, and the earliest that were left."""
+
+    @classmethod
+    def between(cls, placed: list[int], remaining: list[int]) -> Self:
+        """The dead end after the transactions in `placed`."""
+        return cls(len(placed), placed[-_BEFORE_MAX:] + remaining[:_REMAINING_MAX])
 
 
 @dataclass(slots=True)
@@ -66,13 +76,17 @@ class OrderSearch:
         for event in progress.over(self._events):
             for successor in event.successors:
                 self._missing[successor] += 1
-        self._waiting = {number for number, missing in enumerate(self._missing) if not missing}
+        ready = [number for number, missing in enumerate(self._missing) if not missing]
+        self._safe = {number for number in ready if self._events[number].is_safe}
+        """The safe events that are not placed, although all their predecessors are."""
+        self._unsafe = sorted(self._rank(number) for number in ready if number not in self._safe)
+        """The other such events, the most urgent first."""
         self._placed: list[int] = []
         # A set of events is identified by the XOR of their random codes. At 128 bits a collision is negligible.
         generator = random.Random(0)
         self._codes = [generator.getrandbits(128) for _ in self._events]
         self._fingerprint = 0
-        self._states = 0
+        self._states = 0.0
 
     def _snapshot(self, transaction: int) -> int:
         return self._width * transaction
@@ -116,55 +130,73 @@ class OrderSearch:
     def run(self, budget: int) -> DeadEnd | None:
         """None if there is an execution. Raises OutOfBudget after `budget` states of backtracking."""
         visited: set[int] = set()
-        choices: list[tuple[int, Iterator[int]]] = []
-        # The furthest state is the first `shared` placed events, followed by those in `undone`.
+        # For each open choice, how many events were placed before it, and the last alternative that was tried.
+        choices: list[tuple[int, _Rank]] = []
+        # The furthest state is the first `shared` placed events, followed by those in `undone` from last to first.
         furthest, shared, undone = -1, 0, list[int]()
         while True:
-            candidates = self._place_safe_events()
+            self._place_safe_events()
             if len(self._placed) == len(self._events):
                 return None
-            if self._states > budget:
-                raise OutOfBudget
             if len(self._placed) > furthest:
                 furthest, shared, undone = len(self._placed), len(self._placed), []
             if self._fingerprint not in visited:
                 visited.add(self._fingerprint)
-                choices.append((len(self._placed), iter(candidates)))
-            while choices and (chosen := next(choices[-1][1], None)) is None:
-                choices.pop()
-            if not choices:
-                return self._describe({*self._placed[:shared], *undone})
-            assert chosen is not None
-            length = choices[-1][0]
-            undone += self._placed[length:shared]
-            shared = min(shared, length)
-            while len(self._placed) > length:
-                self._undo()
-            self._place(chosen)
+                choices.append((len(self._placed), (-math.inf, -1)))
+            chosen = None
+            while chosen is None:
+                if not choices:
+                    return self._describe([*self._placed[:shared], *reversed(undone)])
+                if self._states > budget:
+                    raise OutOfBudget
+                length, tried = choices.pop()
+                undone += reversed(self._placed[length:shared])
+                shared = min(shared, length)
+                while len(self._placed) > length:
+                    self._undo()
+                chosen = self._next_alternative(tried)
+            choices.append((length, chosen))
+            self._place(chosen[1])
 
-    def _place_safe_events(self) -> list[int]:
-        """Place safe events while there are any. Return the others that could come next, the most urgent first."""
-        events = self._events
-        while True:
-            self._states += len(self._waiting) // _TESTS_PER_STATE
-            self._progress.advance(len(self._waiting))
-            possible = list(filter(self._is_possible, self._waiting))
-            safe = [number for number in possible if events[number].is_safe]
-            if not safe:
-                return sorted(possible, key=lambda number: (events[number].priority, number))
-            while safe:
-                if events[number := safe.pop()].is_safe and self._is_possible(number):
-                    safe += self._place(number)
+    def _place_safe_events(self) -> None:
+        while possible := list(filter(self._is_possible, self._safe)):
+            while possible:
+                if (number := possible.pop()) in self._safe and self._is_possible(number):
+                    possible += self._place(number)
+
+    def _next_alternative(self, tried: _Rank) -> _Rank | None:
+        unsafe = self._unsafe
+        later = (unsafe[index] for index in range(bisect.bisect_right(unsafe, tried), len(unsafe)))
+        return next((rank for rank in later if self._is_possible(rank[1])), None)
 
     def _is_possible(self, number: int) -> bool:
-        counters = self._counters
-        return all(counters[counter] == value for counter, value in self._events[number].conditions)
+        for counter, value in self._events[number].conditions:
+            if self._counters[counter] != value:
+                self._states += _STATES_PER_FAILED_TEST
+                self._progress.advance()
+                return False
+        return True
+
+    def _rank(self, number: int) -> _Rank:
+        return self._events[number].priority, number
+
+    def _add_ready(self, number: int) -> None:
+        if self._events[number].is_safe:
+            self._safe.add(number)
+        else:
+            bisect.insort(self._unsafe, self._rank(number))
+
+    def _remove_ready(self, number: int) -> None:
+        if self._events[number].is_safe:
+            self._safe.remove(number)
+        else:
+            del self._unsafe[bisect.bisect_left(self._unsafe, self._rank(number))]
 
     def _place(self, number: int) -> list[int]:
         """Place an event, and return those whose last missing predecessor it was."""
         event, freed = self._events[number], []
         self._progress.advance()
-        self._waiting.remove(number)
+        self._remove_ready(number)
         self._placed.append(number)
         self._fingerprint ^= self._codes[number]
         for counter, amount in event.effects:
@@ -172,8 +204,8 @@ class OrderSearch:
         for successor in event.successors:
             self._missing[successor] -= 1
             if not self._missing[successor]:
+                self._add_ready(successor)
                 freed.append(successor)
-        self._waiting.update(freed)
         return freed
 
     def _undo(self) -> None:
@@ -184,12 +216,13 @@ class OrderSearch:
         for counter, amount in event.effects:
             self._counters[counter] -= amount
         for successor in event.successors:
+            if not self._missing[successor]:
+                self._remove_ready(successor)
             self._missing[successor] += 1
-            self._waiting.discard(successor)
-        self._waiting.add(number)
+        self._add_ready(number)
 
-    def _describe(self, placed: set[int]) -> DeadEnd:
-        committed, transactions = self._inference.committed, self._inference.transactions
-        remaining = [index for index in committed if self._commit(index) not in placed]
-        remaining.sort(key=lambda index: (transactions[index].start, index))
-        return DeadEnd(len(committed) - len(remaining), remaining[:_BLOCKED_MAX])
+    def _describe(self, events: list[int]) -> DeadEnd:
+        by_commit = {self._commit(index): index for index in self._inference.committed}
+        placed = [by_commit.pop(number) for number in events if number in by_commit]
+        remaining = sorted(by_commit.values(), key=lambda index: (self._inference.transactions[index].start, index))
+        return DeadEnd.between(placed, remaining)

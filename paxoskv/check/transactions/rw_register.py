@@ -66,8 +66,8 @@ class RwRegister(Inference):
     def _collect_reads(self, index: int, transaction: Transaction) -> None:
         written: dict[Atom, Atom] = {}
         first_reads: dict[Atom, Atom | None] = {}
-        self.progress.advance(len(transaction.steps))
         for action, key, value in transaction.steps:
+            self.progress.advance()
             if action != "r":
                 written[key] = value
             elif key in written:

@@ -101,6 +101,8 @@ def check_history(history: TransactionHistory, transactions: Iterable[Transactio
 
 
 def _check_bank_transaction(transaction: Transaction) -> None:
+    if transaction.outcome == "ok" and not transaction.steps:
+        raise ValueError("it committed without a step; if a read found no accounts, record a balance of null or None")
     accounts = [key for action, key, _ in transaction.steps if action == "r"]
     if accounts and len(accounts) < len(transaction.steps):
         raise ValueError("a bank transaction either transfers or reads all accounts; leave out a transfer's own reads")

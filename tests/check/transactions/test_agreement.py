@@ -32,10 +32,7 @@ def disagreement(history, level, options, tally):
     tally[history.model, level, legal] += 1
     tally.update(anomaly.name for anomaly in result.anomalies)
     tally.update((history.model, level, anomaly.name) for anomaly in result.anomalies)
-    allowed = [(Verdict.OK, True) if legal else (Verdict.ILLEGAL, False)]
-    if history.model == "bank" and level != STRICT:
-        allowed.append((Verdict.OK, False))
-    if (result.verdict, result.confirmed) not in allowed:
+    if (result.verdict, result.confirmed) != ((Verdict.OK, True) if legal else (Verdict.ILLEGAL, False)):
         return f"the oracle says {'legal' if legal else 'illegal'}, but: {result.headline}"
     if bool(result.anomalies) != (result.verdict is Verdict.ILLEGAL):
         return f"{len(result.anomalies)} anomalies, but: {result.headline}"

@@ -4,6 +4,8 @@ import pytest
 
 from paxoskv.check import Transaction, TransactionHistory, Verdict, check_transactions
 from paxoskv.check.transactions import cycles
+from paxoskv.check.transactions.order_search import OrderSearch
+from paxoskv.check.transactions.progress import Progress, TimedOut
 from paxoskv.check.transactions.result import CONSISTENCY_LEVELS
 from paxoskv.check.transactions.rw_register import RwRegister
 
@@ -130,7 +132,7 @@ def test_a_cycle_is_still_found_when_the_search_for_short_ones_gives_up(monkeypa
 
 def test_many_readers_that_miss_many_writes_need_few_edges():
     history = parse("rw-register", "|".join(f"x={value} | x?" for value in range(300)))
-    inference = RwRegister(history, SERIALIZABLE, cycles.Progress())
+    inference = RwRegister(history, SERIALIZABLE, Progress())
     inference.run()
     assert sum(map(len, inference.graph.successors)) == len(history)
 
@@ -179,7 +181,31 @@ def test_a_bank_keeps_its_total():
 def test_a_stale_balance_violates_only_strict_serializability():
     history = parse("bank", "@1 a?5 b?5 | @2 a>b2 | @3 a?5 b?5")
     assert names(history) == ["no-valid-order"]
-    assert check_transactions(history, consistency=SERIALIZABLE).headline.startswith("no anomaly found")
+    assert check_transactions(history, consistency=SERIALIZABLE).confirmed
+
+
+def test_balances_that_no_transfers_explain_are_refuted_only_in_a_short_history():
+    text = "a?5 b?5 | a>b2 | a?4 b?6"
+    assert names(parse("bank", text), SNAPSHOT) == ["no-valid-order"]
+    long = check_transactions(parse("bank", text + " | a?5 b?5" * 200), consistency=SNAPSHOT)
+    assert (long.verdict, long.confirmed, "200 transactions" in long.reason) == (Verdict.OK, False, True)
+
+
+def test_a_nil_balance_is_not_taken_for_zero_silently():
+    assert 'T1 read nil in account "b"' in check_transactions(parse("bank", "a?5 b?", {"a": 5})).warnings[0]
+
+
+def test_many_concurrent_unread_appends_need_no_budget():
+    history = parse("list-append", "|".join(f"x+{element}" for element in range(500)))
+    assert check_transactions(history, consistency=SNAPSHOT, budget=2).confirmed
+
+
+def test_a_timeout_during_the_search_is_no_pass(monkeypatch):
+    def time_out(search, budget):
+        raise TimedOut
+
+    monkeypatch.setattr(OrderSearch, "run", time_out)
+    assert check_transactions(parse("rw-register", "x=1 | x=2 | x?1")).verdict is Verdict.UNKNOWN
 
 
 def test_only_the_caller_can_say_whether_a_negative_balance_is_allowed():

@@ -4,9 +4,9 @@ import io
 import json
 
 import pytest
-from check.test_jepsen import call
 from click.testing import CliRunner
 
+from check.test_jepsen import call
 from paxoskv.check import Unreadable, check_transactions, read_transactions, write
 from paxoskv.cli import main
 
@@ -65,6 +65,12 @@ def test_single_steps_are_still_checked_as_key_value_operations():
     assert run(text, "--model", "list-append").stdout.endswith("G-single-realtime\n")
 
 
+def test_a_map_of_initial_values_applies_to_single_steps():
+    text = call("txn", "[[:r 1 nil]]", result="[[:r 1 5]]") + call("txn", "[[:w 1 6]]")
+    assert run(text, "--initial", "{1 5}").stdout.endswith("\nstrictly serializable\n")
+    assert run(text.replace("1 5", "1 {1 5}"), "--initial", "{1 5}").stdout.endswith("\nlinearizable\n")
+
+
 def test_a_nested_field_does_not_make_a_key_value_history_transactional():
     text = '{"client": 1, "kind": "get", "start": 1, "finish": 2, "result": null, "origin": {"kind": "txn"}}\n'
     assert run(text).stdout.endswith("\nlinearizable\n")
@@ -73,7 +79,8 @@ def test_a_nested_field_does_not_make_a_key_value_history_transactional():
 def test_a_history_without_invocations_has_no_real_time():
     text = "{:type :ok, :value [[:append :x 1]]}\n{:type :ok, :value [[:r :x []]]}\n"
     done = run(text)
-    assert (done.exit_code, "no invocations" in done.stderr) == (0, True)
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (0, "no anomaly found at level strict-serializable")
+    assert run(text, "--consistency", "serializable").stdout.endswith("\nserializable\n")
     assert names(text.replace("[]", "[2]")) == ["garbage-read"]
 
 
@@ -108,6 +115,14 @@ def test_values_of_different_types_differ(written, seen):
         (TRANSFER, {}, "--model bank"),
         (call("transfer", "{:from 0}"), {"model": "bank"}, "line 1: .*:amount"),
         (line([["append", "x", 1]], outcome=None, status="failed"), {}, 'line 1: "outcome" is missing'),
+        (
+            call("transfer", "{:from 0, :to 1, :amount 5}", result="{:from 0, :to 1, :amount 50}"),
+            {"model": "bank"},
+            "line 2: .*differs",
+        ),
+        (line([]), {"model": "bank"}, "line 1: .*without a step"),
+        (line([["append", "x", 1]], key="a"), {}, 'line 1: .*no "key"'),
+        (line([["append", "x", 1]]), {"order": "file"}, "--order"),
         (line([["append", "x", 1]], finish=0), {}, "line 1: .*time interval"),
         (line([["append", "x", 1.5]]), {}, "line 1: .*steps"),
         (line([["r", "x", None]]), {}, "--model"),

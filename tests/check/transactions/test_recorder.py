@@ -89,3 +89,10 @@ def test_an_outcome_after_the_block_is_refused():
         txn.transfer(0, 1, 5)
     with pytest.raises(RuntimeError, match="inside of its block"):
         txn.committed()
+
+
+def test_the_wrong_assertion_names_the_right_one(history, assert_linearizable, assert_consistent):
+    with pytest.raises(TypeError, match="assert_linearizable"):
+        assert_consistent(history)
+    with pytest.raises(TypeError, match="assert_consistent"):
+        assert_linearizable(TransactionRecorder("bank"))

@@ -36,11 +36,14 @@ def _to_steps(recording: Recording, call: Call) -> tuple[Step, ...]:
     if call.outcome == FAILED or (call.function == "read" and call.outcome != OK):
         return ()
     if call.function == "transfer":
-        value = call.result if _is_transfer(call.result) else call.argument
-        if not _is_transfer(value):
-            shown = edn.show(value)[:60]
+        transfers = {_to_transfer(value) for value in (call.argument, call.result) if _is_transfer(value)}
+        if not transfers:
+            shown = edn.show(call.argument)[:60]
             raise recording.error(call.invoked, f"the :value is {shown}, expected a map with :from, :to and :amount")
-        return (("transfer", (to_account(value["from"]), to_account(value["to"])), to_atom(value["amount"])),)
+        if len(transfers) > 1:
+            invoked = recording.lines[call.invoked]
+            raise recording.error(call.completed, f"the transfer differs from its invocation on line {invoked}")
+        return tuple(transfers)
     if not isinstance(call.result, dict | tuple):
         raise recording.error(call.completed, f"the :value is {edn.show(call.result)[:60]}, expected all balances")
     balances = call.result.items() if isinstance(call.result, dict) else enumerate(call.result)
@@ -49,3 +52,7 @@ def _to_steps(recording: Recording, call: Call) -> tuple[Step, ...]:
 
 def _is_transfer(value: Any) -> bool:
     return isinstance(value, dict) and {"from", "to", "amount"} <= value.keys()
+
+
+def _to_transfer(value: dict[Any, Any]) -> Step:
+    return "transfer", (to_account(value["from"]), to_account(value["to"])), to_atom(value["amount"])

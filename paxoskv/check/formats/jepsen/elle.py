@@ -53,8 +53,10 @@ def with_default_function(entries: Iterable[Entry]) -> Iterator[Entry]:
         yield entry
 
 
-def has_several_steps(recording: Recording) -> bool:
-    """Whether a call needs the transaction checker. A :txn of one step is a plain key-value operation."""
+def needs_transactions(recording: Recording, initial: bytes | None) -> bool:
+    """Whether a history needs the transaction checker. A :txn of one step is a plain key-value operation."""
+    if initial is not None and initial.lstrip().startswith(b"{") and _has_only_scalars(recording):
+        return True  # The map cannot be a register's value, so it gives each key its own.
     for call in recording.calls:
         if call.function in ("txn", "read") and call.argument and _has_steps(call.argument):
             key, steps = _unwrap(call.argument)
@@ -93,7 +95,7 @@ def completions_to_history(completions: Completions, model: str, keys: str) -> T
     entries = completions.entries
     history = TransactionHistory(_detect_model((each[0], each[4]) for each in entries) if model == "auto" else model)
     history.time_unit, history.warnings = "line", completions.warnings
-    history.warnings.append("the history has no invocations, so real time is not checked: all transactions overlap")
+    history.has_real_time = False
     converter = _Converter(history.model, keys)
     for number, (line, process, type_, _, value, _, key) in zip(completions.numbers, entries, strict=True):
         if process == "nemesis":
@@ -136,6 +138,14 @@ def _has_steps(value: Any) -> bool:
         if type(step) is not tuple or len(step) != 3 or not isinstance(step[0], str) or step[0] not in _ACTIONS:
             return False
     return True
+
+
+def _has_only_scalars(recording: Recording) -> bool:
+    """Whether all calls are transactions, and none writes or reads a map."""
+    values = (
+        call.result if call.outcome == OK else call.argument for call in recording.calls if call.outcome != FAILED
+    )
+    return all(_has_steps(value) and not any(type(step[2]) is dict for step in _unwrap(value)[1]) for value in values)
 
 
 def _detect_model(values: Iterable[tuple[int, Any]]) -> str:
