@@ -6,7 +6,8 @@ no lock that a killed worker could leave held.
 
 Once the flag is set, a worker's search stops at its next tick. If a call into the model keeps it from ticking, the
 worker interrupts itself, and still returns the verdicts that its batch has reached. A worker that is stuck in native
-code is killed.
+code is killed, and its batch is lost. A worker therefore returns as soon as it finds a violation, and the parent sends
+the rest of the batch again.
 """
 
 import contextlib
@@ -16,6 +17,7 @@ import multiprocessing
 import os
 import pickle
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -27,7 +29,7 @@ from paxoskv.check.model import ModelError
 from paxoskv.check.normal import Tick
 from paxoskv.check.runner import STOPPED, Attempt, run_here, undecided
 from paxoskv.check.stopping import GRACE_S, interrupt
-from paxoskv.check.verdict import KeyVerdict
+from paxoskv.check.verdict import KeyVerdict, Verdict
 
 _BATCH_BUDGET: Final = 30_000
 """Small attempts are sent together until their budgets, or their operations, add up to this."""
@@ -93,12 +95,16 @@ class Workers:
                 tick(states)
             for future in done:
                 slot, batch = running.pop(future)
-                free.append(slot)
                 try:
-                    yield from future.result()
+                    verdicts = future.result()
                 except BrokenExecutor:
                     reason = (STOPPED, "") if self._stop.value else ("a worker process exited", _WORKER_DIED)
-                    yield from (undecided(task, *reason) for task, _ in batch)
+                    verdicts = [undecided(task, *reason) for task, _ in batch]
+                if rest := batch[len(verdicts) :]:
+                    running[self._submit(rest, slot)] = slot, rest
+                else:
+                    free.append(slot)
+                yield from verdicts
 
     def _stop_searches(self) -> None:
         """Call this repeatedly until no batch is running."""
@@ -138,6 +144,8 @@ def _batches(attempts: Iterable[Attempt]) -> Iterator[list[Attempt]]:
 def _start_worker(stop: ctypes.c_bool, states: "ctypes.Array[ctypes.c_int64]") -> None:
     global _stop, _states
     _stop, _states = stop, states
+    # A model may print, and the parent's standard output may be JSON.
+    sys.stdout = sys.stderr
     # The parent handles Ctrl-C and sets the stop flag.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(_KILL, signal.SIG_IGN)
@@ -163,7 +171,12 @@ def _run_batch(data: bytes, slot: int) -> list[KeyVerdict]:
 
     signal.signal(_KILL, signal.SIG_DFL)
     try:
-        return list(run_here(_load_batch(data), lambda: _stop.value, tick))
+        verdicts = []
+        for verdict in run_here(_load_batch(data), lambda: _stop.value, tick):
+            verdicts.append(verdict)
+            if verdict.verdict is Verdict.ILLEGAL:
+                break
+        return verdicts
     finally:
         signal.signal(_KILL, signal.SIG_IGN)
 
