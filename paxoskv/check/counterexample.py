@@ -1,7 +1,7 @@
 """Why a history does not fit a model: the longest valid order, and the operations that cannot follow it."""
 
 from collections.abc import Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.check.model import Model, ModelOperation, model_errors
@@ -33,8 +33,10 @@ class Step:
     @classmethod
     def describe(cls, model: Model[Any], operation: ModelOperation, time_unit: str, state: str | None = None) -> "Step":
         """Ask the model for its description of `operation`."""
+        written = operation.written
+        shown = operation if written is None else replace(operation, argument=written[0], result=written[1])
         with model_errors(model, "describe_operation"), printing_in(operation.notation):
-            call = printable(model.describe_operation(operation))
+            call = printable(model.describe_operation(shown))
         interval = "" if operation.lines and time_unit == "line" else when(operation, time_unit)
         outcome = {"ok": "", "failed": "failed", "unknown": "unanswered"}[operation.outcome]
         return cls(operation, call, ", ".join(filter(None, (interval, outcome))), state)

@@ -4,6 +4,7 @@ import abc
 import collections
 import contextlib
 import enum
+import inspect
 import os
 import traceback
 from collections.abc import Hashable, Iterable, Iterator
@@ -12,13 +13,15 @@ from typing import Any, ClassVar, Final, Generic, TypeVar, cast
 
 from paxoskv.check.history import Fault
 from paxoskv.check.keying import Keying
-from paxoskv.check.notation import Notation
+from paxoskv.check.notation import PYTHON, Notation
 from paxoskv.check.notation import abbreviate as abbreviate
 from paxoskv.check.tagging import tag_types
 from paxoskv.check.values import NESTED, FrozenMap, freeze, matches
 
 State = TypeVar("State", bound=Hashable)
 
+MODEL_FAILURES: Final = (Exception, SystemExit)
+"""What to catch around a model's code. A model that exits with code 0 must not look like a pass."""
 _OUTCOMES: Final = ("ok", "failed", "unknown")
 _UNHASHABLE: Final = (
     "States must be hashable: use a tuple for a list, a frozenset for a set, a paxoskv.check.FrozenMap for a dict, and "
@@ -62,8 +65,10 @@ class ModelOperation:
     """Each key is a separate instance of the model."""
     lines: tuple[int, ...] = field(default=(), compare=False, repr=False)
     """If it was read from a file, the line of its invocation and, unless it is unanswered, that of its completion."""
-    notation: Notation = field(default="python", compare=False, repr=False)
+    notation: Notation = field(default=PYTHON, compare=False, repr=False)
     """How messages and reports print its values."""
+    written: tuple[Any, Any] | None = field(default=None, compare=False, repr=False)
+    """The argument and the result as the input wrote them, if `notation` is not enough to tell."""
 
     def __post_init__(self) -> None:
         if self.outcome not in _OUTCOMES:
@@ -164,8 +169,12 @@ class BuiltInModel(Model[State]):
     _default_state: State
     __start: State | _Unset = UNSET
 
-    def __init__(self, initial: Any = None) -> None:
-        super().__init__()
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        """Takes the keyword argument `initial`. Other arguments, and that one if it has it, go to a mixin."""
+        inherited = super().__init__
+        is_own = "initial" in kwargs and "initial" not in inspect.signature(inherited).parameters
+        initial = kwargs.pop("initial") if is_own else None
+        inherited(*args, **kwargs)
         if initial is not None:
             self.__start = self.parse_initial(freeze(initial))
 
@@ -173,7 +182,7 @@ class BuiltInModel(Model[State]):
         return self._default_state if isinstance(self.__start, _Unset) else self.__start
 
 
-def describe_error(error: Exception) -> str:
+def describe_error(error: BaseException) -> str:
     """An exception from a model's code, with its location and, if there is a known one, the remedy."""
     if isinstance(error, StateError):
         return str(error)
@@ -196,7 +205,7 @@ def model_errors(model: Model[Any], method: str, *expected: type[Exception]) -> 
     """Raise an exception from a model's method as a ModelError, unless it is one of the `expected`."""
     try:
         yield
-    except Exception as error:
+    except MODEL_FAILURES as error:
         if isinstance(error, (MemoryError, *expected)):
             raise
         raise ModelError(f"{type(model).__name__}.{method} failed: {describe_error(error)}") from error
@@ -221,6 +230,8 @@ class ModelHistory:
         """The state in which every group starts, if `set_initial` has replaced the model's own."""
         self.time_unit = "s"
         """As in `History`."""
+        self.notation = PYTHON
+        """How the input wrote its values."""
         self.warnings: list[str] = []
         """Possible problems with the file that the history was read from."""
         self.ignored: collections.Counter[str] = collections.Counter()

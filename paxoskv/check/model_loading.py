@@ -7,7 +7,7 @@ import sys
 from types import ModuleType
 from typing import Any
 
-from paxoskv.check.model import Model, ModelError, locate_error
+from paxoskv.check.model import MODEL_FAILURES, Model, ModelError, locate_error
 
 
 def load_class(source: str, name: str) -> Model[Any]:
@@ -21,7 +21,7 @@ def load_class(source: str, name: str) -> Model[Any]:
         if (problem := _find_problem(module, name)) is None:
             model: Model[Any] = getattr(module, name)()
             return model
-    except (Exception, SystemExit) as error:  # A module that exits with code 0 must not look like a pass.
+    except MODEL_FAILURES as error:
         raise ModelError(f"{prefix}: {type(error).__name__}: {error}{locate_error(error)}") from error
     raise ModelError(f"{prefix}: {problem}")
 

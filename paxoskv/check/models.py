@@ -9,7 +9,7 @@ from typing import Any, Final
 from paxoskv.check.model import BuiltInModel, Model, ModelError, ModelOperation
 from paxoskv.check.model_loading import load_class
 from paxoskv.check.notation import abbreviate, in_order
-from paxoskv.check.tagging import Boolean, tag_types
+from paxoskv.check.tagging import Boolean, tag_model_value
 from paxoskv.check.values import FrozenMap, Keyword
 
 
@@ -122,7 +122,7 @@ class Set(BuiltInModel[frozenset[Hashable]]):
         elements = () if value is None else value
         if not isinstance(elements, tuple | frozenset) or isinstance(elements, FrozenMap):
             raise ValueError(f"a set starts with a collection of elements, as in {abbreviate({1, 2})}")
-        return frozenset(tag_types(elements, strings=False))
+        return frozenset(tag_model_value(elements))
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "set", "add", "remove", "read")
@@ -142,7 +142,7 @@ class Set(BuiltInModel[frozenset[Hashable]]):
                 yield updated
         else:
             seen = operation.result or ()
-            if not operation.answered or (len(seen) == len(state) and frozenset(map(tag_types, seen)) == state):
+            if not operation.answered or (len(seen) == len(state) and frozenset(map(tag_model_value, seen)) == state):
                 yield state
 
     def is_read_only(self, operation: ModelOperation) -> bool:
@@ -167,7 +167,7 @@ class Queue(BuiltInModel[tuple[Hashable, ...]]):
             raise ValueError(f"a queue starts with a sequence of elements, front first, as in {abbreviate([1, 2])}")
         if None in elements:
             raise ValueError(f"{abbreviate(None)} cannot be an element of a queue")
-        return tuple(tag_types(elements, strings=False))
+        return tuple(tag_model_value(elements))
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "queue", "enqueue", "dequeue")
@@ -177,7 +177,7 @@ class Queue(BuiltInModel[tuple[Hashable, ...]]):
     def step(self, state: tuple[Hashable, ...], operation: ModelOperation) -> Iterator[tuple[Hashable, ...]]:
         if operation.kind == "enqueue":
             yield (*state, _element(operation))
-        elif not operation.answered or tag_types(operation.result) == (state[0] if state else None):
+        elif not operation.answered or tag_model_value(operation.result) == (state[0] if state else None):
             yield state[1:]
 
     def is_read_only(self, operation: ModelOperation) -> bool:
@@ -217,7 +217,7 @@ class MultiRegister(BuiltInModel[_Registers]):
     def parse_initial(self, value: Any) -> _Registers:
         if value is None:
             return frozenset()
-        value = tag_types(value, strings=False)
+        value = tag_model_value(value)
         return frozenset(value.items() if isinstance(value, FrozenMap) else [(_Default.REGISTER, value)])
 
     def validate(self, operation: ModelOperation) -> None:
@@ -233,8 +233,8 @@ class MultiRegister(BuiltInModel[_Registers]):
         default = registers.get(_Default.REGISTER)
         for action, register, value in _accesses(operation):
             if action in _WRITES:
-                registers[tag_types(register)] = tag_types(value)
-            elif operation.answered and registers.get(tag_types(register), default) != tag_types(value):
+                registers[tag_model_value(register)] = tag_model_value(value)
+            elif operation.answered and registers.get(tag_model_value(register), default) != tag_model_value(value):
                 return
         yield frozenset(registers.items())
 
@@ -283,13 +283,15 @@ def accesses(operation: ModelOperation) -> Iterator[tuple[bool, Any, Any]]:
 
 def _element(operation: ModelOperation) -> Any:
     """The tagged element of an update. Some Jepsen clients choose it and report it only in the completion."""
-    return tag_types(operation.result if operation.argument is None and operation.answered else operation.argument)
+    return tag_model_value(
+        operation.result if operation.argument is None and operation.answered else operation.argument
+    )
 
 
 def _reports_change(operation: ModelOperation) -> bool:
     """Whether a set update returned a boolean that is not simply its element."""
     result = operation.result
-    return operation.answered and isinstance(result, bool) and tag_types(result) != _element(operation)
+    return operation.answered and isinstance(result, bool) and tag_model_value(result) != _element(operation)
 
 
 def _describe_update(operation: ModelOperation) -> str:
@@ -308,7 +310,9 @@ def _requests(accesses: object) -> list[tuple[Hashable, ...]]:
         if not isinstance(access, list | tuple) or len(access) != 3 or access[0] not in (*_READS, *_WRITES):
             raise ValueError(f"expected [read register value] or [write register value], not {abbreviate(access)}")
         _require_hashable(*access)
-    return [tag_types((register, value) if action in _WRITES else (register,)) for action, register, value in accesses]
+    return [
+        tag_model_value((register, value) if action in _WRITES else (register,)) for action, register, value in accesses
+    ]
 
 
 def _require_kind(operation: ModelOperation, model: str, *kinds: str) -> None:

@@ -6,18 +6,30 @@ A model's `describe_state` is given only the state, so the notation is a context
 import contextlib
 import itertools
 import json
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, NamedTuple
 
 from paxoskv.check.tagging import Boolean
-from paxoskv.check.values import MAPS, Keyword, Symbol
-
-Notation = Literal["python", "edn", "json"]
+from paxoskv.check.values import MAPS, Keyword, Symbol, Unquoted
 
 _ITEMS_MAX: Final = 20
 _DEPTH_MAX: Final = 6
 _CHARACTERS_MAX: Final = 120
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Notation:
+    """How one history writes its values."""
+
+    syntax: Literal["python", "edn", "json"]
+    spellings: Mapping[str, type[str] | None] = field(default_factory=dict)
+    """A model gets keywords and symbols as strings. This has the type of each, or None if the history writes the same
+    text in several ways."""
+
+
+PYTHON: Final = Notation("python")
 
 
 class _Syntax(NamedTuple):
@@ -27,12 +39,12 @@ class _Syntax(NamedTuple):
     set_brackets: tuple[str, str]
 
 
-_SYNTAXES: Final[dict[Notation, _Syntax]] = {
+_SYNTAXES: Final[dict[str, _Syntax]] = {
     "python": _Syntax({None: "None", True: "True", False: "False"}, ", ", ": ", ("{", "}")),
     "edn": _Syntax({None: "nil", True: "true", False: "false"}, " ", " ", ("#{", "}")),
     "json": _Syntax({None: "null", True: "true", False: "false"}, ", ", ": ", ("[", "]")),
 }
-_current: Final[ContextVar[Notation]] = ContextVar("notation", default="python")
+_current: Final[ContextVar[Notation]] = ContextVar("notation", default=PYTHON)
 
 
 @contextlib.contextmanager
@@ -50,9 +62,10 @@ def abbreviate(value: object) -> str:
     return _Printer(_current.get(), shorten=True).format(value, 0)
 
 
-def format_edn(value: object) -> str:
-    """The whole of `value` in EDN."""
-    return _Printer("edn", shorten=False).format(value, 0)
+def format_edn(value: object, notation: Notation) -> str:
+    """The whole of `value`, from a history in `notation`, as valid EDN."""
+    spellings = {text: kind for text, kind in notation.spellings.items() if kind is not Unquoted}
+    return _Printer(Notation("edn", spellings), shorten=False).format(value, 0)
 
 
 def in_order(values: Collection[Any]) -> list[Any]:
@@ -65,8 +78,9 @@ def in_order(values: Collection[Any]) -> list[Any]:
 
 class _Printer:
     def __init__(self, notation: Notation, *, shorten: bool) -> None:
-        self._notation = notation
-        self._syntax = _SYNTAXES[notation]
+        self._notation = notation.syntax
+        self._spellings = notation.spellings
+        self._syntax = _SYNTAXES[notation.syntax]
         self._shorten = shorten
 
     def format(self, value: Any, depth: int) -> str:
@@ -90,6 +104,8 @@ class _Printer:
         return f"{text[:half]}...{text[-half:]}" if self._shorten and len(text) > _CHARACTERS_MAX else text
 
     def _format_scalar(self, value: object) -> str:
+        if isinstance(value, str) and not isinstance(value, Symbol) and (kind := self._spellings.get(value)):
+            value = kind(value)
         if isinstance(value, Symbol) and self._notation == "edn":
             return f":{value}" if isinstance(value, Keyword) else str(value)
         if isinstance(value, str) and self._notation != "python":
@@ -97,7 +113,7 @@ class _Printer:
         try:
             # The default repr has the module's name, which for a model file is long and meaningless.
             return repr(value).replace(f"<{type(value).__module__}.", "<", 1)
-        except Exception:  # A faulty __repr__ must not hide the message that the value is part of.
+        except (Exception, SystemExit):  # A faulty __repr__ must not hide the message that the value is part of.
             return f"<{type(value).__name__} object>"
 
     def _elements(self, values: Collection[Any], depth: int) -> str:

@@ -9,12 +9,12 @@ A tagged value still equals the untagged one and has its hash. A subclass of a b
 
 import enum
 import functools
-import math
 from typing import Any, Final
 
 from paxoskv.check.values import FrozenMap, Keyword, Symbol, Unquoted, freeze
 
 _UNAMBIGUOUS: Final = frozenset((int, type(None), bytes))
+_PLAIN: Final = _UNAMBIGUOUS | {str}
 
 
 class Boolean(enum.Enum):
@@ -100,28 +100,39 @@ _tag_keyword: Final = functools.lru_cache(maxsize=4096)(_Keyword)
 def tag_types(value: Any, *, strings: bool = True) -> Any:
     """`value` in a form that equals another tagged value only if their types match at every depth.
 
-    Python code writes keywords as strings. Pass `strings=False` for its values, so that their strings match both.
+    With `strings=False`, a plain `str` stays as it is, and matches a string, a keyword or a symbol.
     """
     kind = type(value)
     if kind in _UNAMBIGUOUS:
         return value
     if kind is Keyword:
         return _tag_keyword(value)
-    if kind is str or kind is Unquoted:
+    if kind is str:
         return _String(value) if strings else value
+    if kind is Unquoted:
+        return _String(value)
     if kind is bool:
         return Boolean.TRUE if value else Boolean.FALSE
     if kind is Symbol:
         return _Symbol(value)
     if isinstance(value, float):
-        # A collection finds NaN only by identity.
-        return value if math.isnan(value) else _Float(value)
+        return _Float(value) if value.is_integer() else value
     if not isinstance(value, tuple | frozenset) or isinstance(value, _Tagged):
         return value
-    tag = tag_types if strings else functools.partial(tag_types, strings=False)
+    tag = tag_types if strings else tag_model_value
     if isinstance(value, FrozenMap):
         return _Map(map(tag, value.items()))
     return tuple(map(tag, value)) if isinstance(value, tuple) else _Set(map(tag, value))
+
+
+def tag_model_value(value: Any) -> Any:
+    """`tag_types` for a value that a model received. The reader has already tagged the strings that need it."""
+    return value if type(value) in _PLAIN else tag_types(value, strings=False)
+
+
+def is_tagged(value: object) -> bool:
+    """Whether `tag_types` gave `value` its type."""
+    return isinstance(value, (_Tagged, _Float, Boolean))
 
 
 def is_same(first: Any, second: Any) -> bool:

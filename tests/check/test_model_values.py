@@ -12,7 +12,8 @@ from check.test_models import sequence
 from paxoskv.check import Model, ModelHistory, Unreadable, check, write_html
 from paxoskv.check.formats import edn, read_for_model
 from paxoskv.check.models import MultiRegister, Mutex, Queue, Set
-from paxoskv.check.notation import abbreviate, printing_in
+from paxoskv.check.notation import Notation, abbreviate, printing_in
+from paxoskv.check.tagging import is_same
 
 LOOK_ALIKES = [(":a", '"a"'), (":a", "a"), ("a", '"a"'), ("1", "1.0"), ("1", "true"), ("0.0", "false")]
 LOOK_ALIKES += [("{1 2}", "#{[1 2]}"), ("{}", "#{}")]
@@ -141,7 +142,7 @@ def test_a_users_model_gets_values_that_equal_strings_tuples_and_frozensets():
         assert value[2] is True
         assert dict(value[3]) == dict(plain[3])
         assert list(value[3]) == list(plain[3])
-        assert edn.show(value) == "[:a b true {:k [#{:c}]} #{{1 2}}]"
+        assert [type(each) for each in (*value[:2], *value[3].keys(), *value[3]["k"][0])] == [str] * 4
 
 
 def test_a_map_can_be_read_like_a_dict():
@@ -210,7 +211,64 @@ def test_recorded_values_are_printed_in_python():
 def test_large_and_cyclic_values_are_shortened():
     cycle = []
     cycle.append(cycle)
-    with printing_in("edn"):
+    with printing_in(Notation("edn")):
         assert abbreviate(frozenset(range(5000))).endswith(" 18 19 ... 4,980 more}")
         assert abbreviate(cycle) == "[[[[[[[...]]]]]]]"
         assert len(abbreviate("x" * 1000)) < 130
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [(':a "a" a', ("a", "a", "a")), ('#{:a "a"} #{1 true 1.0}', ({"a"}, {1})), ("#{{} #{}}", ({frozenset()},))],
+)
+def test_a_users_model_gets_plain_values_that_still_print_as_written(text, expected):
+    history = history_of(Nothing(), call("f", f"[{text}]"))
+    [operation] = history
+    assert operation.argument == expected
+    assert {type(each) for each in operation.argument} <= {str, frozenset}
+    printed = check(history).violations[0].counterexample.blocked[0].call
+    assert is_same(*edn.parse(f"[{text}] {printed.partition(' -> ')[2]}"))
+
+
+def test_a_state_prints_the_keywords_that_its_model_got_as_strings():
+    class Last(Anything):
+        def step(self, state, operation):
+            return [operation.argument] if operation.kind == "write" else []
+
+    [found] = check(history_of(Last(), call("write", '[:a "b" c]') + call("read"))).violations
+    assert found.counterexample.state == '[:a "b" c]'
+
+
+def test_a_subclass_finds_plain_strings_and_fractions_in_its_state():
+    class Exact(Set):
+        def step(self, state, operation):
+            return [each for each in super().step(state, operation) if {*map(type, each)} <= {str, float}]
+
+    assert passes(Exact(), call("add", ":a") + call("add", '"b"') + call("add", "0.5"), initial="#{:c}")
+    assert check(ModelHistory(Exact(), sequence(("add", "a", None)))).verdict.value == "ok"
+
+
+def test_a_python_string_matches_a_text_that_the_history_writes_in_two_ways():
+    assert passes(MultiRegister(initial={"x": 0}), call("txn", '[[:w :y "x"] [:w :z "r"] [:r :x 0]]'))
+
+
+def test_a_map_works_as_a_frozenset_of_pairs():
+    found, pairs = operation_with("{:a 1, :b 2}").argument, frozenset({("a", 1), ("b", 2)})
+    assert isinstance(found, frozenset)
+    assert (sorted(found), {pairs: 1}[found], found <= pairs) == (sorted(pairs), 1, True)
+    assert (found - {("a", 1)}, found | {3}, found & pairs) == ({("b", 2)}, pairs | {3}, pairs)
+
+
+def test_a_built_in_model_passes_arguments_on_to_a_mixin():
+    class Capacity:
+        def __init__(self, capacity=1):
+            self.capacity = capacity
+
+    class Start:
+        def __init__(self, initial):
+            self.start = initial
+
+    bounded, started = type("Bounded", (Queue, Capacity), {}), type("Started", (Queue, Start), {})
+    assert [bounded().capacity, bounded(2).capacity, bounded(capacity=3).capacity] == [1, 2, 3]
+    assert bounded(2, initial=[7]).initial() == (7,)
+    assert started(initial=5).start == 5
