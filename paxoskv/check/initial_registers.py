@@ -64,7 +64,8 @@ def suggest_registers(
     is_ambiguous = all(value in unwritten for value in values.values())
     deadline = time.perf_counter() + timeout
     suggestion = None
-    for initial in map(format_edn, _candidates(values, len(reads))):
+    for candidate in _candidates(values, len(reads)):
+        initial = format_edn(candidate, history.notation)
         assumed = copy.copy(history)
         try:
             apply_initial(assumed, initial, "jepsen-edn")

@@ -9,7 +9,6 @@ from typing import Any, BinaryIO, Final, NamedTuple
 from paxoskv.check.formats import jsonl, jsonl_transactions, transactions
 from paxoskv.check.formats.jepsen import bank, elle, entries, generic, key_value, knossos, workloads
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
-from paxoskv.check.formats.jepsen.model_values import apply_initial, notation_of
 from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
 from paxoskv.check.formats.keys import convert_with_keys
 from paxoskv.check.formats.options import ReadOptions, check_choice
@@ -19,7 +18,6 @@ from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
 from paxoskv.check.model import Model, ModelHistory
 from paxoskv.check.models import MultiRegister
-from paxoskv.check.notation import printing_in
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS, TransactionHistory
 
 FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-json", "jepsen-log")
@@ -186,10 +184,7 @@ def read_for_model(
     def convert(recording: Recording) -> ModelHistory:
         if nil_reads == "any":
             knossos.ignore_nil_reads(recording)
-        with printing_in(notation_of(format)):
-            history = generic.to_history(recording, model, format)
-        if initial is not None:
-            apply_initial(history, initial, format)
+        history = generic.to_history(recording, model, format, initial)
         history.warnings += recording.warnings
         return history
 
