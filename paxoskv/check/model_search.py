@@ -14,6 +14,7 @@ unanswered ones are optional. Four reductions preserve both the verdict and the 
 """
 
 import contextlib
+import itertools
 import math
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
@@ -25,6 +26,7 @@ from paxoskv.check.model_hints import TransitionTable, declared_hints
 from paxoskv.check.normal import OutOfBudget, Tick
 from paxoskv.check.search_meter import Meter
 from paxoskv.check.search_states import States
+from paxoskv.check.sentences import name
 from paxoskv.check.stopping import Stopped
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
@@ -81,6 +83,8 @@ class ModelTask:
                     f"{example.blocked[0]} cannot follow the longest valid order, which has {len(example.order):,} of "
                     f"{len(self):,} operations and ends in state {example.state}."
                 )
+                with contextlib.suppress(Stopped):
+                    found.sentence += self._explain_return(deepest, blocked, states)
             elif self.keep_order:
                 found.order = [operation.number for operation, _ in deepest.path()]
         found.states = meter.states
@@ -104,6 +108,18 @@ class ModelTask:
             state=state_text(deepest.state),
             blocked=tuple(map(describe, blocked)),
         )
+
+    def _explain_return(self, deepest: "_Node", blocked: list[ModelOperation], states: States) -> str:
+        """A sentence if `step` mixes `yield` with `return state`. That is legal, so the verdict stands."""
+        unanswered = (each for each in self.operations if each.outcome == "unknown")
+        for operation in itertools.chain(blocked, unanswered):
+            value = states.returned_value(deepest.state, operation)
+            if value is not None and not (isinstance(value, list) and not value):
+                return (
+                    f" The model may be at fault: {type(self.model).__name__}.step is a generator, so the value that "
+                    f"it returned for {name(operation.kind)} was ignored; yield each state instead of returning it."
+                )
+        return ""
 
     def _explain_without_model(self, deepest: "_Node", blocked: list[ModelOperation]) -> Counterexample:
         order = [operation for operation, _ in deepest.path()]
@@ -205,7 +221,7 @@ class _Search:
                 return False
         before[:] = [used for used in before if node.used & ~used]
         before.append(node.used)
-        self._meter.charge(1 + self._states.extra_cost + len(node.pending) // _PENDING_PER_STATE)
+        self._meter.charge(self._states.cost(node.state) + len(node.pending) // _PENDING_PER_STATE)
         return True
 
     def _children(self, node: _Node) -> Iterator[_Node]:

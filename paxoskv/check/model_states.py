@@ -6,6 +6,9 @@ change is found by comparing snapshots from before and after the call. A snapsho
 - Numbers, strings and the states of built-in models are never inspected.
 - Other states are inspected on each of the first calls, and then at intervals that grow with their size.
 - Once a mutable object has been seen, every call is inspected until an allowance is used up.
+
+Filling a cache is no change, and any private attribute may be a cache. If the class defines equality, its hash shows
+which ones matter. Otherwise the step is repeated: a cache is full after the first call.
 """
 
 import collections
@@ -46,7 +49,7 @@ def initial_state(model: Model[Any], given: Hashable = UNSET) -> Hashable:
 def guard_step(model: Model[Any]) -> StepFunction:
     """`model.step` for one search. It raises StateError if it finds that a call changed the state it was given."""
     step = model.step
-    if isinstance(model, BuiltInModel) and getattr(step, "__module__", "").startswith(f"{__package__}."):
+    if isinstance(model, BuiltInModel) and getattr(step, "__module__", "") == f"{__package__}.models":
         return step
     calls = next_inspection = 0
     allowance = _ALLOWANCE
@@ -78,12 +81,21 @@ def _step_unchanged(step: StepFunction, state: Hashable, operation: ModelOperati
     if before.has_objects:
         # A generator's body runs only when it is consumed.
         states = list(states) if isinstance(states, Iterator) else states
-        if _Snapshot(state).contents != before.contents:
+        after = _Snapshot(state)
+        if after.contents != before.contents or (
+            after.private != before.private and _changes_again(step, state, operation, after)
+        ):
             raise StateError(
                 "it changed the state that it was given. The search returns to earlier states, so step must leave "
                 "them unchanged and yield new ones; use tuples, frozensets, FrozenMaps or frozen dataclasses"
             )
     return states
+
+
+def _changes_again(step: StepFunction, state: Hashable, operation: ModelOperation, before: "_Snapshot") -> bool:
+    if isinstance(states := step(state, operation), Iterator):
+        collections.deque(states, maxlen=0)
+    return _Snapshot(state).private != before.private
 
 
 class _Snapshot:
@@ -94,7 +106,11 @@ class _Snapshot:
         self.has_objects = False
         """Whether the state has anything but atoms, tuples and frozensets."""
         self.has_mutable = False
+        self._deferred: list[tuple[dict[str, Any], int]] = []
         self.contents = self._copy(state, 0)
+        # Copied last, so that the size of a cache has no effect on `contents`. The loop can extend its own list.
+        self.private = [self._copy_items(attributes, depth) for attributes, depth in self._deferred]
+        """The private attributes of objects that compare by identity."""
         if self.has_objects:
             # The hash covers the private attributes that take part in equality.
             self.contents = self.contents, hash(state)
@@ -117,10 +133,11 @@ class _Snapshot:
         slots, caches = _layout(kind)
         attributes = {name: getattr(value, name, None) for name in slots} | getattr(value, "__dict__", {})
         self.has_mutable |= bool(attributes) and kind.__setattr__ is object.__setattr__
-        # Filling a cache does not change a state. In a class that defines equality, any private attribute may be one.
-        if kind.__eq__ is not object.__eq__:
-            caches = caches | {name for name in attributes if name.startswith("_")}
-        return id(kind), self._copy_items({name: attributes[name] for name in attributes.keys() - caches}, depth)
+        attributes = {name: each for name, each in attributes.items() if name not in caches}
+        private = {name: attributes.pop(name) for name in list(attributes) if name.startswith("_")}
+        if private and kind.__eq__ is object.__eq__:
+            self._deferred.append((private, depth))
+        return id(kind), self._copy_items(attributes, depth)
 
     def _copy_items(self, values: Any, depth: int) -> Hashable:
         self.size += len(values)

@@ -1,6 +1,7 @@
 """A state that is unhashable, or that `step` changes, is an explained error and never a verdict."""
 
 import functools
+import sys
 import uuid
 from dataclasses import dataclass, field
 from fractions import Fraction
@@ -20,6 +21,15 @@ class Box:
 
 class Slotted:
     __slots__ = ("_count",)
+
+
+class Lazy:
+    def __init__(self):
+        self._items, self._memo, self.box = None, {}, Box()
+
+    def fill(self, number):
+        self._items = self._items or tuple(range(30_000))
+        self._memo[number] = number
 
 
 class HashableDict(dict):
@@ -74,7 +84,8 @@ def test_an_exception_names_the_line_of_the_model():
     ("create", "change"),
     [
         (Box, lambda state: state.items.append(1)),
-        (Slotted, lambda state: setattr(state, "_count", 1)),
+        (Slotted, lambda state: setattr(state, "_count", getattr(state, "_count", 0) + 1)),
+        (Lazy, lambda state: state._memo.update({len(state._memo): 0})),
         (Private, lambda state: setattr(state, "_count", 1)),
         (HashableDict, lambda state: state.update(a=1)),
         (lambda: (1, (Box(),)), lambda state: state[1][0].items.clear()),
@@ -131,3 +142,28 @@ def test_immutable_states_are_rarely_inspected(state, limit, monkeypatch):
     step, [operation] = model_states.guard_step(Scripted(state, lambda *_: None)), sequence(("f", None, None))
     assert all(list(step(state, operation)) == [state] for _ in range(5000))
     assert len(snapshots) <= limit
+
+
+def test_filling_a_private_cache_is_no_change_in_a_class_without_equality():
+    assert run(Lazy(), Lazy.fill, 3) is Verdict.OK
+
+
+@pytest.mark.parametrize("method", ["initial", "step", "validate", "partition", "is_read_only", "describe_state"])
+def test_a_model_that_exits_is_an_error(method):
+    model = type("Exits", (Queue,), {method: lambda *_: sys.exit()})()
+    with pytest.raises(ModelError, match=rf"Exits\.{method} failed.*SystemExit"):
+        check(ModelHistory(model, sequence(("dequeue", None, 1))))
+
+
+@pytest.mark.parametrize(("returned", "is_explained"), [((), True), (0, True), (None, False), ([], False)])
+def test_a_violation_says_if_a_generator_returned_a_state(returned, is_explained):
+    class Mixed(Queue):
+        def step(self, state, operation):
+            if operation.kind == "enqueue":
+                yield state
+            return returned
+
+    calls = ("enqueue", 1, None), ("dequeue", None, 1)
+    assert check(ModelHistory(Mixed(), sequence(calls[0]))).verdict is Verdict.OK
+    [found] = check(ModelHistory(Mixed(), sequence(*calls))).violations
+    assert ("returned for dequeue was ignored; yield each state" in found.sentence) == is_explained

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from harness.mutants import Mutant, planted
 
+from check.test_models import sequence
 from paxoskv.check import Model, ModelError, ModelHistory, ModelOperation, Verdict, check, model_search, search_states
 from paxoskv.check.models import Set
 
@@ -115,10 +116,10 @@ SEARCH, TABLE, STATES = "model_search:_Search.", "model_hints:TransitionTable.",
         (
             "a repeated step takes its first result",
             STATES + "_repeat_step",
-            "if hash(value) == handle.digest]",
-            "][:1]",
+            "_without_unchanged(",
+            "(lambda v, _: v[:1])(",
         ),
-        ("states with one hash are dropped", STATES + "step", "digests.count(digest) == 1", "True"),
+        ("one of several new states is dropped", STATES + "step", "len(new) == 1", "len(new) >= 1"),
     ],
 )
 @pytest.mark.slow
@@ -224,3 +225,40 @@ def test_a_step_that_cannot_be_repeated_is_an_error():
 
     with pytest.raises(ModelError, match="different states when the same step was repeated"):
         check(ModelHistory(Once(), reads([True] * 9 + [False])))
+
+
+class Items:
+    """Immutable, and equal only to itself."""
+
+    def __init__(self, items):
+        self.items = items
+
+
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize("may_lose", [False, True])
+def test_states_that_compare_by_identity_survive_backtracking(may_lose):
+    class Log(Model):
+        def initial(self):
+            return Items(())
+
+        def step(self, state, operation):
+            if operation.argument is None:
+                return [state] if operation.may_return(len(state.items)) else []
+            return [Items((*state.items, operation.argument)), Items(state.items)][: 1 + may_lose]
+
+    calls = [each for at in range(30) for each in (("add", at, None), ("size", None, at + 1))]
+    [found] = check(ModelHistory(Log(), sequence(*calls, ("size", None, -1)))).violations
+    assert len(found.counterexample.order) == len(calls)
+
+
+def test_a_table_that_all_states_share_does_not_count_against_the_budget():
+    table = frozenset(range(20_000))
+
+    class Shared(Model):
+        def initial(self):
+            return table, 0
+
+        def step(self, state, operation):
+            yield table, state[1] + 1
+
+    assert check(ModelHistory(Shared(), reads(range(200))), budget=201).verdict is Verdict.OK
