@@ -66,7 +66,8 @@ def check(
         # A history without answers fits any system, so it must not count as a pass.
         result.verdict = Verdict.UNKNOWN
     has_get = "ok" in result.outcomes.get("get", ())  # Saves loading a key from disk again.
-    if result.operations and result.verdict is Verdict.OK and not has_get and is_blind(history):
+    is_pass = result.operations and result.verdict is Verdict.OK
+    if is_pass and not has_get and is_blind(history, schedule.is_past_deadline):
         result.warnings.append("nothing was ever read, so a store that loses every write would pass too")
     return result
 

@@ -15,9 +15,16 @@ from paxoskv.check.verdict import KeyVerdict, Verdict
 
 OnKey = Callable[[KeyVerdict], None]
 
+TIMED_OUT: Final = "the timeout expired"
+"""The `why` of a verdict that the timeout left undecided."""
 _EARLY_BUDGETS: Final = (2_000, 50_000)
 _STATES_PER_OPERATION: Final = 2
 """Added to the early budgets: even a search that never backtracks visits a state per operation."""
+
+
+def describe_timeout(seconds: float) -> str:
+    """The sentence for a key that a timeout left undecided."""
+    return f"Undecided: the timeout of {seconds:g} s expired."
 
 
 class Schedule:
@@ -38,7 +45,7 @@ class Schedule:
     def run(self, keys: list[bytes], runner: Runner, on_key: OnKey, tick: Tick) -> list[KeyVerdict]:
         """The verdicts in the order of `keys`. `on_key` gets each one when it is final."""
         remaining = keys
-        should_stop = self._is_past_deadline
+        should_stop = self.is_past_deadline
         for planned in (*_EARLY_BUDGETS, self._budget):
             base = planned if len(remaining) > 1 else self._budget
             retry = set()
@@ -61,11 +68,12 @@ class Schedule:
     def _allowance(self, base: int, operations: int) -> int:
         return min(self._budget, base + _STATES_PER_OPERATION * operations)
 
-    def _is_past_deadline(self) -> bool:
+    def is_past_deadline(self) -> bool:
+        """Whether the timeout has expired."""
         return time.monotonic() >= self._deadline
 
     def _is_past_deadline_or_settled(self) -> bool:
-        return self._settled or self._is_past_deadline()
+        return self._settled or self.is_past_deadline()
 
     def _record(self, verdict: KeyVerdict) -> None:
         if earlier := self._verdicts.get(verdict.key):
@@ -76,10 +84,9 @@ class Schedule:
             self._settled = True
 
     def _explain_stop(self, verdict: KeyVerdict) -> None:
-        if self._is_past_deadline():
+        if self.is_past_deadline():
             self.timed_out = True
-            verdict.why = "the timeout expired"
-            verdict.sentence = f"Undecided: the timeout of {self._timeout:g} s expired."
+            verdict.why, verdict.sentence = TIMED_OUT, describe_timeout(self._timeout)
         else:
             verdict.why = "another key is not linearizable"
             verdict.sentence = "Undecided: the search stopped at a violation on another key; --exhaustive continues it."

@@ -94,6 +94,20 @@ def test_the_timeout_is_tested_after_each_call_into_the_model(method, verdict, m
     assert (result.verdict.value, len(calls)) == (verdict, 3)
 
 
+def test_the_timeout_also_holds_while_a_pass_is_tested_for_reads(monkeypatch) -> None:
+    calls = []
+
+    class Slow(stuck_models.Plain):
+        def is_read_only(self, operation):
+            calls.append(operation)
+            return False
+
+    monkeypatch.setattr(schedule, "time", SimpleNamespace(monotonic=lambda: len(calls)))
+    operations = [ModelOperation(at, 0, "good", at, at, "ok" if at < 5 else "failed") for at in range(10)]
+    assert check(ModelHistory(Slow(), operations), timeout=7).verdict is Verdict.OK
+    assert len(calls) == 7
+
+
 def check_until_stuck(model, first_kind, monkeypatch, tmp_path):
     """Check two keys in workers. The timeout expires once the second key's step is running."""
     operations = [
@@ -116,8 +130,11 @@ def test_a_stuck_worker_is_interrupted_and_keeps_the_violation_in_its_batch(monk
 
 
 @pytest.mark.extended
-def test_a_worker_that_is_stuck_in_native_code_is_killed(monkeypatch, tmp_path) -> None:
-    assert check_until_stuck(stuck_models.Native(), "good", monkeypatch, tmp_path).verdict is Verdict.UNKNOWN
+@pytest.mark.parametrize(("first", "verdict"), [("good", Verdict.UNKNOWN), ("bad", Verdict.ILLEGAL)])
+def test_a_worker_that_is_stuck_in_native_code_is_killed_but_its_violation_is_kept(
+    first, verdict, monkeypatch, tmp_path
+):
+    assert check_until_stuck(stuck_models.Native(), first, monkeypatch, tmp_path).verdict is verdict
 
 
 def test_a_timeout_fails_the_pytest_assertion(assert_linearizable: Any) -> None:
