@@ -192,6 +192,20 @@ def test_a_subclass_of_a_built_in_model_gets_keys_unless_it_unwraps_pairs_itself
     assert outcome(text, model) == (source, "ok")
 
 
+class Pool(Queue):
+    def step(self, state, operation):
+        if operation.kind == "enqueue":
+            yield (*state, operation.argument)
+        elif operation.may_return(state[0]):
+            yield state[1:]
+
+
+def test_a_call_that_cannot_come_first_does_not_merge_keys():
+    takes = call("dequeue", "[:a nil]", "[:a 1]") + call("dequeue", "[:b nil]", "[:b 1]")
+    assert outcome(takes, Pool(), initial="[1 2]") == ("pairs", "ok")
+    assert outcome(call("enqueue", "[:b 1]") + call("enqueue", "[:a 1]") + takes, Pool()) == ("pairs", "ok")
+
+
 def test_a_users_model_gets_keys_from_pairs_only_on_request():
     assert outcome(call("f", "[1 5]"), Echo()) == ("none", "illegal")
     assert outcome(call("f", "[1 5]"), Echo(), keys="pairs") == ("pairs", "ok")

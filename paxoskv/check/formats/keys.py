@@ -27,7 +27,8 @@ from paxoskv.check.formats.source import Progress
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import DELETE, FAILED, GET, OK, UNKNOWN, History
 from paxoskv.check.keying import Keying
-from paxoskv.check.model import Model, ModelError, ModelHistory, model_errors
+from paxoskv.check.model import Model, ModelError, ModelHistory, locate_error, model_errors
+from paxoskv.check.model_states import initial_state
 from paxoskv.check.models import BUILT_IN, Mutex, Set
 from paxoskv.check.observation import is_blind
 from paxoskv.check.sentences import name, printable
@@ -186,18 +187,28 @@ class _JepsenKeys(Generic[Converted]):
         self._recording.warnings.append(f"line {self._line(plain)}: {message}; if that is a key, this call lacks one")
 
     def _try_unwrapped_values(self) -> str:
-        """Run one unwrapped call of each kind through the model. Return the error if it unwraps pairs itself."""
+        """Run one call of each kind through the model. Return the error if it fails only because it was unwrapped."""
         wrapped = filter(pairs.is_wrapped, self._recording.calls)
-        sample = {(call.function, call.outcome): call for call in wrapped if call.outcome != FAILED}
+        for call in {(call.function, call.outcome): call for call in wrapped if call.outcome != FAILED}.values():
+            if (error := self._try_call(call, "pairs")) is None:
+                continue
+            # A call may also fail because it cannot come first. It then fails in the same way as it was recorded.
+            other = self._try_call(call, "none")
+            if other is None or (isinstance(other, ModelError) and _origin(other) != _origin(error)):
+                return printable(str(error))[:_ERROR_CHARACTERS_MAX]
+        return ""
+
+    def _try_call(self, call: Call, source: str) -> Exception | None:
         try:
-            history = self.convert(self._recording.copy(sample.values()), Keying("pairs", ""))
+            history = self.convert(self._recording.copy([call]), Keying(source, ""))
             assert isinstance(history, ModelHistory)
+            state = initial_state(history.model, history.initial)
             with model_errors(history.model, "step"):
                 for operation in history:
-                    list(history.model.step(history.model.initial(), operation))
+                    list(history.model.step(state, operation))
         except (Unreadable, ModelError) as error:
-            return printable(str(error))[:_ERROR_CHARACTERS_MAX]
-        return ""
+            return error
+        return None
 
     def compare_readings(self, progress: Progress | None) -> Converted:
         """Read a history of pairs with and without keys. Raises Unreadable unless the choice makes no difference."""
@@ -282,6 +293,11 @@ class _JepsenKeys(Generic[Converted]):
 
     def _describe(self, call: Call) -> str:
         return f"line {self._line(call)} invokes :{name(call.function)} with {name(edn.show(call.argument))}"
+
+
+def _origin(error: Exception) -> tuple[type, str]:
+    cause = error.__cause__ or error
+    return type(cause), locate_error(cause)
 
 
 def _first(calls: Iterable[Call]) -> Call | None:
