@@ -36,6 +36,11 @@ def test_a_stuck_model_leaves_the_verdict_undecided(model, tmp_path):
     assert (code, fields["timed_out"], errors) == (3, True, "")
 
 
+def test_the_message_has_the_limit_that_was_given(tmp_path):
+    _, [fields], _ = run("Step", write_history(tmp_path / "history.edn", "good"))
+    assert "the timeout of 1 s expired" in json.dumps(fields)
+
+
 @pytest.mark.parametrize("model", ["DescribeOperation", "DescribeState"])
 def test_a_violation_is_reported_if_describing_it_is_stuck(model, tmp_path):
     code, [fields], _ = run(model, write_history(tmp_path / "history.edn", "good", "bad"))

@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import json
+import sys
 from collections import Counter
 from pathlib import Path
 from typing import Any, Final
@@ -30,7 +31,8 @@ _OUTPUT_FILE: Final = click.Path(dir_okay=False, path_type=Path)
 def _validate_model(context: click.Context, parameter: click.Parameter, name: str) -> str:
     if ":" in name:
         try:
-            load_model(name)
+            with contextlib.redirect_stdout(sys.stderr):
+                load_model(name)
         except ModelError as error:
             raise click.BadParameter(str(error)) from None
     elif name not in (*MODELS, *BUILT_IN, *TRANSACTION_MODELS):

@@ -18,9 +18,10 @@ from paxoskv.check.formats.reading import read_detected
 from paxoskv.check.initial_registers import suggest_registers
 from paxoskv.check.initial_value import suggest_initial
 from paxoskv.check.linearization import write_order
-from paxoskv.check.model import ModelError, ModelHistory
+from paxoskv.check.model import ModelError, ModelHistory, describe_error
 from paxoskv.check.models import load_model
 from paxoskv.check.nil_reads import fails_only_on_nil_reads
+from paxoskv.check.schedule import TIMED_OUT, describe_timeout
 from paxoskv.check.stopping import Stopped, interruptible, interrupts_after
 from paxoskv.check.transactions.checker import BANK_NEEDS_SNAPSHOTS
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS
@@ -60,12 +61,18 @@ class Options:
 def check_file(file: str, options: Options) -> Outcome:
     """Check one file. Bad input and exhausted resources are outcomes, not exceptions."""
     try:
-        with progress_bar(options.progress) as show, interrupts_after(options.timeout or math.inf):
+        with (
+            contextlib.redirect_stdout(sys.stderr),  # A model may print.
+            progress_bar(options.progress) as show,
+            interrupts_after(options.timeout or math.inf),
+        ):
             return _FileCheck(file, options, show).run()
     except Unreadable as error:
         return Outcome.error(file, "unreadable", str(error))
     except ModelError as error:
         return Outcome.error(file, "model-error", str(error))
+    except SystemExit as error:  # From a method of a state, such as __eq__.
+        return Outcome.error(file, "model-error", f"the model failed: {describe_error(error)}")
     except Stopped:
         return Outcome.undecided(file, "timed out while reading; raise --timeout", timed_out=True)
     except MemoryError:
@@ -201,6 +208,8 @@ class _FileCheck:
         def on_key(verdict: KeyVerdict) -> None:
             nonlocal keys
             keys += 1
+            if verdict.why == TIMED_OUT and options.timeout is not None:
+                verdict.sentence = describe_timeout(options.timeout)  # `check` knows only what reading left over.
             on_states(0)
             if orders is not None and self._orders_error is None:
                 try:
