@@ -82,3 +82,55 @@ def test_workers_get_the_model_its_siblings_and_the_initial_value(tmp_path, file
     outputs = [json.loads(line)["keys"] for line in done.stdout.splitlines()]
     assert [[key["verdict"] for key in keys] for keys in outputs] == [["ok", "illegal"]] * len(files)
     assert outputs[0][1]["counterexample"]["state"] == "[{:a true}]"
+
+
+def run_source(tmp_path, source, *arguments):
+    (tmp_path / "model.py").write_text(f"import sys\nfrom paxoskv.check.models import Queue\n{source}")
+    (tmp_path / "history.edn").write_text("".join(call("enqueue", 1, extra=f", :key {key}") for key in (1, 2)))
+    return ["check", "--model", f"{tmp_path}/model.py:Own", str(tmp_path / "history.edn"), "--json", *arguments]
+
+
+NOISY = """print("loading")
+class Own(Queue):
+    def step(self, state, operation):
+        print("stepping")
+        yield state
+"""
+MUTATING = """class Box: pass
+class Own(Queue):
+    initial = Box
+    def step(self, state, operation):
+        state.last = operation.argument
+        yield state
+"""
+EXITING_STATE = """class State:
+    def __hash__(self): return 0
+    def __eq__(self, other): sys.exit()
+class Own(Queue):
+    initial = State
+    def is_read_only(self, operation): return True
+    def step(self, state, operation): yield State()
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "message"), [(MUTATING, "changed the state"), (EXITING_STATE, "SystemExit")], ids=["mutates", "exits"]
+)
+def test_a_faulty_model_in_a_file_is_an_error(tmp_path, source, message):
+    done = CliRunner().invoke(main, run_source(tmp_path, source))
+    assert done.exit_code == 2
+    assert message in done.stdout
+
+
+def test_what_a_model_prints_goes_to_standard_error(tmp_path):
+    done = CliRunner().invoke(main, run_source(tmp_path, NOISY))
+    assert json.loads(done.stdout)["verdict"] == "ok"
+    assert done.stderr.startswith("loading\nstepping\n")
+
+
+@pytest.mark.extended
+def test_what_a_model_prints_in_a_worker_goes_to_standard_error(tmp_path):
+    command = [sys.executable, "-m", "paxoskv", *run_source(tmp_path, NOISY, "--jobs", "2")]
+    done = subprocess.run(command, capture_output=True, check=True)
+    assert json.loads(done.stdout)["verdict"] == "ok"
+    assert b"stepping" in done.stderr
