@@ -75,7 +75,7 @@ def _decide(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orders
     if not _lacks_version(form):
         found = _by_number(form, form.columns.versions, form.initial_version or 0, fmt, Way.CHAIN, budget, tick)
         if found is not None:
-            return found, "every response has a version"
+            return found, "every response has a version" if any(form.columns.versions) else "no response shows a value"
     # If some responses have versions, an order derived from values must also match those.
     has_versions = any(form.columns.versions) or bool(form.initial_version)
     try:

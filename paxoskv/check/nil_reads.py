@@ -46,6 +46,7 @@ def _relax_transactions(history: ModelHistory, keys: list[bytes]) -> ModelHistor
     if not isinstance(history.model, MultiRegister) or type(history.model).step is not MultiRegister.step:
         return None
     relaxed = ModelHistory(history.model)
+    relaxed.initial = history.initial
     changed = False
     for key in keys:
         for operation in history.operations(key):
