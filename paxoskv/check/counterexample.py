@@ -37,7 +37,7 @@ class Step:
         shown = operation if written is None else replace(operation, argument=written[0], result=written[1])
         with model_errors(model, "describe_operation"), printing_in(operation.notation):
             call = printable(model.describe_operation(shown))
-        interval = "" if operation.lines and time_unit == "line" else when(operation, time_unit)
+        interval = "" if operation.lines and time_unit != "s" else when(operation, time_unit)
         outcome = {"ok": "", "failed": "failed", "unknown": "unanswered"}[operation.outcome]
         return cls(operation, call, ", ".join(filter(None, (interval, outcome))), state)
 

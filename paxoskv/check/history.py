@@ -221,7 +221,7 @@ class History:
         self.initial: dict[bytes, tuple[Value, int | None]] = {}
         """The initial value and version of each key that existed before the history."""
         self.time_unit = "s"
-        """"s" for seconds, or "line" if the input has no timestamps and line numbers are used instead."""
+        """"s" for seconds. Without timestamps, "line" for line numbers, or "entry" if entries share lines."""
         self.warnings: list[str] = []
         """Possible problems with the input file. They do not affect the verdict."""
         self.ignored: Counter[str] = Counter()

@@ -44,12 +44,14 @@ def _shorten(text: str) -> str:
 
 
 def seconds(time: float, unit: str = "s") -> str:
-    """A time with three decimals, or six if it needs them."""
-    if unit == "line":
-        return f"line {_line(time)}"
+    """A time with three decimals, or six if it needs them, or nine if it needs them and is below a millisecond."""
+    if unit != "s":
+        return f"{unit} {_line(time)}"
     # A float format would round integers above 2**53.
     text = f"{time}.000000" if isinstance(time, int) else f"{time:.6f}"
-    return (text[:-3] if text.endswith("000") else text) + " s"
+    if abs(time) < 1e-3 and not (precise := f"{time:.9f}").endswith("000"):
+        return precise + " s"
+    return text.removesuffix("000") + " s"
 
 
 def _line(time: float) -> str:
@@ -105,8 +107,8 @@ def when(operation: Operation | ModelOperation | Fault, unit: str = "s") -> str:
     start = seconds(operation.start, unit)
     if operation.finish is None:
         return f"from {start} on"
-    if unit == "line":
-        return f"lines {_line(operation.start)} to {_line(operation.finish)}"
+    if unit != "s":
+        return f"{'lines' if unit == 'line' else 'entries'} {_line(operation.start)} to {_line(operation.finish)}"
     return f"{start.removesuffix(' s')} to {seconds(operation.finish, unit)}"
 
 

@@ -67,7 +67,7 @@ function plural(number, noun) {
 }
 
 function moment(time, unit) {
-  if (unit === "line") return `line ${time}`;
+  if (unit !== "s") return `${unit} ${time}`;
   if (!Number.isFinite(time)) return "never";
   const text = time.toFixed(6);
   return `${text.endsWith("000") ? text.slice(0, -3) : text} s`;
@@ -75,6 +75,7 @@ function moment(time, unit) {
 
 function duration(time, unit) {
   if (unit === "line") return plural(time, "line");
+  if (unit === "entry") return `${count(time)} ${time === 1 ? "entry" : "entries"}`;
   if (time >= 1) return `${time.toFixed(3)} s`;
   if (time >= 1e-3) return `${(time * 1e3).toFixed(3)} ms`;
   return `${(time * 1e6).toFixed(1)} µs`;

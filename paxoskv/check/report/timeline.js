@@ -84,7 +84,7 @@ class Timeline extends View {
     const rough = span / Math.max(2, this.plot / 120);
     const power = 10 ** Math.floor(Math.log10(rough));
     let step = power * ([1, 2, 5].find((times) => times * power >= rough) ?? 10);
-    if (unit === "line") step = Math.max(1, Math.round(step));
+    if (unit !== "s") step = Math.max(1, Math.round(step));
     const decimals = Math.min(9, Math.max(0, -Math.floor(Math.log10(step) + 1e-9)));
     context.font = "11px system-ui, sans-serif";
     const first = Math.ceil(this.from / step);
@@ -95,12 +95,12 @@ class Timeline extends View {
       context.fillStyle = theme.line;
       context.fillRect(x - 0.5, y + AXIS - 5, 1, this.height - y);
       context.fillStyle = theme.soft;
-      const text = (tick * step).toFixed(decimals) + (unit === "line" ? "" : " s");
+      const text = (tick * step).toFixed(decimals) + (unit !== "s" ? "" : " s");
       if (x + 4 + context.measureText(text).width < this.width) context.fillText(text, x + 4, y + AXIS / 2 + 1);
     }
-    if (unit === "line") {
+    if (unit !== "s") {
       context.fillStyle = theme.faint;
-      context.fillText("line", 12, y + AXIS / 2 + 1);
+      context.fillText(unit, 12, y + AXIS / 2 + 1);
     }
   }
 
