@@ -272,22 +272,23 @@ def test_damage_never_gives_a_silent_false_pass(seeds):
 
 _KEYS = "paxoskv.check.formats.keys:"
 MUTANTS = (
-    Mutant("a call without a key gets its own", "keys", _KEYS + "_JepsenKeys._require_keys", "<= 1", "<= 9"),
+    Mutant("a call without a key gets its own", "keys", _KEYS + "_JepsenKeys._find_missing_key", "<= 1", "<= 9"),
     Mutant(
         "a line without a key gets its own",
         "keys",
-        _KEYS + "decide_by_field",
-        "if keyed_line and keyless_line:",
-        "if False:",
-        also=("paxoskv.check.formats.jsonl",),
+        "paxoskv.check.formats.jsonl:_Reader.finish",
+        "if is_mixed",
+        "if False",
     ),
-    Mutant("ambiguous pairs are read as keys", "keys", _KEYS + "_have_same_verdict", "return v", "return True or v"),
+    Mutant(
+        "ambiguous pairs are read as keys", "keys", _KEYS + "_JepsenKeys.compare_readings", "is_blind(history)", "True"
+    ),
     Mutant(
         "a clock that steps back reorders calls",
         "time",
         "paxoskv.check.formats.jepsen.calls:pair_entries",
-        "if time < times[previous]:",
-        "if False:",
+        "is_reordered=is_reordered",
+        "is_reordered=False",
         also=("paxoskv.check.formats.reading",),
     ),
     Mutant(

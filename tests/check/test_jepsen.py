@@ -279,8 +279,10 @@ def timed(function, value, start, finish, completion="ok"):
     return text.replace("?", str(start), 1).replace("?", str(finish))
 
 
-@pytest.mark.parametrize("completion", ["ok", "fail", "info"])
-@pytest.mark.parametrize(("times", "line"), [((5, 4, 8, 9), 2), ((1, 5, 4, 9), 3), ((5, 6, 1, 2), 3)])
+@pytest.mark.parametrize(
+    ("completion", "times", "line"),
+    [("ok", (5, 4, 8, 9), 2), ("fail", (5, 4, 8, 9), 2), ("ok", (1, 5, 4, 9), 3), ("ok", (5, 6, 1, 2), 3)],
+)
 def test_a_clock_that_steps_back_in_a_process_is_refused(completion, times, line):
     text = timed("write", 1, *times[:2], completion) + timed("read", "nil", *times[2:])
     with pytest.raises(Unreadable, match=f"line {line}: the :time of process 0 is earlier .* --order file"):

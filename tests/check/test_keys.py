@@ -79,8 +79,8 @@ def test_keys_are_found_where_the_history_shows_them(model, text, expected):
     ("model", "text"),
     [
         (None, KEYED + call("read")),
-        (None, KEYED + crashed("write", 2)),
-        (None, KEYED + call("write", "[1 2]")),
+        (None, KEYED + crashed("write", 2) + call("read", result=2, extra=', :key "x"')),
+        (None, KEYED + call("write", "[1 2]") + call("read", result=1, extra=', :key "x"')),
         (None, call("read", "[1 nil]") + call("write", "[nil 2]")),
         (None, call("read", "[1 [nil nil]]") + call("write", "[nil 2]")),
         (None, call("txn", "[[:w 1 1]]") + call("read")),
@@ -95,7 +95,7 @@ def test_keys_are_found_where_the_history_shows_them(model, text, expected):
     ids=lambda value: str(value)[:8],
 )
 def test_a_call_without_a_key_among_keyed_ones_is_refused(model, text):
-    with pytest.raises(Unreadable, match=r"^line 3: .*--keys none"):
+    with pytest.raises(Unreadable, match=r"^line 3: .*--keys (none|field)"):
         load(text, model)
 
 

@@ -54,6 +54,40 @@ def test_a_status_that_fits_the_default_outcome_only_warns(value):
     assert 'did you mean "outcome"' in load(line("put", 0, value=1, status=value)).warnings[0]
 
 
+@pytest.mark.parametrize("field", [{"status": "error"}, {"ok": False}])
+def test_an_error_without_a_finish_time_only_warns(field):
+    assert 'did you mean "outcome"' in load(line("put", 0, value=1, finish=None, **field)).warnings[0]
+
+
+def test_a_success_without_a_finish_time_is_refused():
+    with pytest.raises(Unreadable, match="counts as unknown"):
+        load(line("put", 0, value=1, finish=None, status="ok"))
+
+
+def test_other_words_that_look_like_a_field_give_no_warning():
+    assert load(line("put", 0, value=1, session=1)).warnings == []
+    assert load(call("read", extra=", :timeout 1, :uptime 1, :runtime 1")).warnings == []
+
+
+@pytest.mark.parametrize("name", ["finish_time", "finishTime", "finished", "t_finish", "inish", "new_version"])
+def test_a_variation_of_a_field_gives_a_warning(name):
+    assert len(load(line("put", 0, value=1, finish=None, **{name: 1})).warnings) == 1
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        "{{:process {}, :type :{}, :f :read, :result 1}}\n",
+        '{{"process": {}, "type": "{}", "f": "read", "result": 1}}\n',
+    ],
+)
+def test_only_the_fields_of_clients_are_checked(entry):
+    nemesis = entry.format('"nemesis"', "info")
+    client = entry.format(0, "invoke")
+    assert load(nemesis + client.replace("result", "value")).warnings == []
+    assert len(load(nemesis + client).warnings) == 1
+
+
 def test_a_field_name_may_contain_any_character():
     assert len(load(line("put", 0, value=1, **{'a"\\\n': 1}))) == 1
 

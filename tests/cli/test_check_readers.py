@@ -88,3 +88,22 @@ def test_values_are_printed_as_the_input_wrote_them(written, seen):
     output = run("-", text=call("write", written) + call("read", result=seen)).stdout
     assert f"returned {seen}, which no operation wrote. It differs in type from the value of put {written} by" in output
     assert '""' not in output
+
+
+def test_knossos_reading_of_nil_is_tried_from_the_initial_state():
+    text = call("txn", "[[:w 1 1]]") + call("txn", "[[:r 1 nil] [:r 2 nil]]", "[[:r 1 nil] [:r 2 0]]")
+    assert "--nil-reads any" in run("-", "--model", "multi-register", "--initial", 0, text=text).stdout
+
+
+def test_a_history_without_versions_is_not_said_to_have_them():
+    done = run("-", "--json", text=call("read"))
+    assert json.loads(done.stdout)["keys"][0]["why"] == "no response shows a value"
+
+
+def test_positions_on_one_line_are_not_called_lines():
+    assert "(entries 3 to 4)" in run("-", text=(call("write", 1) + call("read")).replace("\n", " ")).stdout
+
+
+def test_times_of_a_few_nanoseconds_are_told_apart():
+    text = call("write", 1, extra=", :time 50") + call("read", extra=", :time 100")
+    assert "(0.000000100 to 0.000000100 s)" in run("-", text=text).stdout

@@ -66,12 +66,12 @@ def parse(text: str) -> Iterator[Any]:
 
 
 def read_maps(
-    blocks: Iterable[str], fields: Sequence[str], on_keys: Callable[[tuple[Any, ...]], None] | None = None
+    blocks: Iterable[str], fields: Sequence[str], on_map: Callable[[dict[Any, Any]], bool] | None = None
 ) -> Iterator[tuple[Any, ...]]:
     """Yield the line number and the given fields (None if missing) of each map. Raises Unreadable.
 
-    The maps may follow one another or be the elements of top-level vectors or lists. `on_keys` is called at least once
-    with each distinct sequence of keys.
+    The maps may follow one another or be the elements of top-level vectors or lists. `on_map` is called with each map,
+    and returns True if it need not see further maps with the same sequence of keys.
     """
     cursor = Cursor(blocks)
     layouts: dict[tuple[Any, ...], _Layout] = {}
@@ -98,8 +98,8 @@ def read_maps(
             raise Unreadable(line, f"found {show(value)[:60]}, expected a map such as {{:type :invoke, :f :read, ...}}")
         yield line, *map(value.get, fields)
         keys = tuple(value)
-        if on_keys is not None:
-            on_keys(keys)
+        if on_map is not None and not on_map(value):
+            continue
         if len(layouts) < _LAYOUTS_MAX and keys not in layouts and all(type(key) is Keyword for key in keys):
             layouts[keys] = _Layout(keys, fields, decode)
     if opening:

@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType
 from paxoskv.check.formats import jsonl_transactions
 from paxoskv.check.formats.jsonl_decoder import Decoder, Line, Scalar
 from paxoskv.check.formats.keys import SKIPPED, decide_by_field
+from paxoskv.check.formats.missing_keys import MissingKey
 from paxoskv.check.formats.options import ReadOptions
 from paxoskv.check.formats.source import TIME_MAX
 from paxoskv.check.formats.unreadable import Unreadable
@@ -51,8 +52,8 @@ class _InvalidLine(Exception):
     """A line is invalid. The caller adds the line number."""
 
 
-def read(blocks: Iterable[bytes], history: History, options: ReadOptions = _DEFAULTS) -> None:
-    """Add the entries in blocks of whole lines to `history`. Raises Unreadable."""
+def read(blocks: Iterable[bytes], history: History, options: ReadOptions = _DEFAULTS) -> MissingKey | None:
+    """Add the entries in blocks of whole lines to `history`, and tell if only some have a key. Raises Unreadable."""
     for flag, given in (
         ("--keys pairs", options.keys == "pairs"),
         ("--order file", options.order == "file"),
@@ -66,7 +67,7 @@ def read(blocks: Iterable[bytes], history: History, options: ReadOptions = _DEFA
     for block in blocks:
         reader.add_lines(*decoder.decode(block, line))
         line += block.count(b"\n")
-    reader.finish()
+    return reader.finish()
 
 
 class _Reader:
@@ -113,13 +114,15 @@ class _Reader:
                 raise Unreadable(at, str(error)) from None
         for key, new in rows.items():
             self._history.extend(key, new)
-        self._history.keying = decide_by_field(self._option, self._keyed_line, self._keyless_line)
+        self._history.keying = decide_by_field(self._option, self._keyed_line, 0)
 
-    def finish(self) -> None:
+    def finish(self) -> MissingKey | None:
         if self._held and self._keyed_line:
             self._history.ignored[SKIPPED] += len(self._held)
         elif self._held:
             self._history.extend(b"", self._held)
+        is_mixed = self._option == "auto" and self._keyed_line and self._keyless_line
+        return MissingKey(self._keyless_line, self._keyed_line) if is_mixed else None
 
     def _key(self, at: int, line: Line, matters: bool) -> bytes:
         if line.key is not None and line.key_base64 is not None:

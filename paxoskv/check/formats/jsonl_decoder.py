@@ -85,12 +85,24 @@ class Decoder:
         if len(lines) != text.count(b"\n") + (not text.endswith(b"\n")):
             # The block has a blank or invalid line.
             lines, numbers = _read_line_by_line(self._lenient, text, first)
-        # Finding the lines that have a field takes a second pass, which most histories do not need.
-        if self._strict is self._lenient or any(map(self._spelling.resembled, self._unknown)):
+        if suspects := self._find_suspects(lines):
             texts = text.split(b"\n")
-            for number, line in zip(numbers, lines, strict=True):
-                self._check_spelling(number, line, texts[number - first])
+            for index in suspects:
+                self._check_spelling(numbers[index], lines[index], texts[numbers[index] - first])
         return lines, numbers
+
+    def _find_suspects(self, lines: list[Line]) -> Sequence[int]:
+        """The lines that may need a warning or a refusal. Only these are decoded a second time, for their fields."""
+        if self._strict is self._lenient:
+            return range(len(lines))
+        spelling = self._spelling
+        fields = {
+            field
+            for name in self._unknown
+            for field in spelling.resembled(name)
+            if field == "outcome" or not spelling.is_reported(name)
+        }
+        return sorted({index for field in fields for index, line in enumerate(lines) if _lacks(line, field)})
 
     def _build_strict_decoder(self) -> "msgspec.json.Decoder[Line]":
         """Build a decoder that rejects new field names, which detects them at no extra cost."""
@@ -147,7 +159,9 @@ def _lacks(line: Line, field: str) -> bool:
 def _check_outcome(number: int, line: Line, name: str, value: str) -> None:
     """Refuse a line whose default outcome contradicts the field that seems to stand for "outcome"."""
     default = "unknown" if line.finish is None else "ok"
-    if _OUTCOMES_BY_WORD.get(value.strip('"').lower().replace("_", "-"), default) != default:
+    stated = _OUTCOMES_BY_WORD.get(value.strip('"').lower().replace("_", "-"), default)
+    # An error without a finish time is how recorders write a timeout.
+    if stated != default and (stated, default) != ("failed", "unknown"):
         raise Unreadable(
             number,
             f'"{name}" is {value}, but without "outcome" the operation counts as {default}; record its "outcome", '

@@ -10,22 +10,24 @@ Each key is checked on its own, so a wrong decision gives a wrong verdict in eit
    the verdicts agree.
 5. Otherwise the history is one object.
 
-In a keyed history every call needs a key. Calls that neither changed nor observed anything are the exception: they
-never make a history unkeyed, and are skipped if they have no key.
+In a keyed history every call needs a key, unless `missing_keys` finds that it makes no difference. Calls that neither
+changed nor observed anything never make a history unkeyed, and are skipped if they have no key.
 """
 
+import itertools
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from dataclasses import dataclass, field
+from typing import Any, Final, Generic
 
-from paxoskv.check.checker import check
 from paxoskv.check.formats import edn
+from paxoskv.check.formats.ambiguity import Ambiguous, Converted, convert_valid, have_same_verdict
 from paxoskv.check.formats.jepsen import pairs
 from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
 from paxoskv.check.formats.jepsen.workloads import KIND_BY_FUNCTION
+from paxoskv.check.formats.missing_keys import MissingKey, settle_missing_keys
 from paxoskv.check.formats.source import Progress
 from paxoskv.check.formats.unreadable import Unreadable
-from paxoskv.check.history import DELETE, FAILED, GET, OK, UNKNOWN, History
+from paxoskv.check.history import DELETE, FAILED, GET, OK, UNKNOWN
 from paxoskv.check.keying import Keying
 from paxoskv.check.model import Model, ModelError, ModelHistory, locate_error, model_errors
 from paxoskv.check.model_states import initial_state
@@ -33,18 +35,16 @@ from paxoskv.check.models import BUILT_IN, Mutex, Set
 from paxoskv.check.observation import is_blind
 from paxoskv.check.sentences import name, printable
 from paxoskv.check.tagging import is_same
-from paxoskv.check.verdict import Verdict
-
-Converted = TypeVar("Converted", bound=History | ModelHistory)
 
 SKIPPED: Final = "unsuccessful operations without a key"
 _READS: Final = frozenset(function for function, kind in KIND_BY_FUNCTION.items() if kind == GET)
 _DELETES: Final = frozenset(function for function, kind in KIND_BY_FUNCTION.items() if kind == DELETE)
 _COLLECTIONS: Final = (tuple, frozenset, str)
 _EITHER_FLAG: Final = "pass --keys pairs if values are [key value], or --keys none if the history is one object"
+_BARE: Final = "leave out the key"
 _ERROR_CHARACTERS_MAX: Final = 200
-_SPARE_STATES: Final = 50_000
-"""Search states for comparing two readings, in addition to a few per operation."""
+_DOUBTFUL_FUNCTIONS_MAX: Final = 4
+"""Each function whose results fit two forms doubles the number of readings."""
 
 
 def decide_by_field(option: str, keyed_line: int, keyless_line: int) -> Keying:
@@ -52,11 +52,7 @@ def decide_by_field(option: str, keyed_line: int, keyless_line: int) -> Keying:
     if option != "auto":
         return Keying(option, f"--keys {option} was given")
     if keyed_line and keyless_line:
-        raise Unreadable(
-            keyless_line,
-            f"the entry has no key, but line {keyed_line} has one; add the key, or pass --keys none to ignore all keys "
-            "or --keys field to read a missing key as the empty key",
-        )
+        raise MissingKey(keyless_line, keyed_line).to_error()
     return Keying("field", f"line {keyed_line} has one") if keyed_line else Keying("none", "no operation names a key")
 
 
@@ -71,9 +67,9 @@ def convert_with_keys(
 
     `convert` may be called for several readings of the history. Raises Unreadable.
     """
-    reader = _JepsenKeys(recording, option, model, convert)
+    reader = _JepsenKeys(recording, option, model, convert, progress)
     keying = reader.decide()
-    return reader.compare_readings(progress) if keying is None else reader.convert(recording, keying)
+    return reader.compare_readings() if keying is None else reader.convert(recording, keying)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,14 +119,34 @@ class _Workload:
         return returns_state or isinstance(call.result[1], bool) or (is_pair(value) and value[0] is None)
 
 
+@dataclass(slots=True)
+class _Assigned:
+    """What remains to be settled or reported once calls have their keys."""
+
+    missing: MissingKey | None = None
+    doubtful: list[Call] = field(default_factory=list)
+    """Calls whose result may be [key value] or a bare value."""
+    notes: list[str] = field(default_factory=list)
+
+    def note(self, functions: Iterable[str], how: str) -> None:
+        if listed := ", ".join(f":{name(each)}" for each in sorted(functions)):
+            self.notes.append(f"completions of {listed} {how}")
+
+
 class _JepsenKeys(Generic[Converted]):
     def __init__(
-        self, recording: Recording, option: str, model: Model[Any] | None, convert: Callable[[Recording], Converted]
+        self,
+        recording: Recording,
+        option: str,
+        model: Model[Any] | None,
+        convert: Callable[[Recording], Converted],
+        progress: Progress | None,
     ) -> None:
         self._recording = recording
         self._option = option
         self._model = model
         self._convert = convert
+        self._progress = progress
         self._workload = _Workload.of(model, recording.calls)
 
     def decide(self) -> Keying | None:
@@ -200,7 +216,9 @@ class _JepsenKeys(Generic[Converted]):
 
     def _try_call(self, call: Call, source: str) -> Exception | None:
         try:
-            history = self.convert(self._recording.copy([call]), Keying(source, ""))
+            recording = self._recording.copy([call])
+            reader = _JepsenKeys(recording, source, self._model, self._convert, None)
+            history = reader.convert(recording, Keying(source, ""))
             assert isinstance(history, ModelHistory)
             state = initial_state(history.model, history.initial)
             with model_errors(history.model, "step"):
@@ -210,7 +228,7 @@ class _JepsenKeys(Generic[Converted]):
             return error
         return None
 
-    def compare_readings(self, progress: Progress | None) -> Converted:
+    def compare_readings(self) -> Converted:
         """Read a history of pairs with and without keys. Raises Unreadable unless the choice makes no difference."""
         recording = self._recording
         calls = list(filter(self._workload.matters, recording.calls)) or recording.calls
@@ -218,75 +236,122 @@ class _JepsenKeys(Generic[Converted]):
         suspect = _first(call for call in calls if call.function in self._workload.without_argument) or calls[0]
         problem = f"{name(edn.show(suspect.argument))} may be [key value] or a plain value, and the verdict may differ"
         readings = {"pairs": recording.copy(recording.calls), "none": recording}
-        histories: dict[str, Converted] = {}
-        errors: list[Unreadable] = []
-        for source, reading in readings.items():
-            self._assign(reading, Keying(source, "every value is a pair"))
-            try:
-                histories[source] = self._convert(reading)
-            except Unreadable as error:
-                errors.append(error)
-        if not histories:
-            raise errors[0]
+        # A wrong key in a completion is an error in the history, and no evidence against keys.
+        assigned = {
+            source: self._assign(each, Keying(source, "every value is a pair")) for source, each in readings.items()
+        }
+        histories = convert_valid(readings, lambda source: self._convert_assigned(readings[source], assigned[source]))
         source, history = next(iter(histories.items()))
-        if errors:
+        if len(histories) == 1:
             evidence = "the operations are valid only in this reading"
         elif other is None:
             evidence = "every value is a pair with the same first element"
-        elif is_blind(history) or _have_same_verdict(histories.values(), progress):
+        elif is_blind(history) or have_same_verdict(histories.values(), self._progress):
             evidence = "every value is a pair, and the verdict is the same without keys"
         else:
-            raise recording.error(suspect.invoked, f"{problem}; {_EITHER_FLAG}")
-        history.keying = Keying(source, evidence)
+            raise Ambiguous(self._line(suspect), f"{problem}; {_EITHER_FLAG}")
+        history.keying = Keying(source, "; ".join((evidence, *assigned[source].notes)))
         return history
 
     def convert(self, recording: Recording, keying: Keying) -> Converted:
         """Convert the calls with this decision."""
-        self._assign(recording, keying)
-        history = self._convert(recording)
-        history.keying = keying
+        assigned = self._assign(recording, keying)
+        history = self._convert_assigned(recording, assigned)
+        history.keying = Keying(keying.source, "; ".join((keying.evidence, *assigned.notes)))
         return history
 
-    def _assign(self, recording: Recording, keying: Keying) -> None:
+    def _assign(self, recording: Recording, keying: Keying) -> _Assigned:
         """Set the final `key` of every call."""
+        assigned = _Assigned()
         if keying.source == "none":
+            # The register of a transaction's step is part of the operation, and stays.
             for call in recording.calls:
                 call.key = None
-            return
-        if keying.source == "pairs":
-            self._unwrap_pairs(recording, keying)
+        elif keying.source == "pairs":
+            self._unwrap_pairs(recording, keying, assigned)
         if self._option != "field":
-            self._require_keys(recording)
+            assigned.missing = self._find_missing_key(recording)
         for call in recording.calls:
             if call.inner_key is not None:
                 call.key = call.inner_key if call.key is None else (call.key, call.inner_key)
+        return assigned
 
-    def _unwrap_pairs(self, recording: Recording, keying: Keying) -> None:
-        forced = self._option == "pairs"
+    def _unwrap_pairs(self, recording: Recording, keying: Keying, assigned: _Assigned) -> None:
+        workload, forced = self._workload, self._option == "pairs"
         calls = [call for call in recording.calls if call.inner_key is None and (forced or call.key is None)]
         wrapped = list(filter(pairs.is_wrapped, calls))
         if len(wrapped) < len(calls):
             plain = [call for call in calls if not pairs.is_wrapped(call)]
-            if call := _first(filter(self._workload.matters, plain)):
+            if call := _first(filter(workload.matters, plain)):
                 raise recording.error(
                     call.invoked,
                     f"the :value is {name(edn.show(call.argument))}, expected [key value] because {keying.evidence}; "
                     "add the key, or pass --keys none if the history is one object",
                 )
             recording.skip(plain, SKIPPED)
-        pairs.unwrap(recording, wrapped, reads_collections=self._workload.reads_collections)
+        forms = pairs.unwrap(recording, wrapped, workload.reads if workload.reads_collections else ())
+        assigned.note([function for function, form in forms.items() if form == "bare"], _BARE)
+        if "either" in forms.values():
+            doubtful = [call for call in wrapped if forms.get(call.function) == "either"]
+            if forced:
+                pairs.unwrap_results(recording, doubtful)
+                assigned.note({call.function for call in doubtful}, "are taken to repeat the key")
+            else:
+                assigned.doubtful = [call for call in doubtful if call.outcome == OK and is_pair(call.result)]
 
-    def _require_keys(self, recording: Recording) -> None:
-        """A call can have a key field and a key inside its value. All calls must have equally many."""
+    def _find_missing_key(self, recording: Recording) -> MissingKey | None:
+        """A call can have a key field and a key inside its value. Raises Unreadable if only some have the latter."""
         calls, matters = recording.calls, self._workload.matters
         depths = [(call.key is not None) + (call.inner_key is not None) for call in calls]
         if len(set(depths)) <= 1:
-            return
+            return None
         deepest, keyed = max(zip(depths, calls, strict=True), key=lambda each: (matters(each[1]), each[0]))
         keyless = [call for depth, call in zip(depths, calls, strict=True) if depth < deepest]
-        if call := _first(filter(matters, keyless)):
-            decide_by_field("auto", self._line(keyed), self._line(call))
-        recording.skip(keyless, SKIPPED)
+        recording.skip((call for call in keyless if not matters(call)), SKIPPED)
+        call = _first(filter(matters, keyless))
+        if call is None:
+            return None
+        missing = MissingKey(self._line(call), self._line(keyed))
+        if keyed.key is None:
+            raise Unreadable(missing.line, f"{missing}; add it, or pass --keys field to read it as the empty key")
+        if any(each.inner_key is not None for each in calls):
+            raise missing.to_error()
+        return missing
+
+    def _convert_assigned(self, recording: Recording, assigned: _Assigned) -> Converted:
+        history = self._compare_results(recording, assigned) if assigned.doubtful else self._convert(recording)
+        if assigned.missing is not None:
+            settle_missing_keys(history, assigned.missing, self._progress)
+        return history
+
+    def _compare_results(self, recording: Recording, assigned: _Assigned) -> Converted:
+        """Read the doubtful results of each function with and without a key. Raises Unreadable if that matters."""
+        doubtful, first = assigned.doubtful, assigned.doubtful[0]
+        functions = list(dict.fromkeys(call.function for call in doubtful))
+        refusal = Ambiguous(
+            recording.lines[first.completed],
+            f"the result {name(edn.show(first.result))} may be [key value] or a value without its key, and the verdict "
+            f"may differ; pass --keys pairs if completions of :{name(first.function)} repeat the key, or else add it",
+        )
+        if len(functions) > _DOUBTFUL_FUNCTIONS_MAX:
+            raise refusal
+
+        def convert(bare: tuple[str, ...]) -> Converted:
+            reading = recording.copy(recording.calls)
+            wrapped = {call.invoked for call in doubtful if call.function not in bare}
+            pairs.unwrap_results(reading, (call for call in reading.calls if call.invoked in wrapped))
+            return self._convert(reading)
+
+        subsets = (each for size in range(len(functions) + 1) for each in itertools.combinations(functions, size))
+        histories = convert_valid(subsets, convert)
+        bare, history = next(iter(histories.items()))
+        if len(histories) == 1:
+            assigned.note(bare, _BARE)
+        elif have_same_verdict(histories.values(), self._progress):
+            assigned.note(functions, "give the same verdict with and without a key")
+        else:
+            raise refusal
+        return history
 
     def _line(self, call: Call) -> int:
         return self._recording.lines[call.invoked]
@@ -302,12 +367,3 @@ def _origin(error: Exception) -> tuple[type, str]:
 
 def _first(calls: Iterable[Call]) -> Call | None:
     return next(iter(calls), None)
-
-
-def _have_same_verdict(histories: Iterable[History | ModelHistory], progress: Progress | None) -> bool:
-    def tick(states: int) -> None:
-        if progress is not None:
-            progress(0)  # The caller may enforce a time limit by raising an exception.
-
-    verdicts = {check(each, budget=_SPARE_STATES + 4 * len(each), tick=tick).verdict for each in histories}
-    return verdicts in ({Verdict.OK}, {Verdict.ILLEGAL})

@@ -3,14 +3,16 @@
 import itertools
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any, BinaryIO, Final, NamedTuple
 
 from paxoskv.check.formats import jsonl, jsonl_transactions, transactions
-from paxoskv.check.formats.jepsen import bank, elle, entries, generic, key_value, knossos, workloads
+from paxoskv.check.formats.ambiguity import Converted
+from paxoskv.check.formats.jepsen import bank, clocks, elle, entries, generic, key_value, knossos, workloads
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
 from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
 from paxoskv.check.formats.keys import convert_with_keys
+from paxoskv.check.formats.missing_keys import settle_missing_keys
 from paxoskv.check.formats.options import ReadOptions, check_choice
 from paxoskv.check.formats.source import Progress, read_blocks
 from paxoskv.check.formats.spelling import Spelling
@@ -119,12 +121,14 @@ def _to_key_values(
 
     if isinstance(parsed, Recording):
         workloads.unwrap_steps(parsed)
-        history = convert_with_keys(parsed, options.keys, None, convert, progress)
+        history = _convert_calls(parsed, options, None, convert, progress)
     else:
         history = History(rows_max=rows_max)
-        jsonl.read(parsed, history, options)
+        missing = jsonl.read(parsed, history, options)
         if model != "auto":
             _check_kinds(history, model)
+        if missing is not None:
+            settle_missing_keys(history, missing, progress, initial)
         if initial is not None:
             for key in history.keys:
                 history.initial.setdefault(key, (initial, None))
@@ -188,10 +192,23 @@ def read_for_model(
         history.warnings += recording.warnings
         return history
 
-    history = convert_with_keys(_read_jepsen(format, blocks, options), keys, model, convert, progress)
+    history = _convert_calls(_read_jepsen(format, blocks, options), options, model, convert, progress)
     if not len(history):
         raise Unreadable(0, _EMPTY)
     return history
+
+
+def _convert_calls(
+    recording: Recording,
+    options: ReadOptions,
+    model: Model[Any] | None,
+    convert: Callable[[Recording], Converted],
+    progress: Progress | None,
+) -> Converted:
+    """Settle the order and the keys of the calls, and `convert` them."""
+    return clocks.convert_in_order(
+        recording, lambda ordered: convert_with_keys(ordered, options.keys, model, convert, progress), progress
+    )
 
 
 def _open(source: BinaryIO, format: str, progress: Progress | None) -> tuple[str, Iterator[bytes]]:
@@ -248,7 +265,7 @@ class _Entries(NamedTuple):
     warnings: list[str]
 
     def pair(self, options: ReadOptions) -> Recording:
-        recording = pair_entries(self.stream, self.ignored, options.order)
+        recording = pair_entries(self.stream, self.ignored, options.order, options.keys)
         recording.warnings += self.warnings
         return recording
 
@@ -262,7 +279,7 @@ def _read_entries(format: str, blocks: Iterator[bytes], options: ReadOptions) ->
         stream = entries.read_log(text, ignored)
     else:
         spelling = Spelling(entries.SYNONYMS, (*entries.FIELDS, *options.ignore_fields), warnings)
-        stream = (entries.read_edn if format == "jepsen-edn" else entries.read_json)(text, spelling.check_entry)
+        stream = (entries.read_edn if format == "jepsen-edn" else entries.read_json)(text, spelling)
     return _Entries(elle.with_default_function(stream), ignored, warnings)
 
 

@@ -14,6 +14,8 @@ from paxoskv.check.sentences import name as shorten
 
 _SIMILARITY_MIN: Final = 0.7
 """Similarity from which an unknown field, such as "finish_time", counts as a misspelling."""
+_UNRELATED: Final = ("timeout", "timeouts")
+"""Words that start like a field, but mean something else."""
 _NAME_CHARACTERS_MAX: Final = 40
 _WARNINGS_MAX: Final = 20
 
@@ -43,13 +45,25 @@ class Spelling:
             self._reported.add(name)
             self._warnings.append(f'ignored the unknown field "{shorten(name)}"; did you mean "{field}"?')
 
+    def is_reported(self, name: str) -> bool:
+        """Whether `name` has had its warning."""
+        return name in self._reported
+
     def _find_resembled(self, name: str) -> tuple[str, ...]:
         if name in self._accepted or len(name) > _NAME_CHARACTERS_MAX:
             return ()
         name = name.lower().replace("-", "_")
         fields = [field for field, others in self._synonyms.items() if name in others or _is_typo(name, field)]
-        fields += difflib.get_close_matches(name, self._synonyms, len(self._synonyms), _SIMILARITY_MIN)
+        if name not in _UNRELATED:
+            similar = difflib.get_close_matches(name, self._synonyms, len(self._synonyms), _SIMILARITY_MIN)
+            fields += [field for field in similar if not _only_rhymes(name, field)]
         return tuple(dict.fromkeys(fields))
+
+
+def _only_rhymes(name: str, field: str) -> bool:
+    """Whether a name is another word with a similar ending, as "session" is to "version" and "uptime" to "time"."""
+    words = name.split("_")
+    return name[0] != field[0] and name not in field and not (len(words) > 1 and field.split("_")[-1] in words)
 
 
 def _is_typo(name: str, field: str) -> bool:

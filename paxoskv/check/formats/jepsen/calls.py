@@ -22,7 +22,7 @@ from paxoskv.check.sentences import printable
 from paxoskv.check.tagging import is_same
 
 _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
-_USE_FILE_ORDER: Final = "if the file is in chronological order, pass --order file"
+USE_FILE_ORDER: Final = "if the file is in chronological order, pass --order file"
 
 
 class Call(msgspec.Struct, gc=False):
@@ -69,6 +69,8 @@ class Recording:
     faults: list[Fault]
     ignored: Counter[str]
     warnings: list[str] = field(default_factory=list)
+    is_reordered: bool = False
+    """Whether `times` puts some entries in another order than the file. `clocks` deals with that."""
 
     def error(self, entry: int, message: str) -> Unreadable:
         """An error at the line of an entry."""
@@ -91,14 +93,13 @@ def is_pair(value: Any) -> bool:
     return type(value) is tuple and len(value) == 2
 
 
-def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "time") -> Recording:
+def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "time", keys: str = "auto") -> Recording:
     """Validate and pair entries, counting those that are not client operations in `ignored`. Raises Unreadable.
 
-    If `order` is "file", :time is ignored.
+    If `order` is "file", :time is ignored. If `keys` is "none", :key is.
     """
     calls: list[Call] = []
     pending: dict[int | str, Call] = {}
-    latest: dict[int | str, int] = {}
     nemesis: list[tuple[int, str, Any]] = []
     lines = array("q")
     times: list[float] = []
@@ -130,13 +131,6 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
             untimed_line = untimed_line or line
         else:
             timed = True
-            # A process runs one call at a time, so sorting its entries by a clock that stepped back would reorder them.
-            previous = latest.get(process, index)
-            latest[process] = index
-            if time < times[previous]:
-                raise Unreadable(
-                    line, f"the :time of process {process} is earlier than on line {lines[previous]}; {_USE_FILE_ORDER}"
-                )
         if type_ == "invoke":
             if call is not None:
                 earlier = f":{call.function} of line {lines[call.invoked]}"
@@ -153,15 +147,22 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
             earlier = f"line {lines[call.invoked]} invoked :{call.function}"
             raise Unreadable(line, f"process {process} completes :{function}, but {earlier}")
         call.completed, call.outcome, call.result = index, outcome, value
-        if key is not None and outcome == OK and not is_same(key, call.key):
+        if key is not None and outcome == OK and keys != "none" and not is_same(key, call.key):
             raise key_mismatch(call, key, call.key, lines)
+        if outcome != UNKNOWN and not untimed_line and time < times[call.invoked]:
+            invoked = lines[call.invoked]
+            raise Unreadable(
+                line, f"the :time of process {process} is earlier than on line {invoked}; {USE_FILE_ORDER}"
+            )
     if timed and untimed_line:
-        raise Unreadable(untimed_line, f"the entry has no :time, but others have one; {_USE_FILE_ORDER}")
+        raise Unreadable(untimed_line, f"the entry has no :time, but others have one; {USE_FILE_ORDER}")
     share_lines = any(map(operator.eq, lines, itertools.islice(lines, 1, None)))
     numbers: Sequence[int] = range(1, len(lines) + 1) if share_lines else lines
-    distinct = _to_distinct_seconds(times) if timed else array("d", map(float, numbers))
+    is_reordered = timed and any(map(operator.gt, times, itertools.islice(times, 1, None)))
+    distinct = _to_distinct_seconds(times, is_reordered) if timed else array("d", map(float, numbers))
     faults = find_faults((distinct[index], function, value) for index, function, value in nemesis)
-    return Recording(calls, lines, numbers, distinct, "s" if timed else "line", faults, ignored)
+    unit = "s" if timed else "entry" if share_lines else "line"
+    return Recording(calls, lines, numbers, distinct, unit, faults, ignored, is_reordered=is_reordered)
 
 
 def _to_name(value: Any, name: str, line: int) -> str:
@@ -180,14 +181,14 @@ def key_mismatch(call: Call, completed: Any, invoked: Any, lines: Sequence[int])
     )
 
 
-def _to_distinct_seconds(nanoseconds: list[float]) -> Sequence[float]:
+def _to_distinct_seconds(nanoseconds: list[float], is_reordered: bool) -> Sequence[float]:
     """Convert times to seconds without losing their order. File order decides between equal times.
 
     The checker treats equal times as concurrent, so a tie, whether recorded or caused by rounding, could hide a
     violation. The later entry of a tie gets the next larger float.
     """
     order: Iterable[int] = range(len(nanoseconds))
-    if any(map(operator.gt, nanoseconds, itertools.islice(nanoseconds, 1, None))):
+    if is_reordered:
         order = sorted(order, key=nanoseconds.__getitem__)
     seconds = array("d", [0.0]) * len(nanoseconds)
     previous = -math.inf

@@ -4,11 +4,12 @@ import functools
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.source import DEPTH_MAX, Cursor
+from paxoskv.check.formats.spelling import Spelling
 from paxoskv.check.formats.unreadable import Unreadable
 
 FIELDS: Final = ("process", "type", "f", "value", "time", "key")
@@ -18,9 +19,6 @@ SYNONYMS: Final = {
     "key": ("k", "register", "object", "key_id", "key_name"),
 }
 """The fields that may be left out, and other names that recorders give them."""
-
-OnFields = Callable[[Collection[Any]], None]
-"""Called at least once with each distinct set of field names."""
 
 Entry = tuple[Any, ...]
 """A line number followed by the unvalidated FIELDS. A missing field is None."""
@@ -40,12 +38,12 @@ _RUN_END: Final = re.compile(r"jepsen\.core\b\W*+(?:Analyzing|Analysis complete)
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*+m")
 
 
-def read_edn(blocks: Iterable[str], on_fields: OnFields | None = None) -> Iterator[Entry]:
+def read_edn(blocks: Iterable[str], spelling: Spelling) -> Iterator[Entry]:
     """Read EDN maps, one after another or in a vector or list."""
-    return edn.read_maps(blocks, FIELDS, on_fields)
+    return edn.read_maps(blocks, FIELDS, functools.partial(_check_spelling, spelling))
 
 
-def read_json(blocks: Iterable[str], on_fields: OnFields | None = None) -> Iterator[Entry]:
+def read_json(blocks: Iterable[str], spelling: Spelling) -> Iterator[Entry]:
     """Read JSON objects, one after another or in an array."""
     cursor = Cursor(blocks)
     decoder = json.JSONDecoder()
@@ -68,11 +66,19 @@ def read_json(blocks: Iterable[str], on_fields: OnFields | None = None) -> Itera
             raise Unreadable(line, "a number has too many digits") from None
         if not isinstance(entry, dict):
             raise Unreadable(line, 'expected an object such as {"type": "invoke", "f": "read", ...}')
-        if on_fields is not None:
-            on_fields(entry)
+        _check_spelling(spelling, entry)
         yield line, *[_from_json(entry.get(field), line, 1) for field in FIELDS]
     if array_line:
         raise Unreadable(array_line, '"[" is never closed')
+
+
+def _check_spelling(spelling: Spelling, entry: dict[Any, Any]) -> bool:
+    """Check the field names of an entry, unless it may be the nemesis's, which has its own. Return whether it did."""
+    process = entry.get("process")
+    if process == "nemesis" or (type(process) is not int and entry.get("type") == "info"):
+        return False
+    spelling.check_entry(entry)
+    return True
 
 
 def _from_json(value: Any, line: int, depth: int) -> Any:
