@@ -146,6 +146,7 @@ def _to_transactions(
     if options.nil_reads == "any":
         raise Unreadable(0, NIL_READS_UNSUPPORTED)
     if isinstance(parsed, Recording):
+        clocks.require_order(parsed)
         history = bank.to_history(parsed) if model == BANK else elle.to_history(parsed, model, options.keys)
     elif isinstance(parsed, elle.Completions):
         history = elle.completions_to_history(parsed, model, options.keys)
