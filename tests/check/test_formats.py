@@ -339,7 +339,7 @@ def test_histories_round_trip() -> None:
 
 
 def test_the_documented_examples_are_readable_and_linearizable() -> None:
-    text = DOCS.read_text(encoding="utf-8")
+    text, _ = DOCS.read_text(encoding="utf-8").split("\n## Transactions\n")
     for language, operations in (("json", 5), ("clojure", 2)):
         blocks = re.findall(rf"```{language}\n(.*?)```", text, flags=re.DOTALL)
         history = read(io.BytesIO("".join(blocks).encode()))

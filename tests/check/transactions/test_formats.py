@@ -110,6 +110,7 @@ def test_values_of_different_types_differ(written, seen):
         (STALE + call("txn", "[7 [[:r 1 nil]]]"), {}, "line 1: the entry has no key, but line 5"),
         (STALE + "{:process 3, :type :invoke, :f :txn}", {}, "line 5: .*expected a vector"),
         (STALE, {"initial": "{:z [1]}"}, "key :z, which no transaction uses"),
+        (STALE + "{:process 3, :type :info, :f :txn, :value [[:append :x 2]]}", {}, "line 5: .*no invocation"),
         (STALE, {"initial": "5"}, "initial state is invalid"),
         (STALE, {"initial": "[1]"}, "initial state has that value too"),
         (TRANSFER, {}, "--model bank"),

@@ -71,6 +71,8 @@ class Recording:
     warnings: list[str] = field(default_factory=list)
     is_reordered: bool = False
     """Whether `times` puts some entries in another order than the file. `clocks` deals with that."""
+    strays: list[tuple[int, Any]] = field(default_factory=list)
+    """The line and value of each :info entry without an invocation, other than those of the nemesis."""
 
     def error(self, entry: int, message: str) -> Unreadable:
         """An error at the line of an entry."""
@@ -101,6 +103,7 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
     calls: list[Call] = []
     pending: dict[int | str, Call] = {}
     nemesis: list[tuple[int, str, Any]] = []
+    strays: list[tuple[int, Any]] = []
     lines = array("q")
     times: list[float] = []
     timed = False
@@ -120,6 +123,8 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
         times.append(time if time is not None else times[-1] if times else 0)
         call = pending.pop(process, None)
         if process == "nemesis" or (call is None and type_ == "info"):
+            if process != "nemesis":
+                strays.append((line, value))
             if type(process) is int:
                 ignored[":info entries without an invocation"] += 1
             else:
@@ -162,7 +167,7 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
     distinct = _to_distinct_seconds(times, is_reordered) if timed else array("d", map(float, numbers))
     faults = find_faults((distinct[index], function, value) for index, function, value in nemesis)
     unit = "s" if timed else "entry" if share_lines else "line"
-    return Recording(calls, lines, numbers, distinct, unit, faults, ignored, is_reordered=is_reordered)
+    return Recording(calls, lines, numbers, distinct, unit, faults, ignored, is_reordered=is_reordered, strays=strays)
 
 
 def _to_name(value: Any, name: str, line: int) -> str:

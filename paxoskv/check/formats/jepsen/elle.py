@@ -70,6 +70,9 @@ def needs_transactions(recording: Recording, initial: bytes | None) -> bool:
 
 def to_history(recording: Recording, model: str, keys: str) -> TransactionHistory:
     """`model` may be "auto", and `keys` is the option. Raises Unreadable."""
+    for line, value in recording.strays:
+        if value and _has_steps(value):
+            raise Unreadable(line, "the transaction has no invocation, but it may have committed; add one")
     if model == "auto":
         calls = recording.calls
         model = _detect_model((recording.lines[call.invoked], call.argument or call.result) for call in calls)
@@ -94,7 +97,8 @@ def completions_to_history(completions: Completions, model: str, keys: str) -> T
     """Like `to_history`. Without invocations, no transaction is known to precede another."""
     entries = completions.entries
     history = TransactionHistory(_detect_model((each[0], each[4]) for each in entries) if model == "auto" else model)
-    history.time_unit, history.warnings = "line", completions.warnings
+    history.time_unit = "line" if completions.numbers is completions.lines else "entry"
+    history.warnings = completions.warnings
     history.has_real_time = False
     converter = _Converter(history.model, keys)
     for number, (line, process, type_, _, value, _, key) in zip(completions.numbers, entries, strict=True):
