@@ -152,7 +152,7 @@ def _guess_balances(operations: list[ModelOperation]) -> list[ModelOperation]:
 
 
 class _Accounts(Model[_Amounts | None]):
-    """The balances, or None while they are unknown. A read never sets them, so that the search need not branch on it."""
+    """The balances, or None while they are unknown. A read never sets them, so the search need not branch on it."""
 
     anonymous = True
 
