@@ -17,7 +17,7 @@ import contextlib
 import itertools
 import math
 from collections.abc import Hashable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.check.counterexample import STEPS_MAX, Counterexample, Step, describe_state
@@ -36,6 +36,7 @@ _COMPARISONS_PER_STATE: Final = 512
 """This many comparisons with visited nodes count as a state, so that the budget also limits time."""
 _STEPS_PER_DETOUR: Final = 4
 """How many steps the transition table may take for each node that brings the search no further."""
+_SPELLINGS_SENT_MAX: Final = 1000
 _NOT_DESCRIBED: Final = "(not described: the check was stopped)"
 _STEPS_IF_STOPPED: Final = 5
 
@@ -54,6 +55,15 @@ class ModelTask:
 
     def __len__(self) -> int:
         return len(self.operations)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Sending each worker's task the spellings of a whole history would take quadratic time.
+        operations = self.operations
+        if operations and len(operations[0].notation.spellings) > _SPELLINGS_SENT_MAX:
+            values = [self.initial, *((each.argument, each.result) for each in operations)]
+            notation = operations[0].notation.restricted_to(values)
+            operations = [replace(each, notation=notation) for each in operations]
+        return ModelTask, (self.key, self.model, operations, self.time_unit, self.keep_order, self.initial)
 
     def decide(self, budget: int, tick: Tick) -> KeyVerdict:
         """Check the partition. Raises ModelError, and Stopped unless a violation is already known."""

@@ -27,6 +27,8 @@ StepFunction = Callable[[Any, ModelOperation], object]
 _ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes, Symbol, Keyword, Unquoted))
 _OPAQUE: Final = (str, int, float, enum.Enum, type, types.ModuleType, types.FunctionType)
 _MUTABLE_COLLECTIONS: Final = (list, dict, set, bytearray, collections.deque)
+_EMPTY_CACHES: Final = (None, 0, -1, "")
+"""Values that may mean "not computed yet". 0 includes False."""
 _FIRST_CALLS: Final = 32
 _CALLS_SKIPPED_PER_VALUE: Final = 64
 _ALLOWANCE: Final = 200_000
@@ -82,8 +84,10 @@ def _step_unchanged(step: StepFunction, state: Hashable, operation: ModelOperati
         # A generator's body runs only when it is consumed.
         states = list(states) if isinstance(states, Iterator) else states
         after = _Snapshot(state)
-        if after.contents != before.contents or (
-            after.private != before.private and _changes_again(step, state, operation, after)
+        if (
+            after.contents != before.contents
+            or not before.filled <= after.filled
+            or (after.private != before.private and _changes_again(step, state, operation, after))
         ):
             raise StateError(
                 "it changed the state that it was given. The search returns to earlier states, so step must leave "
@@ -106,6 +110,8 @@ class _Snapshot:
         self.has_objects = False
         """Whether the state has anything but atoms, tuples and frozensets."""
         self.has_mutable = False
+        self.filled: set[tuple[int, str, Hashable]] = set()
+        """The private attributes that hold a number or a string, by object. A cache is not overwritten once filled."""
         self._deferred: list[tuple[dict[str, Any], int]] = []
         self.contents = self._copy(state, 0)
         # Copied last, so that the size of a cache has no effect on `contents`. The loop can extend its own list.
@@ -137,6 +143,8 @@ class _Snapshot:
         private = {name: attributes.pop(name) for name in list(attributes) if name.startswith("_")}
         if private and kind.__eq__ is object.__eq__:
             self._deferred.append((private, depth))
+            atoms = ((name, each) for name, each in private.items() if type(each) in _ATOMS)
+            self.filled.update((id(value), name, each) for name, each in atoms if each not in _EMPTY_CACHES)
         return id(kind), self._copy_items(attributes, depth)
 
     def _copy_items(self, values: Any, depth: int) -> Hashable:

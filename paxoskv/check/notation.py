@@ -28,6 +28,17 @@ class Notation:
     """A model gets keywords and symbols as strings. This has the type of each, or None if the history writes the same
     text in several ways."""
 
+    def restricted_to(self, values: Iterable[Any]) -> "Notation":
+        """The notation with only the spellings of the strings in `values`, at any depth."""
+        spellings, remaining = {}, list(values)
+        while remaining:
+            value = remaining.pop()
+            if isinstance(value, str) and (text := str(value)) in self.spellings:
+                spellings[text] = self.spellings[text]
+            elif isinstance(value, tuple | frozenset):
+                remaining += value
+        return Notation(self.syntax, spellings)
+
 
 PYTHON: Final = Notation("python")
 

@@ -148,6 +148,15 @@ def test_filling_a_private_cache_is_no_change_in_a_class_without_equality():
     assert run(Lazy(), Lazy.fill, 3) is Verdict.OK
 
 
+def test_overwriting_a_private_value_is_a_change():
+    class Cell:
+        def __init__(self):
+            self._value = 5
+
+    with pytest.raises(ModelError, match="changed the state"):
+        run(Cell(), lambda state, *_: setattr(state, "_value", 6), 3)
+
+
 @pytest.mark.parametrize("method", ["initial", "step", "validate", "partition", "is_read_only", "describe_state"])
 def test_a_model_that_exits_is_an_error(method):
     model = type("Exits", (Queue,), {method: lambda *_: sys.exit()})()

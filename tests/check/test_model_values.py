@@ -11,6 +11,7 @@ from check.test_jepsen import call, crashed, load, verdict
 from check.test_models import sequence
 from paxoskv.check import Model, ModelHistory, Unreadable, check, write_html
 from paxoskv.check.formats import edn, read_for_model
+from paxoskv.check.model_search import ModelTask
 from paxoskv.check.models import MultiRegister, Mutex, Queue, Set
 from paxoskv.check.notation import Notation, abbreviate, printing_in
 from paxoskv.check.tagging import is_same
@@ -272,3 +273,11 @@ def test_a_built_in_model_passes_arguments_on_to_a_mixin():
     assert [bounded().capacity, bounded(2).capacity, bounded(capacity=3).capacity] == [1, 2, 3]
     assert bounded(2, initial=[7]).initial() == (7,)
     assert started(initial=5).start == 5
+
+
+def test_a_worker_gets_only_the_spellings_that_its_task_needs():
+    text = "".join(call("add", f"[{key} :element-{key}]") for key in range(1500))
+    history = read_for_model(io.BytesIO(text.encode()), Set(), keys="pairs")
+    task = ModelTask(b"7", history.model, history.operations(b"7"), "line", False, history.initial)
+    [operation] = pickle.loads(pickle.dumps(task)).operations
+    assert (operation.argument, list(operation.notation.spellings)) == ("element-7", ["element-7"])

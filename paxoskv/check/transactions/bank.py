@@ -7,7 +7,7 @@ import itertools
 import operator
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from paxoskv.check.model import UNSET, Model, ModelOperation
@@ -106,10 +106,10 @@ class Bank:
                     f"to {_UNORDERED_MAX} transactions"
                 )
             operations = [replace(each, start=0, finish=0 if each.answered else None) for each in operations]
-        initial = tuple(history.initial.get(account) or 0 for account in accounts) if history.initial else None
-        if initial is None:
+        balances = tuple(history.initial.get(account) or 0 for account in accounts)
+        if not history.initial:
             operations += _guess_balances(operations)
-        model = _Accounts(initial, overdrafts=self._overdrafts is not False)
+        model = _Accounts(balances if history.initial else _Unknown(balances), overdrafts=self._overdrafts is not False)
         task = ModelTask(b"", model, operations, history.time_unit, False, UNSET)
         found = task.decide(budget, self._progress.report)
         if found.verdict is Verdict.UNKNOWN:
@@ -151,24 +151,46 @@ def _guess_balances(operations: list[ModelOperation]) -> list[ModelOperation]:
     return [ModelOperation(-1 - at, "", "guess", start, None, "unknown", each) for at, each in enumerate(guesses)]
 
 
-class _Accounts(Model[_Amounts | None]):
-    """The balances, or None while they are unknown. A read never sets them, so the search need not branch on it."""
+@dataclass(frozen=True, slots=True)
+class _Unknown:
+    """Balances that no read has shown yet."""
+
+    lowest: _Amounts
+    """The least that each can be, if overdrafts are forbidden."""
+
+
+_State = _Amounts | _Unknown
+
+
+class _Accounts(Model[_State]):
+    """The balances. A guess sets unknown ones, and not a read, so that the search need not branch on reads."""
 
     anonymous = True
 
-    def __init__(self, balances: _Amounts | None, *, overdrafts: bool) -> None:
+    def __init__(self, balances: _State, *, overdrafts: bool) -> None:
         self._balances = balances
         self._overdrafts = overdrafts
 
-    def initial(self) -> _Amounts | None:
+    def initial(self) -> _State:
         return self._balances
 
-    def step(self, state: _Amounts | None, operation: ModelOperation) -> Iterator[_Amounts | None]:
-        if operation.kind == "transfer":
-            after = None if state is None else tuple(map(operator.add, state, operation.argument))
-            if after is None or self._overdrafts or min(after, default=0) >= 0:
+    def step(self, state: _State, operation: ModelOperation) -> Iterator[_State]:
+        if isinstance(state, _Unknown):
+            yield from self._step_unknown(state, operation)
+        elif operation.kind == "transfer":
+            after = tuple(map(operator.add, state, operation.argument))
+            if self._overdrafts or min(after, default=0) >= 0:
                 yield after
-        elif state == (None if operation.kind == "guess" else operation.argument):
+        elif operation.kind == "read" and state == operation.argument:
+            yield state
+
+    def _step_unknown(self, state: _Unknown, operation: ModelOperation) -> Iterator[_State]:
+        if operation.kind == "transfer":
+            lowest = tuple([max(0, each) for each in map(operator.add, state.lowest, operation.argument)])
+            yield state if self._overdrafts else _Unknown(lowest)
+        elif operation.kind == "guess" and (
+            self._overdrafts or all(map(operator.ge, operation.argument, state.lowest))
+        ):
             yield operation.argument
 
     def is_read_only(self, operation: ModelOperation) -> bool:

@@ -56,9 +56,10 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
 @click.option(
     "--consistency",
     type=click.Choice(CONSISTENCY_LEVELS),
+    metavar="LEVEL",
     default=STRICT_SERIALIZABLE,
     show_default=True,
-    help="The isolation level that transactions must satisfy.",
+    help=f"The level that transactions must satisfy: {', '.join(CONSISTENCY_LEVELS)}.",
 )
 @click.option("--overdrafts/--no-overdrafts", default=None, help="Whether the balances of a bank may be negative.")
 @click.option(
@@ -142,7 +143,7 @@ def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
         paxoskv check history.jsonl --html report.html
         paxoskv check --jobs 4 --timeout 60 store/*/*/history.edn
         paxoskv check --model mutex jepsen.log
-        paxoskv check --model list-append --consistency snapshot-isolation history.edn
+        paxoskv check --consistency snapshot-isolation history.edn
         zcat history.jsonl.gz | paxoskv check -
     """
     reading = ReadOptions(**{field.name: given.pop(field.name) for field in dataclasses.fields(ReadOptions)})

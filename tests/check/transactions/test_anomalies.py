@@ -220,3 +220,9 @@ def test_without_overdrafts_no_order_may_pass_through_a_negative_balance():
     assert names(hidden, overdrafts=False) == ["no-valid-order"]
     concurrent = parse("bank", "a>b7 | b>a3 | a?1 b?9", {"a": 5, "b": 5})
     assert check_transactions(concurrent, overdrafts=False).confirmed
+
+
+@pytest.mark.parametrize(("amount", "found"), [(7, []), (8, ["no-valid-order"])])
+def test_an_overdraft_before_the_first_read_is_found_without_initial_balances(amount, found):
+    assert names(parse("bank", f"@1 a>b{amount} | @2 a?3 b?7"), overdrafts=False) == found
+    assert names(parse("bank", f"@1 a>b{amount} | @2 a?3 b?7"), overdrafts=True) == []
