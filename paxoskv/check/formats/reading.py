@@ -156,7 +156,7 @@ def _to_transactions(
         raise Unreadable(0, _EMPTY)
     # A transaction's number is its line, unless entries share lines.
     lines = {} if isinstance(parsed, Iterator) else dict(zip(parsed.numbers, parsed.lines, strict=True))
-    transactions.complete(history, initial.encode() if isinstance(initial, str) else initial, lines)
+    transactions.complete(history, initial, lines)
     return history
 
 

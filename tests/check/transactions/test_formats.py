@@ -111,6 +111,8 @@ def test_values_of_different_types_differ(written, seen):
         (STALE + "{:process 3, :type :invoke, :f :txn}", {}, "line 5: .*expected a vector"),
         (STALE, {"initial": "{:z [1]}"}, "key :z, which no transaction uses"),
         (STALE + "{:process 3, :type :info, :f :txn, :value [[:append :x 2]]}", {}, "line 5: .*no invocation"),
+        (STALE, {"initial": "{:x"}, "expected one value"),
+        (STALE, {"initial": "{:x text}"}, "double quotes"),
         (STALE, {"initial": "5"}, "initial state is invalid"),
         (STALE, {"initial": "[1]"}, "initial state has that value too"),
         (TRANSFER, {}, "--model bank"),
