@@ -27,8 +27,8 @@ StepFunction = Callable[[Any, ModelOperation], object]
 _ATOMS: Final = frozenset((type(None), bool, int, float, complex, str, bytes, Symbol, Keyword, Unquoted))
 _OPAQUE: Final = (str, int, float, enum.Enum, type, types.ModuleType, types.FunctionType)
 _MUTABLE_COLLECTIONS: Final = (list, dict, set, bytearray, collections.deque)
-_EMPTY_CACHES: Final = (None, 0, -1, "")
-"""Values that may mean "not computed yet". 0 includes False."""
+_EMPTY_CACHES: Final = (None, 0, -1, "", b"")
+"""Values that may mean "not computed yet". So may either boolean, as a flag that marks a cache as stale."""
 _FIRST_CALLS: Final = 32
 _CALLS_SKIPPED_PER_VALUE: Final = 64
 _ALLOWANCE: Final = 200_000
@@ -143,7 +143,7 @@ class _Snapshot:
         private = {name: attributes.pop(name) for name in list(attributes) if name.startswith("_")}
         if private and kind.__eq__ is object.__eq__:
             self._deferred.append((private, depth))
-            atoms = ((name, each) for name, each in private.items() if type(each) in _ATOMS)
+            atoms = ((name, each) for name, each in private.items() if type(each) in _ATOMS and each is not True)
             self.filled.update((id(value), name, each) for name, each in atoms if each not in _EMPTY_CACHES)
         return id(kind), self._copy_items(attributes, depth)
 

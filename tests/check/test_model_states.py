@@ -26,10 +26,12 @@ class Slotted:
 class Lazy:
     def __init__(self):
         self._items, self._memo, self.box = None, {}, Box()
+        self._is_stale, self._digest = True, b""
 
     def fill(self, number):
         self._items = self._items or tuple(range(30_000))
         self._memo[number] = number
+        self._is_stale, self._digest = False, b"digest"
 
 
 class HashableDict(dict):

@@ -46,4 +46,4 @@ def _parse_initial(history: TransactionHistory, text: str | bytes) -> dict[Any, 
 def _to_initial_state(model: str, value: Any) -> Any:
     if type(value) is edn.Symbol:
         raise Unreadable(0, f"--initial has the symbol {value}; write text in double quotes")
-    return to_state(model, tuple(value) if isinstance(value, list) else value)
+    return to_state(model, value)

@@ -113,6 +113,7 @@ def test_values_of_different_types_differ(written, seen):
         (STALE + "{:process 3, :type :info, :f :txn, :value [[:append :x 2]]}", {}, "line 5: .*no invocation"),
         (STALE, {"initial": "{:x"}, "expected one value"),
         (STALE, {"initial": "{:x text}"}, "double quotes"),
+        (STALE, {"initial": b'["\xff"]'}, "expected one value"),
         (STALE, {"initial": "5"}, "initial state is invalid"),
         (STALE, {"initial": "[1]"}, "initial state has that value too"),
         (TRANSFER, {}, "--model bank"),
@@ -151,6 +152,12 @@ def test_the_initial_state_is_one_value_or_a_map(initial):
 )
 def test_a_bank_is_read_from_maps_and_vectors(balances, found):
     assert names(TRANSFER + call("read", result=balances), model="bank", initial="10") == found
+
+
+@pytest.mark.parametrize("initial", ["[[1 2]]", "[[1, 2]]", '{"1": [[1, 2]]}'])
+def test_a_nested_initial_state_is_the_same_in_edn_and_json(initial):
+    text = call("txn", "[[:r 1 nil] [:append 1 3]]", result="[[:r 1 [[1 2]]] [:append 1 3]]")
+    assert names(text, initial=initial) == []
 
 
 def test_a_bank_says_what_it_assumed_and_asks_about_overdrafts():

@@ -67,7 +67,7 @@ def read_json(blocks: Iterable[str], spelling: Spelling) -> Iterator[Entry]:
         if not isinstance(entry, dict):
             raise Unreadable(line, 'expected an object such as {"type": "invoke", "f": "read", ...}')
         _check_spelling(spelling, entry)
-        yield line, *[_from_json(entry.get(field), line, 1) for field in FIELDS]
+        yield line, *[from_json(entry.get(field), line, 1) for field in FIELDS]
     if array_line:
         raise Unreadable(array_line, '"[" is never closed')
 
@@ -81,13 +81,14 @@ def _check_spelling(spelling: Spelling, entry: dict[Any, Any]) -> bool:
     return True
 
 
-def _from_json(value: Any, line: int, depth: int) -> Any:
+def from_json(value: Any, line: int, depth: int) -> Any:
+    """Convert JSON arrays to tuples, as the EDN parser gives them. Raises Unreadable."""
     if depth > DEPTH_MAX:
         raise _too_deep(line)
     if isinstance(value, list):
-        return tuple([_from_json(each, line, depth + 1) for each in value])
+        return tuple([from_json(each, line, depth + 1) for each in value])
     if isinstance(value, dict):
-        return {key: _from_json(each, line, depth + 1) for key, each in value.items()}
+        return {key: from_json(each, line, depth + 1) for key, each in value.items()}
     return value
 
 

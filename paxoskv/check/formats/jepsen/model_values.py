@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
+from paxoskv.check.formats.jepsen.entries import from_json
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.model import BuiltInModel, ModelHistory
 from paxoskv.check.models import MultiRegister, accesses
@@ -101,7 +102,7 @@ def parse_initial(text: str | bytes) -> Any:
     """The value of `--initial`, which is EDN or JSON. Raises Unreadable."""
     text = _decode(text)
     try:
-        return _parse(text)
+        return _parse(text.encode().decode())  # Rejects bytes that were not UTF-8.
     except (Unreadable, ValueError, RecursionError):
         raise _malformed(text) from None
 
@@ -145,7 +146,7 @@ def _warn_of_misnamed_registers(history: ModelHistory, initial: FrozenMap) -> No
 def _parse(text: str) -> Any:
     # JSON comes first, because EDN would read {"x":1} as a map from "x" to the keyword :1.
     try:
-        return json.loads(text)
+        return from_json(json.loads(text), 0, 1)
     except ValueError:
         [value] = edn.parse(text)
     if type(value) is Symbol and value.startswith("{"):
