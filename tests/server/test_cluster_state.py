@@ -123,8 +123,10 @@ async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -
 
 
 @pytest.mark.extended
-async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cluster) -> None:
+async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cluster, monkeypatch) -> None:
     node = await cluster.start(1)
+    submitted, submit = [], node.driver.submit
+    monkeypatch.setattr(node.driver, "submit", lambda operations: (submitted.extend(operations), submit(operations)))
     reader, writer = await asyncio.open_connection(*cluster.config.node(1).client)
 
     async def statuses() -> set[int]:
@@ -140,7 +142,8 @@ async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cl
         await asyncio.gather(cluster.start(2), cluster.start(3))
         assert wire.parse_node_hello(await read_frame(reader, wire.HELLO)).cluster_id == node.cluster.id != ""
         assert await statuses() == {errors.BadRequest.status}
-    assert node.driver.batched_operations == 0
+    # The node also reads system keys of its own.
+    assert b"k" not in [operation.key for operation in submitted]
 
 
 @pytest.mark.extended
