@@ -47,6 +47,7 @@ class EngineContext(Generic[MessageT]):
         self.interests = Interests()
         """What this node's clients watch."""
         self.hints: list[Interest] = []
+        self.guarded: list[bytes] = []
         self.up: set[int] = set()
         """Peers that can be reached."""
         self._no_quorum_since = _UNKNOWN if quorum > 1 else _NEVER
@@ -189,6 +190,8 @@ class EngineContext(Generic[MessageT]):
         effects.answers, self.answers = self.answers, effects.answers
         if self.hints:
             effects.hints, self.hints = self.hints, []
+        if self.guarded:
+            effects.guarded, self.guarded = self.guarded, []
         self.output_backlog_bytes = 0
 
 

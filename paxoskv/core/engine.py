@@ -64,7 +64,7 @@ class EngineHealth(NamedTuple):
 class Effects(Generic[MessageT]):
     """The I/O that the driver must perform after an iteration. Each list is in order."""
 
-    __slots__ = ("answers", "events", "hints", "journal", "loads", "scans", "sends", "sequence")
+    __slots__ = ("answers", "events", "guarded", "hints", "journal", "loads", "scans", "sends", "sequence")
 
     def __init__(self) -> None:
         self.sequence = 0
@@ -80,6 +80,8 @@ class Effects(Generic[MessageT]):
         """Key ranges to read from storage and pass to `scanned`."""
         self.hints: Sequence[Interest] = ()
         """Followed keys that may have changed, and followed prefixes under which any key may have."""
+        self.guarded: Sequence[bytes] = ()
+        """Keys on which the background sweep has found a guard, for the transaction layer to check (X16)."""
         self.events: tuple[Event, ...] = ()
 
 
@@ -87,7 +89,11 @@ class Consensus(Protocol[MessageT]):
     """The inputs of an iteration, and its end."""
 
     def submit(self, operations: Sequence[Operation], now: float) -> None:
-        """Submit client operations. Each is answered exactly once, in `Effects.answers`."""
+        """Submit client operations. Each is answered exactly once, in `Effects.answers`.
+
+        One key's writes are evaluated in the order of submission, and their results arrive in that order. Errors may
+        arrive at any time. A key with a guard gives the results of `core.guard`.
+        """
 
     def scan(self, operation: "ScanOperation", now: float) -> None:
         """Submit a client scan. It is answered exactly once, like any operation."""

@@ -4,10 +4,11 @@ from typing import Final
 
 CLUSTER_MAP: Final = "cluster-map"
 RETRYABLE_WRITES: Final = "retryable-writes"
+TRANSACTIONS: Final = "transactions"
 USERS: Final = "users"
 WATCH: Final = "watch"
 
-ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
+ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, TRANSACTIONS, USERS, WATCH)
 
 LOGIN: Final = "login"
 """Enabled before the first user is added. It is not a capability: every release with USERS supports it."""

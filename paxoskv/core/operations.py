@@ -9,7 +9,7 @@ applies, and its expiry gives the new expiry time.
 
 from typing import Final
 
-from paxoskv.core import numbers
+from paxoskv.core import guard_operations, numbers
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
 from paxoskv.core.results import Evaluation, Result
 
@@ -27,6 +27,8 @@ TAKE: Final = 8  # a delete that returns the value it deleted
 RENEW: Final = 9  # an expire that returns the value
 SETRANGE: Final = 10
 INCRFLOAT: Final = 11
+TRANSACTION: Final = 12  # only between a client and a node; see `core.transaction`
+GUARD: Final = 13  # only between the transaction layer and an engine; see `core.guard`
 
 KIND_NAMES: Final = (
     "get",
@@ -41,6 +43,8 @@ KIND_NAMES: Final = (
     "renew",
     "setrange",
     "incrfloat",
+    "transaction",
+    "guard",
 )
 
 # Conditions beyond None (always), a version from 0 up (0: must be absent) and bytes (the required current value).
@@ -68,6 +72,11 @@ INTEGER_OVERFLOW: Final = 4
 VALUE_TOO_LARGE: Final = 5
 NOT_A_NUMBER: Final = 6
 NUMBER_OVERFLOW: Final = 7
+# These come from `core.guard`, and never reach a client.
+LOCKED: Final = 8
+ABORTED: Final = 9
+COMMITTED: Final = 10
+UNCHANGED: Final = 11  # a transaction has committed without a write
 ERROR_STATUS_MIN: Final = 16
 
 CONDITION_MAX: Final = 2**64 - 1
@@ -151,7 +160,14 @@ def range_argument(offset: int, part: bytes) -> bytes:
 
 
 def is_well_formed(kind: int, argument: object, condition: object, expiry: object = None) -> bool:
-    """Whether the fields are valid for `kind` and consistent with each other. Sizes are not checked."""
+    """Whether the fields are valid for an engine's operation, and consistent. Sizes are not checked."""
+    if kind == GUARD:
+        request = guard_operations.try_decode(argument)
+        if isinstance(request, guard_operations.Retry):
+            return GET < request.kind < TRANSACTION and is_well_formed(
+                request.kind, request.argument, condition, expiry
+            )
+        return request is not None and condition is None and expiry is None
     if expiry is not None and (
         type(expiry) is not int or not KEEP <= expiry <= EXPIRY_MAX or kind in (GET, DELETE, TAKE)
     ):
@@ -188,6 +204,8 @@ _TYPES_WHEN_OK: Final[dict[int, frozenset[type]]] = {
     SWAP: frozenset((bytes, type(None))),
     TAKE: frozenset((bytes, type(None))),
     RENEW: frozenset((bytes, type(None))),
+    TRANSACTION: frozenset((bytes,)),
+    GUARD: frozenset((bytes, int, type(None))),
 }
 _NOTHING: Final = frozenset((type(None),))
 _TEXT: Final = frozenset((bytes, type(None)))

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from paxoskv.core.limits import Retention
+from paxoskv.core.operations import COMMITTED, UNCHANGED
 from paxoskv.core.results import Result
 from paxoskv.core.retry import (
     HEADER_BYTES,
@@ -26,6 +27,8 @@ from paxoskv.core.retry import (
 
 VALUE_BYTES_MAX: Final = 64
 """A longer returned value is not stored (R17)."""
+OUTCOME_BYTES_MAX: Final = 2048
+"""The same limit for the outcome of a transaction."""
 FUTURE_MS: Final = 1000
 """How far a timestamp may be ahead of the node's clock (R13)."""
 
@@ -138,7 +141,9 @@ class ResultTable:
     def record(self, retry: bytes, result: Result) -> None:
         """Store the result of a write that has just executed, even if it changed nothing (R5)."""
         value = result.value
-        if type(value) is bytes and len(value) > VALUE_BYTES_MAX:
+        if type(value) is bytes and len(value) > (
+            OUTCOME_BYTES_MAX if result.status in (COMMITTED, UNCHANGED) else VALUE_BYTES_MAX
+        ):
             result = without_value(result)
         self.results[retry[:ID_BYTES]] = result
         if retry[ID_BYTES]:

@@ -28,6 +28,7 @@ REFUSED: Final = errors.TimestampRefused.status
 VALUE_UNAVAILABLE: Final = errors.ValueUnavailable.status
 
 _SERIAL_BITS: Final = 80
+_CHAIN_BYTES: Final = 2
 _SIZES: Final = frozenset([HEADER_BYTES + count * ID_BYTES for count in range(ACKNOWLEDGEMENTS_MAX + 1)])
 _UNSENT_BYTES_MAX: Final = 8 * 1024 * 1024
 # Memory overhead per key with unsent acknowledgements.
@@ -42,6 +43,23 @@ def is_well_formed(retry: object) -> bool:
 def timestamp_of(retry: bytes) -> int:
     """Return the timestamp of an `Operation.retry` or of an id."""
     return int.from_bytes(retry[:TIMESTAMP_BYTES], "big")
+
+
+def as_resend(retry: bytes) -> bytes:
+    """Return `Operation.retry` for another copy of a write (R1)."""
+    return retry[:ID_BYTES] + b"\1" + retry[HEADER_BYTES:]
+
+
+def next_id(retry: bytes) -> bytes:
+    """Return `Operation.retry` for a copy whose id has a lock's refusal as its result (X11), or nothing without an id.
+
+    Every copy derives the same id. It differs in the serial's top 16 bits, which a client's counter never reaches.
+    """
+    if not retry:
+        return retry
+    end = TIMESTAMP_BYTES + _CHAIN_BYTES
+    link = (int.from_bytes(retry[TIMESTAMP_BYTES:end], "big") + 1) % 256**_CHAIN_BYTES
+    return retry[:TIMESTAMP_BYTES] + link.to_bytes(_CHAIN_BYTES, "big") + retry[end:HEADER_BYTES]
 
 
 def refusal(now_ms: int, evicted: int) -> Result:
@@ -124,7 +142,7 @@ class WriteCopies:
         """Count another copy and return its `Operation.retry` (R1)."""
         self.sent += 1
         self.in_flight += 1
-        return self._first[:ID_BYTES] + b"\1" + self._first[HEADER_BYTES:]
+        return as_resend(self._first)
 
     def on_result(self, result: Result) -> Verdict:
         """Handle a node's answer to one copy (R9)."""

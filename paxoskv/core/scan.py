@@ -64,11 +64,16 @@ class ScanOperation(Operation):
     With `skips_unreachable`, the page may leave out replica sets that have no quorum. It adds their slots to the bit
     set `unread`, and does not wait for those that are there already. `version_bound` does not cover them. If a set
     lists its keys but fails a read, that key is added to `stuck`.
+
+    An engine leaves keys that have a guard to the transaction layer: it lists them in `guarded`, and answers LOCKED.
+    With `awaits_decisions`, the layer waits for the transactions that have locked them to commit or abort (X19).
     """
 
     __slots__ = (
+        "awaits_decisions",
         "end",
         "following",
+        "guarded",
         "items",
         "keys_only",
         "limit",
@@ -97,6 +102,8 @@ class ScanOperation(Operation):
         self.skips_unreachable = False
         self.unread = 0
         self.stuck: list[bytes] = []
+        self.guarded: list[bytes] = []
+        self.awaits_decisions = False
 
     def __repr__(self) -> str:
         return f"<scan {self.key!r} to {self.end!r}>"
@@ -398,6 +405,7 @@ class PageBuilder:
         self._waits = 0
         self._gets_max = _GETS_FIRST
         self._items: list[Item] = []
+        self._guarded: list[bytes] = []
         self._size = 0
         """Size of the items, plus a fraction of the values fetched for a keys-only scan."""
 
@@ -449,8 +457,10 @@ class PageBuilder:
             size += len(item.key) + _ITEM_BYTES + len(item.value or b"")
         if operation.end is not None and self._following is None:
             _STOPS_AT_END.hit()
-        operation.items, operation.following = items, self._following
-        self._answer(operation, Result(operations.OK, None, 0))
+        following = self._following
+        operation.items, operation.following = items, following
+        operation.guarded = sorted([key for key in self._guarded if following is None or key < following])
+        self._answer(operation, Result(operations.LOCKED if operation.guarded else operations.OK, None, 0))
 
     def _skip(self, key: bytes) -> None:
         """Leave out the replica set of a key that cannot be read, and end the page, whose time may be up."""
@@ -468,18 +478,25 @@ class PageBuilder:
         self._waits -= 1
         if self._operation.done:
             return
-        if result.status != operations.OK and self._operation.skips_unreachable:
+        has_failed = result.status >= operations.ERROR_STATUS_MIN
+        if has_failed and self._operation.skips_unreachable:
             self._skip(operation.key)
             return
-        if result.status != operations.OK:
+        if has_failed:
             self._left.clear()
             self._answer(self._operation, Result(result.status, result.value, 0))
             return
         value = result.value
         assert not isinstance(value, int)
+        is_guarded = result.status == operations.LOCKED
         if operation.key in self._unbounded:
-            # A read does not reveal a tombstone's version.
-            self._operation.version_bound = max(self._operation.version_bound, result.version or UNBOUNDED)
+            # A read does not reveal the version of a tombstone, or of a transaction's pending write.
+            version = 0 if is_guarded else result.version
+            self._operation.version_bound = max(self._operation.version_bound, version or UNBOUNDED)
+        if is_guarded:
+            self._guarded.append(operation.key)
+            self._size += len(value or b"")
+            value = None
         if self._operation.keys_only:
             self._size += len(value or b"") // _KEYS_ONLY_FETCH_FACTOR
         self._take(operation.key, value, result.version, result.expires_at)

@@ -5,13 +5,15 @@ memory, and makes (A3) a byte comparison. Empty bytes represent a key that was n
 
 Layout, big-endian:
 
-    flags       u8   0: absent, 1: present, 3: present with an expiry; plus 4 if there is a result table
+    flags       u8   0: absent, 1: present, 3: present with an expiry; plus 4 if there is a result table,
+                     8 if there is a guard, and 16 if there has been one since the key was last collected
     entries     u8   size of the deduplication table
     modified    u64
     expires_at  u64  milliseconds since the Unix epoch; 0: never
     horizon     u64
     lineage          per entry: origin u8, number u64, version u64
     table            optional: length u16, then the results of retryable writes (`core.result_table`)
+    guard            optional: length u32, then a transaction's lock and its queue (`core.guard`)
     value
 """
 
@@ -41,7 +43,10 @@ PRESENT: Final = 1
 EXPIRING: Final = 3
 KIND_MASK: Final = 3
 _HAS_TABLE: Final = 4
+HAS_GUARD: Final = 8
+_HAD_GUARD: Final = 16
 _LENGTH_BYTES: Final = 2
+_GUARD_LENGTH_BYTES: Final = 4
 _WITH_VALUE: Final = (PRESENT, EXPIRING)
 
 
@@ -50,10 +55,10 @@ class Register:
 
     `modified` is the version that wrote the value. `lineage` is the deduplication table: for each coordinator, the
     number of its last evaluated operation and the version of that evaluation. Entries up to version `horizon` may have
-    been lost to tombstone collection.
+    been lost to tombstone collection. Once `had_guard` is set, any write in the lineage may have been refused.
     """
 
-    __slots__ = ("expires_at", "horizon", "lineage", "modified", "table", "value")
+    __slots__ = ("expires_at", "guard", "had_guard", "horizon", "lineage", "modified", "table", "value")
 
     def __init__(self) -> None:
         self.value: bytes | None = None
@@ -62,6 +67,8 @@ class Register:
         self.horizon = 0
         self.lineage: dict[int, tuple[int, int]] = {}
         self.table: ResultTable | None = None
+        self.guard = b""
+        self.had_guard = False
 
     @property
     def version(self) -> int:
@@ -91,6 +98,9 @@ def encode(register: Register, table: bytes | None = None) -> bytes:
     flags = _ABSENT if value is None else EXPIRING if expires_at else PRESENT
     if table:
         flags |= _HAS_TABLE
+    guard = register.guard
+    if register.had_guard:
+        flags |= _HAD_GUARD | HAS_GUARD if guard else _HAD_GUARD
     if len(lineage) == 1:
         [(origin, (number, version))] = lineage.items()
         head = _HEAD_AND_ENTRY.pack(flags, 1, register.modified, expires_at, register.horizon, origin, number, version)
@@ -100,6 +110,8 @@ def encode(register: Register, table: bytes | None = None) -> bytes:
             head += _ENTRY.pack(origin, number, version)
     if table:
         head += len(table).to_bytes(_LENGTH_BYTES, "big") + table
+    if guard:
+        head += len(guard).to_bytes(_GUARD_LENGTH_BYTES, "big") + guard
     return head if value is None else head + value
 
 
@@ -113,7 +125,7 @@ def beginning(horizon: int, time_floor: int = 0) -> bytes:
 
 def table_of(encoded: bytes) -> bytes:
     """Return the register's encoded result table, which is empty if it has none."""
-    if not encoded or encoded[0] < _HAS_TABLE:
+    if not encoded or not encoded[0] & _HAS_TABLE:
         return b""
     start = HEAD_BYTES + encoded[1] * ENTRY_BYTES + _LENGTH_BYTES
     return encoded[start : start + (encoded[start - 2] << 8 | encoded[start - 1])]
@@ -137,12 +149,13 @@ def successor(
 ) -> bytes | None:
     """Write a new value directly into an encoded register. `table` replaces its result table.
 
-    The write must have been first sent above the horizon, and its value must not be expired. Returns None if it is a
-    duplicate or the old value has expired.
+    The register must have no guard. The write must have been first sent above the horizon, and its value must not be
+    expired. Returns None if it is a duplicate or the old value has expired.
     """
-    if encoded[0] & KIND_MASK == EXPIRING and expiry(encoded) <= wall_ms:
+    flags = encoded[0]
+    if flags & KIND_MASK == EXPIRING and expiry(encoded) <= wall_ms:
         return None
-    flags, entries = EXPIRING if expires_at else PRESENT, encoded[1]
+    flags, entries = flags & _HAD_GUARD | (EXPIRING if expires_at else PRESENT), encoded[1]
     if table:
         flags |= _HAS_TABLE
         value = len(table).to_bytes(_LENGTH_BYTES, "big") + table + value
@@ -191,7 +204,11 @@ def decode(encoded: bytes) -> Register:
         table = table_of(encoded)
         register.table = ResultTable(table)
         start += _LENGTH_BYTES + len(table)
-        flags &= KIND_MASK
+    if flags & HAS_GUARD:
+        end = _end_of_guard(encoded, start)
+        register.guard, start = encoded[start + _GUARD_LENGTH_BYTES : end], end
+    register.had_guard = flags >= HAS_GUARD
+    flags &= KIND_MASK
     if flags == EXPIRING:
         # As in `user_view`, the field is ignored without its flag.
         register.expires_at = expires_at
@@ -200,8 +217,17 @@ def decode(encoded: bytes) -> Register:
     return register
 
 
+def _end_of_guard(encoded: bytes, start: int) -> int:
+    return start + _GUARD_LENGTH_BYTES + int.from_bytes(encoded[start : start + _GUARD_LENGTH_BYTES], "big")
+
+
+def has_guard(encoded: bytes) -> bool:
+    """Whether the register, or its header, shows a guard."""
+    return bool(encoded) and bool(encoded[0] & HAS_GUARD)
+
+
 def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
-    """Value, user-visible version and expiry alone, which is all that a read needs."""
+    """The stored value, user-visible version and expiry alone, which is all that a read needs without a guard."""
     if not encoded or not encoded[0] & KIND_MASK:
         return None, 0, 0
     flags, entries, modified, expires_at = _START.unpack_from(encoded)
@@ -209,6 +235,8 @@ def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
     # A keys-only scan passes just the header.
     if flags & _HAS_TABLE and len(encoded) > HEAD_BYTES:
         start += _LENGTH_BYTES + (encoded[start] << 8 | encoded[start + 1])
+    if flags & HAS_GUARD:
+        start = _end_of_guard(encoded, start)
     return encoded[start:], modified, expires_at if flags & KIND_MASK == EXPIRING else 0
 
 
@@ -218,12 +246,12 @@ def expiry(encoded: bytes) -> int:
 
 
 def is_tombstone(encoded: bytes) -> bool:
-    """Whether the register records the key as absent, as opposed to never written."""
-    return bool(encoded) and not encoded[0] & KIND_MASK
+    """Whether the register records the key as absent, as opposed to never written, and has no guard (X1)."""
+    return bool(encoded) and not encoded[0] & (KIND_MASK | HAS_GUARD)
 
 
 def check(column: Iterable[bytes]) -> None:
-    """Raise ValueError unless every register is well formed and non-empty. Result tables are not decoded."""
+    """Raise ValueError unless every register is well formed and non-empty. Tables and guards are not decoded."""
     for encoded in column:
         size = len(encoded)
         if size >= HEAD_BYTES:
@@ -232,6 +260,11 @@ def check(column: Iterable[bytes]) -> None:
             if flags & _HAS_TABLE and size >= end + _LENGTH_BYTES:
                 flags -= _HAS_TABLE
                 end += _LENGTH_BYTES + (encoded[end] << 8 | encoded[end + 1])
+            if flags & _HAD_GUARD:
+                flags -= _HAD_GUARD
+                if flags & HAS_GUARD:
+                    flags -= HAS_GUARD
+                    end = _end_of_guard(encoded, end)
             if size >= end if flags in _WITH_VALUE else flags == _ABSENT and size == end:
                 continue
         raise ValueError("not a register")

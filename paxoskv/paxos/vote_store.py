@@ -72,7 +72,7 @@ class VoteStore:
             if kind == EXPIRING:
                 self.expiry_seen = True
             else:
-                self.tombstones += 1
+                self.tombstones += is_tombstone(register)
         return sequence
 
     def copy(self, record: Record, ballot: int, version: int, register: bytes) -> None:

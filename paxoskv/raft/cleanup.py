@@ -48,11 +48,16 @@ class Cleanup:
         """Schedule expiry for the keys in one page of the sweep."""
         expired = 0
         expiring = False
-        for key in keys:
-            expires_at = self._expiry_of(key)
-            if expires_at is None and key in blobs:
-                expires_at = records.parse(blobs[key])[2]
-            if expires_at:
+        for key in keys if self._election.role == LEADER else ():
+            if (record := self._machine.records.resident.get(key)) is not None:
+                expires_at, guarded = record.expires_at, record.guarded
+            elif key in blobs:
+                _, _, expires_at, guarded = records.parse(blobs[key])
+            else:
+                continue
+            if guarded is not None and guarded.guard:
+                self._context.guarded.append(key)
+            elif expires_at:
                 expiring = True
                 expired += self.scheduler.found(key, expires_at)
         return Findings(expired, expiring)

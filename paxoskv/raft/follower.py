@@ -155,8 +155,8 @@ class Follower:
         """Merge a chunk's records into the cache, keeping the newer version of each."""
         machine = self._machine
         for key, blob in zip(message.keys, message.records, strict=True):
-            value, version, expires_at = records.parse(blob)
-            machine.records.put(key, value, version, expires_at)
+            value, version, expires_at, guarded = records.parse(blob)
+            machine.records.put(key, value, version, expires_at, guarded)
             self._loads.overtake(key)
             if expires_at:
                 machine.expiry_seen = True

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import islice, repeat
 from typing import Final, NamedTuple
 
-from paxoskv.core import errors, operations
+from paxoskv.core import errors, guard, operations
 from paxoskv.core.limits import Retention
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.records.cache import DIRTY
@@ -23,7 +23,7 @@ from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
 from paxoskv.raft.configuration import POSITION_BITS, Configuration
 from paxoskv.raft.entry import Batch, Entry
-from paxoskv.raft.records import Record, Records
+from paxoskv.raft.records import Guarded, Record, Records
 from paxoskv.raft.retries import RESULT_LOST, Retries
 
 _MISSING_KEYS_MAX: Final = 256
@@ -208,7 +208,7 @@ class StateMachine:
                 assert records.complete, "stored records must be loaded before they are evaluated"
                 record = records.add(Record(key))
             record.used = True
-            is_plain = kind == operations.PUT and condition is None and expiry is None
+            is_plain = kind == operations.PUT and condition is None and expiry is None and record.guarded is None
             if (
                 retry
                 and is_plain
@@ -239,6 +239,11 @@ class StateMachine:
             elif self.bytes_left < 0:
                 end = version - first
                 break
+            elif record.guarded is not None or kind == operations.GUARD:
+                scratch.kind, scratch.argument, scratch.condition, scratch.expiry = kind, argument, condition, expiry
+                result = self._apply_guarded(record, batch.origin, version, entry)
+                self._report(result, key, retry, version, results)
+                continue
             else:
                 scratch.kind, scratch.argument, scratch.condition, scratch.expiry = kind, argument, condition, expiry
                 current, present = old, 0 if old is None else record.version
@@ -275,6 +280,28 @@ class StateMachine:
         records.bytes += size
         return end
 
+    def _apply_guarded(self, record: Record, origin: int, version: int, entry: Entry) -> Result:
+        """Apply the scratch operation to a record that has, or may get, a `Guarded` part."""
+        modified, encoded = record.guarded or Guarded(record.version, b"")
+        cell = guard.Cell(record.value, modified, record.expires_at, encoded)
+        _expire(cell, entry.wall_ms)
+        result = guard.apply(cell, self._scratch, origin, version, entry.value_bytes_max)
+        _expire(cell, entry.wall_ms)
+        self.bytes_left -= len(cell.guard) + len(cell.value or b"")
+        if cell.value is record.value and cell.modified == modified and cell.guard == encoded:
+            return result
+        # Every change raises the record's version, which replay depends on (L12), but not the value's (X22).
+        is_ordinary = not cell.guard and cell.version in (0, version)
+        guarded = None if is_ordinary else Guarded(cell.version, cell.guard)
+        self.records.update(record, cell.value, version, cell.expires_at, guarded)
+        if cell.expires_at:
+            self.expiry_seen = True
+            self.expiring.append(record)
+        elif cell.value is None and is_ordinary:
+            self.absent_at = self.applied + 1
+            self.absent.append(record.key)
+        return result
+
     def _report(self, result: Result, key: bytes, retry: bytes, version: int, results: list[Result] | None) -> None:
         """Keep an execution's result for resends and for the local client."""
         if retry:
@@ -284,10 +311,17 @@ class StateMachine:
 
     def read(self, record: Record | None) -> Result:
         """Return the result of a GET."""
-        if record is None or record.value is None:
+        if record is None or (record.value is None and record.guarded is None):
             return Result(operations.OK, None, 0)
         record.used = True
+        if record.guarded is not None:
+            return guard.read_result(record.value, record.guarded.modified, record.expires_at, record.guarded.guard)
         return Result(operations.OK, record.value, record.version, record.expires_at)
+
+
+def _expire(cell: guard.Cell, wall_ms: int) -> None:
+    if 0 != cell.expires_at <= wall_ms and not guard.is_locked(cell.guard):
+        cell.value, cell.expires_at = None, 0
 
 
 def advance_session(sessions: dict[int, Session], batch: Batch) -> None:

@@ -21,7 +21,7 @@ from paxoskv.raft.context import Context, ResendTimer, Transit
 from paxoskv.raft.entry import Batch
 from paxoskv.raft.machine import ALREADY_APPLIED, Session, StateMachine
 from paxoskv.raft.messages import Forward
-from paxoskv.raft.records import Record
+from paxoskv.raft.records import Record, is_locked
 
 _REQUEST_BITS: Final = 39
 # Limits on batches in flight. Further operations wait and form a larger batch.
@@ -290,7 +290,7 @@ class Origin:
 
     def _answer_read(self, operation: Operation, record: Record | None) -> None:
         result = self._machine.read(record)
-        if 0 != result.expires_at <= self._context.wall_ms:
+        if 0 != result.expires_at <= self._context.wall_ms and not is_locked(record):
             # Expired by the local clock. The deletion must go through the log, or another node could still return the
             # value.
             self.counters["expired_reads"] += 1

@@ -183,7 +183,7 @@ class Purge:
         records = self._records
         for key in keys:
             record = records.resident.get(key)
-            if record is not None and record.value is None and self._is_old(record.version):
+            if record is not None and record.value is None and record.guarded is None and self._is_old(record.version):
                 record.version = 0
                 records.mark_dirty(record)
                 self._purged += 1

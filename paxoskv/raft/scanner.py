@@ -1,7 +1,7 @@
 """Range scans, served from local records once the read index is applied (dissertation, section 6.4).
 
-Each key reflects some moment after the request. Keys whose value is not in the cache or the page, or has expired by the
-local clock, fall back to an ordinary read.
+Each key reflects some moment after the request. Keys whose value is not in the cache or the page, has expired by the
+local clock or has a guard fall back to an ordinary read.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -14,7 +14,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import LocalPages, PageBuilder, ScanOperation
 from paxoskv.raft.context import Context
 from paxoskv.raft.machine import StateMachine
-from paxoskv.raft.records import parse
+from paxoskv.raft.records import Guarded, parse
 
 _CUT_BY_SIZE: Final = Probe("scan page cut by size", "raft")
 
@@ -67,9 +67,9 @@ class Scanner:
             record = resident.get(key)
             known: tuple[bytes | None, int, int] | None = None
             if record is not None:
-                known = (record.value, record.version, record.expires_at)
+                known = _user_view(record.value, record.version, record.expires_at, record.guarded)
             elif key in blobs:
-                known = parse(blobs[key])
+                known = _user_view(*parse(blobs[key]))
             if known is not None:
                 if known[0] is None:
                     continue
@@ -89,6 +89,15 @@ class Scanner:
         for operation in [each for each in self._waiting if each.deadline <= self._context.now]:
             self._waiting.remove(operation)
             self._context.answer(operation, _UNAVAILABLE)
+
+
+def _user_view(
+    value: bytes | None, version: int, expires_at: int, guarded: Guarded | None
+) -> tuple[bytes | None, int, int] | None:
+    """Return a record's value, version and expiry, or None if it has a guard."""
+    if guarded is None:
+        return value, version, expires_at
+    return None if guarded.guard else (value, guarded.modified, expires_at)
 
 
 _UNAVAILABLE: Final = Result(

@@ -30,8 +30,9 @@ _RESULT_BYTES: Final = 160
 def evaluated(state: KeyState, jobs: Iterable[ForwardedRequest]) -> list[Evaluated]:
     """Return the results to broadcast for requests that were just applied."""
     items = []
+    had_guard = state.draft is not None and state.draft.register.had_guard
     for job in jobs:
-        if len(job.operations) == 1 and is_plain_put(job.operations[0]):
+        if len(job.operations) == 1 and is_plain_put(job.operations[0]) and not had_guard:
             continue
         numbers: list[int] = []
         results: list[Result] = []

@@ -164,13 +164,17 @@ class ForwardSender:
 
     def _answered(self, state: KeyState, answer: ForwardReply) -> None:
         answers = _pair(state.in_doubt, answer)
+        if not all([operation.done for operation in state.in_doubt[: answer.start]]):
+            # An earlier part was lost. Results must keep their order (X20), so these wait for the retransmission.
+            for operation, result in answers:
+                remember(operation, state.forward_ballot, result)
+            return
         self._host.finish(answers, [])
         if answer.start + len(answers) < len(state.in_doubt):
             # More parts follow. A malformed reply is treated as no reply.
             return
         del self._pending[state.forward_number]
         state.stop_forwarding(False)
-        # Nothing stays in doubt, unless a frame with an earlier part was lost.
         state.drop_answered()
         if not self._was_slow(state):
             if len(self.forward_until) >= _KEYS_MAX:

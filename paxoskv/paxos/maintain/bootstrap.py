@@ -169,6 +169,6 @@ class Bootstrap(Component):
     def _on_result(self, operation: Operation, result: Result) -> None:
         self._context.background -= 1
         self._proposals_in_flight -= 1
-        if result.status != operations.OK:
+        if result.status >= operations.ERROR_STATUS_MIN:
             self._disputed.append(operation.key)
         self._request_pages()

@@ -19,7 +19,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.records import Record, head, promise
-from paxoskv.paxos.register import expiry, is_tombstone
+from paxoskv.paxos.register import expiry, has_guard, is_tombstone
 
 # Time past its expiry after which any node deletes a value, if its writer is unreachable or reachable. A reachable
 # writer may just be busy, and competing nodes would preempt each other.
@@ -85,6 +85,8 @@ class GcScheduler(Component):
                 continue
             if not version:
                 expired += self._promises.found(key, promised, self._sweep.counters["sweeps"])
+            elif has_guard(register):
+                self._context.guarded.append(key)
             elif expires_at := expiry(register):
                 expiring = True
                 expired += self._is_responsible(key, version, expires_at) and self._expiry.found(key, expires_at)

@@ -233,7 +233,7 @@ class Sync(Component):
         context.background -= 1
         if self._disputed.get(operation.key) is not operation:
             return  # It belongs to an earlier epoch.
-        if result.status == operations.OK:
+        if result.status < operations.ERROR_STATUS_MIN:
             del self._disputed[operation.key]
             if not self._disputed:
                 self._finish_page()

@@ -1,16 +1,16 @@
 """Computes the next register of an owned key, applying each operation at most once (protocol.md section 5).
 
 `Draft.apply` is the reference's `apply`, and `core.operations.evaluate` defines what each operation does. This module
-adds expiry, the horizon, result tables, and one Accept for many operations. Results are tentative until the register
-is chosen.
+adds expiry, guards, the horizon, result tables, and one Accept for many operations. Results are tentative until the
+register is chosen.
 
 Both of the proposer's paths evaluate here: the general one with `apply_queued`, and the fast one with `apply_single`.
 """
 
 from typing import Final
 
-from paxoskv.core import errors, operations
-from paxoskv.core.operations import OK, PUT, Operation
+from paxoskv.core import errors, guard, operations
+from paxoskv.core.operations import GUARD, OK, PUT, Operation
 from paxoskv.core.result_table import FirstCopies, ResultTable
 from paxoskv.core.results import Result
 from paxoskv.core.retry import VALUE_UNAVAILABLE
@@ -62,7 +62,7 @@ class Draft:
         idempotent, so it needs no deduplication entry.
         """
         tail = self.register
-        if tail.expires_at and tail.expires_at <= wall_ms:
+        if tail.expires_at and tail.expires_at <= wall_ms and not guard.is_locked(tail.guard):
             tail.value = None
             tail.modified = self.take_step()
             tail.expires_at = 0
@@ -86,13 +86,13 @@ class Draft:
         tail.lineage[origin] = (number, version)
         retry = operation.retry
         if not retry:
-            return _execute(tail, operation, version, value_bytes_max)
+            return _execute(tail, operation, origin, version, value_bytes_max)
         table = tail.table
         if table is None:
             table = tail.table = ResultTable()
         result = table.check(retry, wall_ms)
         if result is None:
-            result = _execute(tail, operation, version, value_bytes_max)
+            result = _execute(tail, operation, origin, version, value_bytes_max)
             table.record(retry, result)
         return result
 
@@ -121,7 +121,7 @@ def apply_queued(
         if operation.kind == operations.GET:
             draft.expire(wall_ms)
             gets.append(operation)
-            answers.append((operation, Result(OK, tail.value, tail.version, tail.expires_at)))
+            answers.append((operation, guard.read_result(tail.value, tail.version, tail.expires_at, tail.guard)))
             continue
         context.expose(operation, draft.ballot)
         answers.append((operation, draft.apply(node, operation, limit, wall_ms)))
@@ -139,6 +139,8 @@ def apply_single(
     node, wall_ms = context.node, context.wall_ms
     version = before + 1
     value, expires_at = operation.argument, operation.expiry or 0
+    if base[0] & registers.HAS_GUARD or operation.kind == GUARD:
+        return _apply_to_draft(context, operation, before, base)
     if operation.kind == PUT and operation.condition is None and expires_at >= 0:
         result = Result(OK, None, version, expires_at)
     else:
@@ -159,9 +161,13 @@ def apply_single(
             register = registers.successor(base, node, operation.number, version, value, expires_at, wall_ms, table)
             if register is not None:
                 return version, register, result
+    return _apply_to_draft(context, operation, before, base)
+
+
+def _apply_to_draft(context: Context, operation: Operation, before: int, base: bytes) -> tuple[int, bytes, Result]:
     draft = Draft(before, base)
-    result = draft.apply(node, operation, context.value_bytes_max, wall_ms)
-    draft.expire(wall_ms)
+    result = draft.apply(context.node, operation, context.value_bytes_max, context.wall_ms)
+    draft.expire(context.wall_ms)
     return draft.version, draft.encode(context, operation.key), result
 
 
@@ -182,7 +188,13 @@ def _encode_table(context: Context, key: bytes, table: ResultTable) -> bytes:
     return encoded
 
 
-def _execute(tail: Register, operation: Operation, version: int, value_bytes_max: int) -> Result:
+def _execute(tail: Register, operation: Operation, origin: int, version: int, value_bytes_max: int) -> Result:
+    if tail.guard or operation.kind == GUARD:
+        cell = guard.Cell(tail.value, tail.modified, tail.expires_at, tail.guard)
+        result = guard.apply(cell, operation, origin, version, value_bytes_max)
+        tail.value, tail.modified, tail.expires_at, tail.guard = cell.value, cell.modified, cell.expires_at, cell.guard
+        tail.had_guard = True
+        return result
     value = tail.value
     expires_at = tail.expires_at
     evaluation = operations.evaluate(
@@ -210,7 +222,7 @@ def _duplicate_result(tail: Register, operation: Operation, last: tuple[int, int
             return stored
         if version != tail.modified:
             return unknown  # The copy may have been refused, or answered from the table.
-    if number != operation.number:
+    if number != operation.number or operation.kind == GUARD:
         return unknown
     if version == tail.modified:
         # The operation wrote the current value. Only the previous value is lost.
@@ -228,6 +240,8 @@ def _duplicate_result(tail: Register, operation: Operation, last: tuple[int, int
             elif kind in (operations.RENEW, operations.INCRFLOAT):
                 result = value
         return Result(operations.OK, result, tail.version, tail.expires_at)
+    if tail.had_guard:
+        return unknown  # A lock may have refused it (X21).
     if version > tail.modified:
         # The operation had no effect and the value is unchanged, so it fails the same way again.
         evaluation = operations.evaluate(operation, tail.value, tail.version, tail.expires_at, value_bytes_max)
@@ -238,7 +252,7 @@ def _duplicate_result(tail: Register, operation: Operation, last: tuple[int, int
 
 
 def is_plain_put(operation: Operation) -> bool:
-    """Whether the operation's result follows from its deduplication entry alone."""
+    """Whether the operation's result follows from its deduplication entry alone, on a key that never had a guard."""
     # With an expiry, the result includes a time that later writes erase.
     return (
         operation.kind == operations.PUT

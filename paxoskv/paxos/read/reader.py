@@ -8,7 +8,7 @@ writes it back to a quorum first. If that keeps failing, the read goes through t
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from paxoskv.core import errors, operations
+from paxoskv.core import errors, guard, operations
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally, is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
@@ -22,7 +22,7 @@ from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
 from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.read.write_back import WriteBack
-from paxoskv.paxos.register import EMPTY, user_view
+from paxoskv.paxos.register import EMPTY, HAS_GUARD, decode, user_view
 
 # Failed write-backs after which a read goes through the proposer.
 _ATTEMPTS_MAX = 3
@@ -489,12 +489,16 @@ class Reader(Component):
         answer = self._context.answer
         for wanted, register in rows:
             value, version, expires_at = user_view(register)
-            if expires_at and expires_at <= self._context.wall_ms:
+            guarded = decode(register).guard if register and register[0] & HAS_GUARD else b""
+            if expires_at and expires_at <= self._context.wall_ms and not guard.is_locked(guarded):
                 # The expiry must be chosen like a write, or a node with a slower clock could still return the value.
                 self.counters["expired_reads"] += 1
                 self._propose_expiry([operation for operation in wanted if not operation.done], version)
                 continue
-            result = Result(operations.OK, value, version, expires_at)
+            if guarded:
+                result = guard.read_result(value, version, expires_at, guarded)
+            else:
+                result = Result(operations.OK, value, version, expires_at)
             for operation in wanted:
                 answer(operation, result)
 

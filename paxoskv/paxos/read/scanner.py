@@ -1,8 +1,8 @@
 """Ordered scans over a quorum of acceptors (protocol.md sections 4 and 8).
 
 Each node returns a page of its keys and accepted versions, and a page needs a quorum of every replica set. A version
-that a quorum of the key's replicas reports is chosen. Other keys, and expired ones, get a normal read. Every quorum
-includes a replica that has each key chosen before the scan began.
+that a quorum of the key's replicas reports is chosen. Other keys, and expired or guarded ones, get a normal read. Every
+quorum includes a replica that has each key chosen before the scan began.
 
 A long page costs each node a read of its disk, so it is first requested only from the nodes that answered the last one.
 If one of them is late, the others are asked too, and take its place for the following pages.
@@ -256,7 +256,7 @@ class Scanner(Component):
             agreed, sources = reports[context.placement.replicas(key)]
             register = sources.get(key)
             known = None
-            if register is not None and agreed.get(key):
+            if register is not None and agreed.get(key) and not registers.has_guard(register):
                 known = registers.user_view(register)
                 if known[0] is None:
                     continue

@@ -78,12 +78,12 @@ def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
     assert isinstance(engine, RaftEngine)
     record = engine.records.resident.get(key)
     if record is not None:
-        found: tuple[object, ...] = (record.value, record.version, record.expires_at)
+        found: tuple[object, ...] = (record.value, record.version, record.expires_at, record.guarded)
     else:
-        found = (None, 0, 0) if stored is None else records.parse(stored)
-    if found[0] is None:
+        found = (None, 0, 0, None) if stored is None else records.parse(stored)
+    if found[0] is None and found[3] is None:
         # Nodes purge independently, so treat a tombstone as a missing record.
-        found = (None, 0, 0)
+        found = (None, 0, 0, None)
     # Converged nodes must also agree on the term, log position and sessions.
     machine = engine.machine
     return found, engine.election.term, engine.log.last_index, machine.applied, tuple(sorted(machine.sessions.items()))
