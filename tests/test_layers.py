@@ -14,7 +14,7 @@ PACKAGE = Path(__file__).parents[1] / "paxoskv"
 # What each layer may import besides itself. A module belongs to the longest layer name that it starts with, and ""
 # is the public API.
 CORE = {"core", "core.cluster", "core.records"}
-ENGINES = {*CORE, "paxos", "raft"}
+ENGINES = {*CORE, "paxos", "raft", "transactions"}
 WIRE = {"wire", "wire.net", "wire.security", "wire.trace"}
 SERVER = {"server", "server.auth.login", "server.auth.session", "server.redis"}
 ALLOWED = {
@@ -24,8 +24,9 @@ ALLOWED = {
     "core.watch": {"core", "core.records"},
     "paxos": CORE,
     "raft": CORE,
+    "transactions": {"core"},
     "check": set(),
-    "wire": {"core", "core.cluster", "paxos", "raft", "wire.security"},
+    "wire": {"core", "core.cluster", "paxos", "raft", "transactions", "wire.security"},
     "wire.net": set(),
     "wire.security": {"core", "wire.net"},
     "wire.trace": {"core"},
@@ -34,7 +35,7 @@ ALLOWED = {
     "server.auth.login": {"core", "wire.net", "wire.security", "server.auth.session"},
     "server.auth.session": {"core", "wire.net", "wire.security"},
     "server.redis": {
-        *("core", "core.cluster", "wire.net", "wire.security"),
+        *("core", "core.cluster", "transactions", "wire.net", "wire.security"),
         *("server.auth.login", "server.auth.session", "server.redis.scripting"),
     },
     "server.redis.scripting": {"core"},
@@ -51,7 +52,7 @@ ALLOWED = {
     "tools.local": {*WIRE, "core", "core.cluster", "client", "storage", "check", "server", ""},
 }
 # These packages use no clock, global randomness or I/O.
-PURE = ("core", "paxos", "raft")
+PURE = ("core", "paxos", "raft", "transactions")
 # Third-party and standard modules that they may import, whole or by these names.
 HARMLESS = {
     *(
@@ -73,7 +74,7 @@ HARMLESS = {
     ),
     *("typing", "zlib"),
 }
-HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}}
+HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}, "hashlib": {"blake2b"}}
 # Builtins that do I/O, run dynamic code or vary between processes.
 IMPURE_BUILTINS = {"open", "input", "print", "breakpoint", "exec", "eval", "compile", "__import__", "hash", "id"}
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.operations import ERROR_STATUS_MIN, OK, Operation
+from paxoskv.core.operations import ERROR_STATUS_MIN, OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.server.auth.login import Authenticator
@@ -20,6 +20,7 @@ from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.clients.calls import Access, Call, Caller, CallTable
 from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of
+from paxoskv.server.clients.transactions import admit_transaction
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.future_target import FutureTarget
@@ -27,6 +28,7 @@ from paxoskv.server.lifecycle.resources import clients_max
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.peers.peers import Peers
+from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import client as wire
 from paxoskv.wire.lock_queue import LOCK_QUEUES
 from paxoskv.wire.net.partial_requests import PartialRequests
@@ -220,6 +222,18 @@ class Dispatcher:
         if not session.may_read(b""):
             self._blind_retries.update([each for each in operations if each.retry and not session.may_read(each.key)])
         self._driver.submit(operations)
+
+    def submit_transaction(self, operation: Operation, session: Session) -> None:
+        """Check and execute a TRANSACTION operation. The result is delivered as for `submit`."""
+        assert operation.kind == TRANSACTION
+        if self.stats is not None:
+            self.stats.record_start([operation])
+        admitted = admit_transaction(self._context, self.policy, operation, session)
+        if isinstance(admitted, Transaction):
+            self._driver.begin(admitted)
+        else:
+            answer: tuple[Operation, Result] = (operation, admitted)
+            self._context.loop.call_soon(self.deliver, [answer])
 
     def scan(self, operation: ScanOperation, session: Session) -> None:
         """Read one page of the keys that the session may read. The result is delivered as for `submit`."""

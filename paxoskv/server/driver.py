@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.interests import Interest
+from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -18,6 +19,9 @@ from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.server.context import NodeContext
 from paxoskv.server.loader import Loader
 from paxoskv.storage.contract import Storage
+from paxoskv.transactions.layer import TransactionLayer
+from paxoskv.transactions.notes import Notes
+from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import framing
 from paxoskv.wire.net.output_backlog import OutputBacklog
 
@@ -28,15 +32,26 @@ class Output(Protocol):
     def send(self, target: int, messages: list[Any]) -> None:
         """Send messages to a peer, or drop them."""
 
+    def send_notes(self, target: int, notes: Notes) -> None:
+        """Send a message of the transaction layer to a peer, or drop it."""
+
     def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:
         """Deliver results to clients and react to the engine's new state."""
 
 
 class Driver:
-    """Implements the driver's side of the `Engine` contract."""
+    """Implements the driver's side of the `Engine` and `TransactionLayer` contracts."""
 
     def __init__(self, context: NodeContext, storage: Storage, engine: ClusterEngine[Any], output: Output) -> None:
         self.engine = engine
+        self.transactions = TransactionLayer(
+            context.id,
+            context.machine.rng,
+            Capacity(),
+            context.config.limits.value_bytes_max,
+            self.wake,
+            _is_same_stream,
+        )
         self.backlogs: set[OutputBacklog] = set()
         """Client connections with unread replies, which count against the engine's memory budget."""
         self.on_hints: Callable[[Sequence[Interest]], None] = lambda hints: None
@@ -67,7 +82,17 @@ class Driver:
 
     def submit(self, operations: Sequence[Operation]) -> None:
         """Queue client operations."""
-        self._operations.extend(operations)
+        self._operations.extend(self.transactions.admit(operations))
+        self.wake()
+
+    def begin(self, transaction: Transaction) -> None:
+        """Queue a client's transaction."""
+        self.transactions.begin(transaction)
+        self.wake()
+
+    def receive_notes(self, sender: int, notes: Notes) -> None:
+        """Queue a message for the transaction layer."""
+        self.transactions.receive(sender, notes)
         self.wake()
 
     def scan(self, operation: ScanOperation) -> None:
@@ -106,7 +131,7 @@ class Driver:
     def operations_in_flight(self) -> int:
         """Count the operations and scans that have no result yet."""
         queued = len(self._operations) + len(self.checkpointer.stall.waiting) + len(self._scans)
-        return queued + self.engine.health().operations_in_flight
+        return queued + self.transactions.in_flight + self.engine.health().operations_in_flight
 
     def cancel_timer(self) -> None:
         """Cancel the pending tick. The next iteration, if there is one, sets the timer again."""
@@ -133,8 +158,10 @@ class Driver:
     def _iterate(self) -> None:
         self._scheduled = False
         if not self._context.stopped:
+            # New transactions start first, so that their operations join this iteration.
+            answers = self._run_transactions([], ()) if self.transactions.has_work else []
             self._feed_engine()
-            self._perform_effects()
+            self._perform_effects(answers)
             self._set_timer()
 
     def _feed_engine(self) -> None:
@@ -173,7 +200,17 @@ class Driver:
             self.batched_operations += len(operations)
             self.engine.submit(operations, now)
 
-    def _perform_effects(self) -> None:
+    def _run_transactions(
+        self, answers: list[tuple[Operation, Result]], guarded: Sequence[bytes]
+    ) -> list[tuple[Operation, Result]]:
+        """Pass the engine's answers through the transaction layer, and return those for clients."""
+        output = self.transactions.take_output(self._context.now(), self._context.clocks.time_ms(), answers, guarded)
+        self._operations += output.operations
+        for target, notes in output.notes:
+            self._output.send_notes(target, notes)
+        return output.answers
+
+    def _perform_effects(self, earlier: list[tuple[Operation, Result]]) -> None:
         context = self._context
         effects = self.engine.take_effects()
         # Sending before the commit is safe: the engine withholds every message that depends on the local disk.
@@ -183,7 +220,12 @@ class Driver:
             row = framing.encode([context.codec.encode(message) for message in effects.journal])
             self._appended = effects.sequence
             self._storage.append(effects.sequence, row)
-        self._output.finish_iteration(effects.answers)
+        answers = effects.answers
+        if effects.guarded or not self.transactions.is_bypassed(answers):
+            answers = self._run_transactions(answers, effects.guarded)
+            if self._operations:
+                self.wake()
+        self._output.finish_iteration(earlier + answers if earlier else answers)
         if effects.hints:
             self.on_hints(effects.hints)
         for event in effects.events:
@@ -198,9 +240,18 @@ class Driver:
         stall = self.checkpointer.stall
         if stall.waiting and (deadline is None or stall.deadline() < deadline):
             deadline = stall.deadline()
+        if (due := self.transactions.deadline()) < (math.inf if deadline is None else deadline):
+            deadline = due
         if deadline is not None and (self._timer is None or deadline < self._timer_deadline):
             self.cancel_timer()
             self._timer_deadline = deadline
             # uvloop rounds to the nearest millisecond, and would spin through the last half of one.
             delay_ms = math.ceil(max(deadline - self._context.now(), 0.0) * 1000)
             self._timer = self._context.loop.call_later(delay_ms / 1000, self._on_timer)
+
+
+def _is_same_stream(earlier: Operation, later: Operation) -> bool:
+    """Whether two writes came through one connection. Clients that send operation ids rely on no order."""
+    first: Any = earlier.reply
+    second: Any = later.reply
+    return not earlier.retry and first[0] is second[0]

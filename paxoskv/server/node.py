@@ -40,6 +40,7 @@ from paxoskv.server.monitoring.monitor import Monitor
 from paxoskv.server.peers.link import PeerLink
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
 
 _CLOCK_JUMP_S_MAX: Final = 3600.0
@@ -129,6 +130,12 @@ class Node:
         link = self.peers.links.get(target)
         if link is not None:
             link.send(messages)
+
+    def send_notes(self, target: int, notes: Notes) -> None:
+        """Send a message of the transaction layer. Only a peer that supports them can have a lock or a place."""
+        link = self.peers.links.get(target)
+        if link is not None:
+            link.send_if_writable(framing.pack(notes))
 
     def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:
         """Deliver results to clients and react to the engine's new state."""
@@ -222,6 +229,7 @@ class Node:
             "clients": self.clients.count,
             "watches": self.watches.count,
             "lock_waiters": self.lock_waiters.count,
+            "transactions": driver.transactions.status(),
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
             **engine,

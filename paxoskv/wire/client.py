@@ -84,7 +84,7 @@ class Request(Fields):
     """One operation. `id` is the client's, and unique while it is in flight."""
 
     id: Annotated[int, Meta(ge=0, le=ID_MAX)]
-    kind: Annotated[int, Meta(ge=0, lt=len(operations.KIND_NAMES))]
+    kind: Annotated[int, Meta(ge=0, le=operations.TRANSACTION)]
     key: bytes
     argument: Argument
     condition: Condition
@@ -230,7 +230,12 @@ def _checksum(cluster: str, mode: str, start: bytes, end: bytes | None, followin
 
 _CHECKSUM_BYTES: Final = 8
 # Argument types of the common requests, which need no further checks without a condition or expiry.
-_PLAIN_ARGUMENTS: Final = {operations.GET: type(None), operations.PUT: bytes, operations.DELETE: type(None)}
+_PLAIN_ARGUMENTS: Final = {
+    operations.GET: type(None),
+    operations.PUT: bytes,
+    operations.DELETE: type(None),
+    operations.TRANSACTION: bytes,
+}
 
 
 def parse_requests(body: bytes) -> list[Request]:

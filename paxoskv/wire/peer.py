@@ -2,7 +2,8 @@
 
 A connection carries messages in one direction. The dialing node sends ``[PEER_HELLO, newest_version, oldest_version,
 *PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``. Every later frame is a `Frame`, a
-`Heartbeat` or a message of `lock_queue` or `scan_cursor`. Versions before 10 had no negotiation and are refused.
+`Heartbeat`, `Notes`, or a message of `lock_queue` or `scan_cursor`. Versions before 10 had no negotiation and are
+refused.
 """
 
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from msgspec import Meta
 from paxoskv.core import features
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
@@ -32,7 +34,7 @@ PEER_HELLO: Final = 16
 FRAME: Final = 17
 HEARTBEAT: Final = 18
 PROBE: Final = 19
-# 20 and 21 are in `lock_queue`, 22 and 23 in `scan_cursor`.
+# 20 and 21 are in `lock_queue`, 22 and 23 in `scan_cursor`, and 24 in `transactions.notes`.
 GOODBYE: Final = 5
 
 _HEADER_BYTES: Final = 128
@@ -157,7 +159,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     clock: ClockReport | None = None
 
 
-Body = Frame | Heartbeat | Ask | Place | CursorQuery | CursorPosition
+Body = Frame | Heartbeat | Ask | Place | CursorQuery | CursorPosition | Notes
 _DECODER: Final[msgspec.msgpack.Decoder[Body]] = msgspec.msgpack.Decoder(Body)
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from paxoskv.core import errors
 from paxoskv.core.context import TIME_UNKNOWN
 from paxoskv.core.errors import ProtocolError
-from paxoskv.core.operations import OK, Operation
+from paxoskv.core.operations import OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.login import LoginGate
@@ -233,7 +233,12 @@ class ClientConnection(asyncio.Protocol):
         self._in_flight += len(operations)
         if not knows_time:
             operations = self._refuse_ttls(requests, operations)
+        transactions = [operation for operation in operations if operation.kind == TRANSACTION]
+        if transactions:
+            operations = [operation for operation in operations if operation.kind != TRANSACTION]
         self._dispatcher.submit(operations, self._session)
+        for operation in transactions:
+            self._dispatcher.submit_transaction(operation, self._session)
         self._throttle()
 
     def _refuse_ttls(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:

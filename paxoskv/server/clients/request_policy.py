@@ -31,6 +31,9 @@ def error_of(result: Result) -> errors.PaxosKVError:
 
 STOPPING: Final = refusal(errors.ShuttingDown, "the node is stopping; use another one")
 _STALE_USERS: Final = refusal(errors.Unavailable, "the node cannot reach a majority to confirm users and rights")
+_NO_TRANSACTIONS: Final = refusal(
+    errors.Unavailable, "transactions are not enabled until all nodes are upgraded and have been up together"
+)
 _NO_LOGIN: Final = refusal(
     errors.AuthenticationFailed, "authentication required; set PAXOSKV_USER and PAXOSKV_PASSWORD to valid credentials"
 )
@@ -46,7 +49,7 @@ class RequestPolicy:
         self._access = access
         self._key_bytes_max = context.config.limits.key_bytes_max
         self._value_bytes_max = context.config.limits.value_bytes_max
-        self._has_retries = False
+        self._has_retries = self._has_transactions = False
 
     def check_session(self, session: Session, needed: Access) -> Result | None:
         """Check what applies to all operations, scans and calls of a connection."""
@@ -104,6 +107,12 @@ class RequestPolicy:
                 continue
             refused.append((operation, error))
         return refused
+
+    def check_transactions(self) -> Result | None:
+        """Check that all members support transactions. An earlier release could not store a lock."""
+        if not self._has_transactions:
+            self._has_transactions = features.TRANSACTIONS in self._cluster.features
+        return None if self._has_transactions else _NO_TRANSACTIONS
 
     def _enables_retries(self) -> bool:
         """Whether the cluster has enabled retryable writes. That is permanent, so the answer is remembered."""

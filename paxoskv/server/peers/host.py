@@ -2,6 +2,7 @@
 
 from typing import Any, Protocol
 
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import peer
 from paxoskv.wire.lock_queue import Ask, Place
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
@@ -51,6 +52,9 @@ class PeerHost(Protocol):
 
     def on_cursor_message(self, node: int, message: CursorQuery | CursorPosition) -> None:
         """A message about a Redis SCAN cursor arrived."""
+
+    def on_notes(self, node: int, notes: Notes) -> None:
+        """A message for the transaction layer arrived."""
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Engine messages arrived."""

@@ -6,6 +6,7 @@ from typing import Final, cast
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.host import PeerHost
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
 from paxoskv.wire.net.sockets import keep_alive
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
@@ -155,6 +156,8 @@ class PeerConnection(asyncio.Protocol):
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
                 self._host.on_heartbeat(hello, frame)
+            elif isinstance(frame, Notes):
+                self._host.on_notes(hello.node, frame)
             elif isinstance(frame, CursorQuery | CursorPosition):
                 self._host.on_cursor_message(hello.node, frame)
             else:

@@ -25,6 +25,7 @@ from paxoskv.server.peers.links import PeerLinks
 from paxoskv.server.peers.listener import PeerListener
 from paxoskv.server.peers.registry import PeerRegistry
 from paxoskv.storage.contract import Storage
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
 from paxoskv.wire.lock_queue import LOCK_QUEUES, Ask, Place
 from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery
@@ -354,6 +355,10 @@ class Peers:
     def on_cursor_message(self, node: int, message: CursorQuery | CursorPosition) -> None:
         """Pass on a message about a Redis SCAN cursor."""
         self.cursor_exchange.receive(node, message)
+
+    def on_notes(self, node: int, notes: Notes) -> None:
+        """Queue a peer's message for the transaction layer."""
+        self._driver.receive_notes(node, notes)
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Queue a peer's messages for the engine."""

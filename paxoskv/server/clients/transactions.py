@@ -1,0 +1,60 @@
+"""Checks a native client's transaction before the layer takes its first lock."""
+
+from paxoskv.core import errors, transaction
+from paxoskv.core.context import TIME_UNKNOWN
+from paxoskv.core.operations import GET, PUT, Operation
+from paxoskv.core.results import Result
+from paxoskv.core.retry import is_well_formed
+from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Request
+from paxoskv.server.auth.session import Session
+from paxoskv.server.clients.calls import Access
+from paxoskv.server.clients.request_policy import RequestPolicy, refusal
+from paxoskv.server.context import NodeContext
+from paxoskv.transactions import program
+from paxoskv.transactions.transaction import Transaction
+from paxoskv.wire import framing
+
+
+def admit_transaction(
+    context: NodeContext, policy: RequestPolicy, operation: Operation, session: Session
+) -> Transaction | Result:
+    """Return the transaction in a TRANSACTION operation, or the error that refuses it."""
+    value_bytes_max = context.config.limits.value_bytes_max
+    if (error := policy.check_session(session, Access.USER) or policy.check_transactions()) is not None:
+        return error
+    assert type(operation.argument) is bytes
+    if len(operation.argument) > (limit := transaction.bytes_max(value_bytes_max)):
+        return refusal(errors.BadRequest, f"a transaction has at most {limit} bytes; split it into smaller ones")
+    try:
+        request = transaction.decode_request(operation.argument)
+    except framing.MALFORMED as malformed:
+        return refusal(errors.BadRequest, f"malformed transaction: {malformed}")
+    if reason := _check_request(operation, request):
+        return refusal(errors.BadRequest, reason)
+    if refused := policy.check_operations([_equivalent(action, session) for action in request.actions], session):
+        return refused[0][1]
+    if any([action.lifetime_ms is not None for action in request.actions]) and not context.clocks.knows_time():
+        return refusal(errors.Unavailable, TIME_UNKNOWN)
+    return program.build(operation, request, context.wall_ms(), value_bytes_max)
+
+
+def _check_request(operation: Operation, request: Request) -> str:
+    """Return why a request is invalid, or nothing."""
+    actions, keys = request.actions, request.keys()
+    if not 0 < len(actions) <= ACTIONS_MAX or len(keys) > KEYS_MAX:
+        return f"a transaction has 1 to {KEYS_MAX} keys and at most {ACTIONS_MAX} actions; split it into smaller ones"
+    if operation.key != keys[0] or not is_well_formed(operation.retry):
+        return "a transaction needs its smallest key as the request's key, and a valid operation id or none"
+    for position, action in enumerate(actions):
+        if not action.is_well_formed() or (request.begins_hold and action.writes):
+            return f"action {position} of the transaction has a wrong kind, argument, condition or expiry"
+    return ""
+
+
+def _equivalent(action: Action, session: Session) -> Operation:
+    """Return a single-key operation with the action's sizes that needs the same rights."""
+    if action.kind != CHECK:
+        return Operation(action.kind, action.key, action.argument, action.condition)
+    # A check without a condition reveals and changes nothing, so either right allows it.
+    is_read = action.condition is not None or session.may_read(action.key)
+    return Operation(GET if is_read else PUT, action.key, None, action.condition)

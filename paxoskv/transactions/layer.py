@@ -1,0 +1,166 @@
+"""The interface between the transaction layer and a driver.
+
+The driver passes clients' operations through `admit` on their way to the engine, and the engine's answers through
+`take_output` on their way back. Operations on keys that no transaction touches pass unchanged.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final, NamedTuple
+
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import ERROR_STATUS_MIN, GET, LOCKED, Operation
+from paxoskv.core.results import Result
+from paxoskv.core.retry import SEED_BITS, WriteIds
+from paxoskv.core.scan import ScanOperation
+from paxoskv.transactions.blockers import Blockers
+from paxoskv.transactions.claims import Claims
+from paxoskv.transactions.coordinator import Coordinator
+from paxoskv.transactions.notes import Notes
+from paxoskv.transactions.probes import Probes
+from paxoskv.transactions.reads import Reads
+from paxoskv.transactions.recovery import Recovery
+from paxoskv.transactions.reports import CommitReports
+from paxoskv.transactions.scheduler import Batch, Scheduler
+from paxoskv.transactions.services import Services
+from paxoskv.transactions.transaction import Transaction
+from paxoskv.transactions.writes import IsSameStream, Writes
+
+Answers = list[tuple[Operation, Result]]
+
+_COUNTERS: Final = (
+    "commits",  # Attempts that committed, with or without writes.
+    "aborts",  # All other attempts.
+    "snapshots",  # Read-only transactions that needed no locks.
+    "holds",
+    "conflicts",  # Rounds in which a lock was refused.
+    "refused_writes",
+    "locked_reads",  # Gets and scan pages that met a guard.
+    "recoveries",  # Attempts of any node that this one began to abort or finish.
+    "evictions",  # Places that this node removed from queues.
+)
+
+
+class Output(NamedTuple):
+    """What the driver must do, in this order."""
+
+    operations: list[Operation]
+    """Queue these for the engine, behind those that `admit` has returned so far."""
+    notes: list[tuple[int, Notes]]
+    """Send these to peers, or drop them."""
+    answers: Answers
+    """Deliver these to clients."""
+
+
+class TransactionLayer:
+    """One node's layer. Like an engine, it uses no clock, global randomness or I/O.
+
+    Besides `admit` and `take_output`, the driver must call `take_output` with no answers once `has_work` is true or
+    `deadline` has come.
+    """
+
+    def __init__(
+        self,
+        node: int,
+        rng: Random,
+        capacity: Capacity,
+        value_bytes_max: int,
+        wake: Callable[[], None],
+        is_same_stream: IsSameStream = lambda earlier, later: True,
+    ) -> None:
+        """`wake` is called when an evaluation that finishes later makes `has_work` true."""
+        self.counters = counters = dict.fromkeys(_COUNTERS, 0)
+        self._scheduler = scheduler = Scheduler()
+        self._claims = claims = Claims(scheduler)
+        self._probes = probes = Probes(node, scheduler, claims.call)
+        recovery = Recovery(scheduler, probes, counters)
+        self._blockers = blockers = Blockers(node, scheduler, claims, probes, recovery)
+        self.reports = CommitReports(scheduler)
+        self._reads = Reads(scheduler, blockers, capacity.page_bytes)
+        self._writes = Writes(node, scheduler, claims, probes, blockers, capacity, is_same_stream)
+        ids = WriteIds(rng.getrandbits(SEED_BITS))
+        services = Services(
+            scheduler, claims, probes, blockers, recovery, self.reports, ids, counters, value_bytes_max, wake
+        )
+        self._coordinator = Coordinator(services, self._reads, capacity)
+        self._inbox: list[tuple[int, Notes]] = []
+
+    def admit(self, operations: Sequence[Operation]) -> Sequence[Operation]:
+        """Return the operations that go to the engine now. The layer keeps writes on keys that this node is using."""
+        return self._writes.hold_claimed(operations) if self._claims.by_key else operations
+
+    def begin(self, transaction: Transaction) -> None:
+        """Start a transaction. Its operation is answered exactly once."""
+        self._coordinator.begin(transaction)
+
+    def read_decided(self, operation: Operation) -> None:
+        """Start a get that waits until any transaction that has locked the key has committed or aborted (X19)."""
+        self._reads.start(operation, None, True)
+
+    def receive(self, node: int, notes: Notes) -> None:
+        """Queue a peer's message."""
+        self._inbox.append((node, notes))
+
+    @property
+    def has_work(self) -> bool:
+        """Whether input is waiting for `take_output`."""
+        scheduler = self._scheduler
+        return bool(scheduler.ready or scheduler.answers or self._inbox)
+
+    def deadline(self) -> float:
+        """Return when `take_output` is next due, or infinity."""
+        return self._scheduler.deadline()
+
+    def is_bypassed(self, answers: Answers) -> bool:
+        """Whether the layer is idle and these answers are final, so that the driver may skip `take_output`."""
+        if self._scheduler.task_count or self._scheduler.answers or self._inbox:
+            return False
+        for _, result in answers:  # noqa: SIM110 (this is the cost for keys without transactions)
+            if result.status >= LOCKED:
+                return False
+        return True
+
+    def take_output(self, now: float, wall_ms: int, answers: Answers, guarded: Sequence[bytes] = ()) -> Output:
+        """Take an iteration's `Effects.answers` and `Effects.guarded`, and run all work that is ready."""
+        scheduler, waiting = self._scheduler, self._writes.by_key
+        scheduler.now, scheduler.wall_ms = now, wall_ms
+        for answer in answers:
+            operation, result = answer
+            if type(operation.reply) is Batch:
+                scheduler.record_result(operation.reply, operation, result)
+            elif LOCKED <= result.status < ERROR_STATUS_MIN:
+                self._take_over(operation, result)
+            else:
+                if waiting and operation.key in waiting:
+                    self._writes.on_answered(operation, result)
+                scheduler.answers.append(answer)
+        for key in guarded:
+            self._blockers.monitor(key)
+        if self._inbox:
+            inbox, self._inbox = self._inbox, []
+            for node, notes in inbox:
+                self._probes.receive(node, notes)
+        scheduler.run()
+        output = Output(scheduler.operations, self._probes.take_notes(), scheduler.answers)
+        scheduler.operations, scheduler.answers = [], []
+        return output
+
+    def _take_over(self, operation: Operation, result: Result) -> None:
+        if operation.kind != GET:
+            self.counters["refused_writes"] += 1
+            self._writes.on_refused(operation, result)
+            return
+        self.counters["locked_reads"] += 1
+        if isinstance(operation, ScanOperation):
+            self._reads.complete_page(operation)
+        else:
+            self._reads.start(operation, result)
+
+    @property
+    def in_flight(self) -> int:
+        """The number of clients' operations and transactions that wait in the layer."""
+        return self._coordinator.in_flight + self._writes.count + self._reads.in_flight
+
+    def status(self) -> dict[str, int]:
+        """Return JSON-compatible counters and gauges."""
+        return {**self.counters, "in_flight": self._coordinator.in_flight, "waiting_writes": self._writes.count}

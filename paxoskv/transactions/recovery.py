@@ -1,0 +1,105 @@
+"""Removes locks: a coordinator's own, and those of a transaction whose coordinator seems to have failed.
+
+Every step names its lock, so any number of nodes may do this at once, and at any time.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from paxoskv.core import guard, guard_operations
+from paxoskv.core.guard import Decision, Lock
+from paxoskv.core.guard_operations import Evict, GuardOperation, Release
+from paxoskv.core.operations import GUARD, LOCKED, OK, Operation
+from paxoskv.core.results import Result
+from paxoskv.transactions.probes import Probes
+from paxoskv.transactions.results import KEY_BUSY, definite, is_error
+from paxoskv.transactions.scheduler import Routine, Scheduler, Task
+
+STEP_S_MAX: Final = 3.0
+"""The timeout of an operation that no client waits for."""
+
+
+class _Resolution:
+    """A recovery in progress. All of this node's tasks that meet one transaction's locks share it."""
+
+    __slots__ = ("error", "is_done", "tasks")
+
+    def __init__(self) -> None:
+        self.is_done = False
+        self.error: Result | None = None
+        self.tasks: list[Task] = []
+
+
+class Recovery:
+    """Each routine returns None on success, and otherwise an error for a client that was waiting for the key."""
+
+    def __init__(self, scheduler: Scheduler, probes: Probes, counters: dict[str, int]) -> None:
+        self._scheduler = scheduler
+        self._probes = probes
+        self._counters = counters
+        self._running: dict[tuple[bytes, int], _Resolution] = {}
+
+    def remove_lock(self, key: bytes, lock: Lock, deadline: float) -> Routine[Result | None]:
+        """Abort or finish the lock's transaction, and then remove the lock (X5)."""
+        if not lock.anchor:
+            return (yield from self._await_resolution(key, lock.name, deadline))
+        failure = yield from self._await_resolution(lock.anchor, lock.anchor_name, deadline)
+        # The anchor's lock is gone, so a lock that is still here will never have a value (X7).
+        return failure or (yield from self.submit_all({key: Release(lock.name)}, deadline))
+
+    def remove_place(self, key: bytes, ticket: int, deadline: float) -> Routine[Result | None]:
+        """Remove a node from the key's queue."""
+        self._counters["evictions"] += 1
+        return (yield from self.submit_all({key: Evict(ticket)}, deadline))
+
+    def _await_resolution(self, anchor: bytes, name: int, deadline: float) -> Routine[Result | None]:
+        scheduler = self._scheduler
+        resolution = self._running.get((anchor, name))
+        if resolution is None:
+            self._counters["recoveries"] += 1
+            resolution = self._running[anchor, name] = _Resolution()
+            scheduler.spawn(self._resolve_for(resolution, anchor, name))
+        resolution.tasks.append(scheduler.current)
+        return resolution.error if (yield from scheduler.wait(lambda: resolution.is_done, deadline)) else KEY_BUSY
+
+    def _resolve_for(self, resolution: _Resolution, anchor: bytes, name: int) -> Routine[None]:
+        resolution.error = yield from self.resolve(anchor, name)
+        resolution.is_done = True
+        del self._running[anchor, name]
+        for task in resolution.tasks:
+            self._scheduler.wake(task)
+
+    def resolve(self, anchor: bytes, name: int) -> Routine[Result | None]:
+        """Remove an anchor's lock. That aborts an undecided transaction; a decided one is finished first."""
+        result = yield from self._scheduler.execute(self._operation(anchor, Release(name)))
+        if result.status != LOCKED:
+            return self._conclude(anchor, result)
+        assert type(result.value) is bytes
+        failure = yield from self.submit_all(releases_of(guard.decode_decision(result.value)))
+        return failure or (yield from self.submit_all({anchor: Release(name, is_finished=True)}))
+
+    def submit_all(self, requests: Mapping[bytes, GuardOperation], deadline: float = 0.0) -> Routine[Result | None]:
+        """Run one Release or Evict for each key. Success means that every one has a definite answer (X7)."""
+        operations = [self._operation(key, request, deadline) for key, request in requests.items()]
+        results = yield from self._scheduler.execute_all(operations)
+        failure = None
+        for key, result in zip(requests, results, strict=True):
+            failure = self._conclude(key, result) or failure
+        return failure
+
+    def _operation(self, key: bytes, request: GuardOperation, deadline: float = 0.0) -> Operation:
+        return Operation(
+            GUARD, key, guard_operations.encode(request), None, deadline or self._scheduler.now + STEP_S_MAX
+        )
+
+    def _conclude(self, key: bytes, result: Result) -> Result | None:
+        if is_error(result):
+            return definite(result)
+        assert result.status == OK
+        self._probes.announce_turn(result.expires_at, key)
+        return None
+
+
+def releases_of(decision: Decision) -> dict[bytes, GuardOperation]:
+    """Return the operations that give a committed transaction's keys their new values."""
+    return {key: Release(name, write) for key, (name, write) in decision.items()}

@@ -1,0 +1,39 @@
+"""Helpers for the results that the layer receives and returns."""
+
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.operations import ERROR_STATUS_MIN
+from paxoskv.core.results import Result
+
+
+def error(kind: type[errors.PaxosKVError], reason: str) -> Result:
+    """Return the result that makes a client raise this error."""
+    return Result(kind.status, reason.encode(), 0)
+
+
+def is_error(result: Result) -> bool:
+    """Whether the operation has failed or has an unknown outcome."""
+    return result.status >= ERROR_STATUS_MIN
+
+
+def is_in_doubt(result: Result) -> bool:
+    """Whether the result is an error after which the operation may have taken effect."""
+    return result.status >= ERROR_STATUS_MIN and not errors.BY_STATUS[result.status].definite
+
+
+KEY_BUSY: Final = error(errors.Unavailable, "timed out waiting for another transaction; nothing was changed, try again")
+OVERLOADED: Final = error(
+    errors.Overloaded, "too many operations are waiting for transactions; nothing was changed, retry later"
+)
+ID_REUSED: Final = error(errors.BadRequest, "the operation id belongs to a different request")
+
+
+def definite(result: Result) -> Result:
+    """Return the error for a client whose operation has had no effect, whatever became of the layer's own."""
+    return _UNANSWERED if is_in_doubt(result) else result
+
+
+_UNANSWERED: Final = error(
+    errors.Unavailable, "a key's replicas did not answer in time; nothing was changed, try again"
+)

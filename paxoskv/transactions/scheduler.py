@@ -1,0 +1,163 @@
+"""Runs the layer's routines, which are generators, in a deterministic order.
+
+A routine yields the time by which it must be resumed. It may be resumed earlier, so every wait is a loop over a
+condition. Nothing is ever cancelled: a routine ends by itself, or is lost with its process.
+"""
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Generator, Sequence
+from typing import Final, TypeVar
+
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+
+T = TypeVar("T")
+Routine = Generator[float, None, T]
+
+NEVER: Final = float("inf")
+_STALE_TIMERS_MAX: Final = 4096
+
+
+class Task:
+    """A running routine."""
+
+    __slots__ = ("attempt", "busy_since", "is_ready", "routine", "wake_at")
+
+    def __init__(self, routine: Routine[None]) -> None:
+        self.routine = routine
+        self.is_ready = False
+        self.wake_at = NEVER
+        self.busy_since = NEVER
+        """When it began to wait for the engine or for an evaluation. Waiting for another node's lock does not count."""
+        self.attempt = 0
+        """The number of earlier attempts, if it runs a transaction."""
+
+
+class Batch:
+    """The `reply` of operations that one task waits for."""
+
+    __slots__ = ("results", "size", "task")
+
+    def __init__(self, task: Task, size: int) -> None:
+        self.task = task
+        self.size = size
+        self.results: dict[Operation, Result] = {}
+
+
+class Scheduler:
+    """The time, the runnable tasks, and the output of the current iteration."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.wall_ms = 0
+        self.operations: list[Operation] = []
+        """Operations for the engine, in order."""
+        self.answers: list[tuple[Operation, Result]] = []
+        """Results for clients."""
+        self.ready: deque[Task] = deque()
+        self.latency_s = 0.0
+        """A moving average of the time that the engine needs for a batch."""
+        self.task_count = 0
+        self._current: Task | None = None
+        self._timers: list[tuple[float, int, Task]] = []
+        self._timer_number = 0
+
+    @property
+    def current(self) -> Task:
+        """The task that is running."""
+        assert self._current is not None
+        return self._current
+
+    def spawn(self, routine: Routine[None]) -> Task:
+        """Start a routine after those that are ready."""
+        task = Task(routine)
+        self.task_count += 1
+        self.wake(task)
+        return task
+
+    def wake(self, task: Task) -> None:
+        """Let a task check its condition."""
+        if not task.is_ready:
+            task.is_ready = True
+            self.ready.append(task)
+
+    def run(self) -> None:
+        """Run tasks until all are waiting."""
+        while self.deadline() <= self.now:
+            self.wake(heapq.heappop(self._timers)[2])
+        while self.ready:
+            task = self._current = self.ready.popleft()
+            task.is_ready = False
+            wake_at = next(task.routine, None)
+            if wake_at is None:
+                task.is_ready, task.wake_at = True, NEVER  # An ended task is never queued again.
+                self.task_count -= 1
+            elif wake_at <= self.now:
+                self.wake(task)
+            elif wake_at != task.wake_at:
+                self._set_timer(task, wake_at)
+        self._current = None
+
+    def _set_timer(self, task: Task, wake_at: float) -> None:
+        task.wake_at = wake_at
+        if wake_at == NEVER:
+            return
+        if len(self._timers) > 2 * self.task_count + _STALE_TIMERS_MAX:
+            self._timers = sorted([timer for timer in self._timers if timer[0] == timer[2].wake_at])
+        self._timer_number += 1
+        heapq.heappush(self._timers, (wake_at, self._timer_number, task))
+
+    def deadline(self) -> float:
+        """Return when the next timer is due."""
+        timers = self._timers
+        while timers and timers[0][0] != timers[0][2].wake_at:
+            heapq.heappop(timers)
+        return timers[0][0] if timers else NEVER
+
+    def wait(self, condition: Callable[[], object], until: float) -> Routine[bool]:
+        """Wait for a condition, and return False if the time comes first. Whoever makes it true must wake the task."""
+        while not condition():
+            if self.now >= until:
+                return False
+            yield until
+        return True
+
+    def sleep(self, seconds: float) -> Routine[None]:
+        """Wait for this long."""
+        until = self.now + seconds
+        while self.now < until:
+            yield until
+
+    def execute_all(self, operations: Sequence[Operation]) -> Routine[list[Result]]:
+        """Submit operations together, and wait for all results. Their deadlines bound the wait."""
+        if not operations:
+            return []
+        task, began = self.current, self.now
+        batch = Batch(task, len(operations))
+        for operation in operations:
+            operation.reply = batch
+        self.operations += operations
+        task.busy_since = began
+        while len(batch.results) < batch.size:
+            yield NEVER
+        task.busy_since = NEVER
+        # One pause must not dominate the average.
+        self.latency_s += (min(self.now - began, 4 * self.latency_s + 0.01) - self.latency_s) / 8
+        results, batch.results = batch.results, {}  # Breaks a reference cycle.
+        return [results[operation] for operation in operations]
+
+    def execute(self, operation: Operation) -> Routine[Result]:
+        """Submit one operation, and wait for its result."""
+        return (yield from self.execute_all((operation,)))[0]
+
+    def record_result(self, batch: Batch, operation: Operation, result: Result) -> None:
+        """Take the engine's answer to an operation of the layer."""
+        batch.results[operation] = result
+        if len(batch.results) == batch.size:
+            self.wake(batch.task)
+
+    def answer(self, operation: Operation, result: Result) -> None:
+        """Answer a client's operation."""
+        operation.done = True
+        self.answers.append((operation, result))
