@@ -110,8 +110,7 @@ class Blockers:
                 break
             blocker = _blocker_of(guard)
             if blocker != suspect:
-                yield from self._follow(key, blocker, deadline, stop, interval_s)
-                suspect = blocker
+                suspect = blocker if (yield from self._follow(key, blocker, deadline, stop, interval_s)) else None
                 continue
             suspect = None
             if guard.lock is not None:
@@ -124,13 +123,14 @@ class Blockers:
 
     def _follow(
         self, key: bytes, blocker: _Blocker, deadline: float, stop: Callable[[], bool], interval_s: float
-    ) -> Routine[None]:
-        """Probe a blocker for as long as it makes progress, or until the wait is over."""
+    ) -> Routine[bool]:
+        """Probe a blocker until the key should be read again. Returns whether it has failed to confirm its progress."""
         scheduler = self._scheduler
         while True:
-            if (
-                yield from scheduler.wait(stop, min(scheduler.now + interval_s, deadline))
-            ) or scheduler.now >= deadline:
-                return
+            is_stopped = yield from scheduler.wait(stop, min(scheduler.now + interval_s, deadline))
+            if is_stopped or scheduler.now >= deadline:
+                return False
             if not (yield from self._probes.ask(blocker.node, key, blocker.name, blocker.attempt, stop, deadline)):
-                return
+                return True
+            if blocker.name == PLACE:
+                return False  # The node may have used its place and queued again, behind this one.
