@@ -91,6 +91,8 @@ class Scheduler:
             task.is_ready = False
             wake_at = next(task.routine, None)
             if wake_at is None:
+                if task.is_ready:  # It was woken during its last step.
+                    self.ready.remove(task)
                 task.is_ready, task.wake_at = True, NEVER  # An ended task is never queued again.
                 self.task_count -= 1
             elif wake_at <= self.now:
