@@ -12,11 +12,12 @@ from paxoskv.core.guard_operations import Evict, GuardOperation, Release
 from paxoskv.core.operations import GUARD, LOCKED, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.transactions.probes import Probes
-from paxoskv.transactions.results import KEY_BUSY, definite, is_error
+from paxoskv.transactions.results import KEY_BUSY, definite, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine, Scheduler, Task
 
 STEP_S_MAX: Final = 3.0
 """The timeout of an operation that no client waits for."""
+_SENDS_MAX: Final = 3
 
 
 class _Resolution:
@@ -71,7 +72,7 @@ class Recovery:
 
     def resolve(self, anchor: bytes, name: int) -> Routine[Result | None]:
         """Remove an anchor's lock. That aborts an undecided transaction; a decided one is finished first."""
-        result = yield from self._scheduler.execute(self._operation(anchor, Release(name)))
+        result = (yield from self._execute_all({anchor: Release(name)}, 0.0))[anchor]
         if result.status != LOCKED:
             return self._conclude(anchor, result)
         assert type(result.value) is bytes
@@ -80,17 +81,23 @@ class Recovery:
 
     def submit_all(self, requests: Mapping[bytes, GuardOperation], deadline: float = 0.0) -> Routine[Result | None]:
         """Run one Release or Evict for each key. Success means that every one has a definite answer (X7)."""
-        operations = [self._operation(key, request, deadline) for key, request in requests.items()]
-        results = yield from self._scheduler.execute_all(operations)
         failure = None
-        for key, result in zip(requests, results, strict=True):
+        for key, result in (yield from self._execute_all(requests, deadline)).items():
             failure = self._conclude(key, result) or failure
         return failure
 
-    def _operation(self, key: bytes, request: GuardOperation, deadline: float = 0.0) -> Operation:
-        return Operation(
-            GUARD, key, guard_operations.encode(request), None, deadline or self._scheduler.now + STEP_S_MAX
-        )
+    def _execute_all(self, requests: Mapping[bytes, GuardOperation], deadline: float) -> Routine[dict[bytes, Result]]:
+        """Return each key's result. The requests are idempotent, so those whose result is lost are sent again."""
+        scheduler, keys = self._scheduler, list(requests)
+        deadline = deadline or scheduler.now + STEP_S_MAX
+        results: dict[bytes, Result] = {}
+        for _ in range(_SENDS_MAX):
+            operations = [Operation(GUARD, key, guard_operations.encode(requests[key]), None, deadline) for key in keys]
+            results.update(zip(keys, (yield from scheduler.execute_all(operations)), strict=True))
+            keys = [key for key in keys if is_in_doubt(results[key])]
+            if not keys or scheduler.now >= deadline:
+                break
+        return results
 
     def _conclude(self, key: bytes, result: Result) -> Result | None:
         if is_error(result):
