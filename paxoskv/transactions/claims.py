@@ -33,7 +33,7 @@ class Claims:
     def claim(self, key: bytes, deadline: float) -> Routine[bool]:
         """Wait for a key. Returns False, without the claim, at the deadline."""
         self.request(key, self._scheduler.current)
-        if self.owns(key) or (yield from self._scheduler.wait(lambda: self.owns(key), deadline)):
+        if (yield from self._scheduler.wait_behind(self.by_key[key], lambda: self.owns(key), deadline)):
             return True
         self.release(key)
         return False

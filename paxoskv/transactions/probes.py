@@ -75,7 +75,7 @@ class Probes:
         if task is None:
             return False
         stall_s = max(_STALL_S_MIN, _ROUND_TRIPS * self._scheduler.latency_s) * _factor(task.attempt)
-        return self._scheduler.now < task.busy_since + stall_s
+        return self._scheduler.now < task.stalled_since + stall_s
 
     def ask(
         self, node: int, key: bytes, name: int, attempt: int, stop: Callable[[], bool], deadline: float

@@ -23,7 +23,9 @@ _SENDS_MAX: Final = 3
 class _Resolution:
     """A recovery in progress. All of this node's tasks that meet one transaction's locks share it."""
 
-    __slots__ = ("error", "is_done", "tasks")
+    __slots__ = ("error", "is_done", "resolver", "tasks")
+
+    resolver: Task
 
     def __init__(self) -> None:
         self.is_done = False
@@ -59,9 +61,10 @@ class Recovery:
         if resolution is None:
             self._counters["recoveries"] += 1
             resolution = self._running[anchor, name] = _Resolution()
-            scheduler.spawn(self._resolve_for(resolution, anchor, name))
+            resolution.resolver = scheduler.spawn(self._resolve_for(resolution, anchor, name))
         resolution.tasks.append(scheduler.current)
-        return resolution.error if (yield from scheduler.wait(lambda: resolution.is_done, deadline)) else KEY_BUSY
+        is_done = yield from scheduler.wait_behind((resolution.resolver,), lambda: resolution.is_done, deadline)
+        return resolution.error if is_done else KEY_BUSY
 
     def _resolve_for(self, resolution: _Resolution, anchor: bytes, name: int) -> Routine[None]:
         resolution.error = yield from self.resolve(anchor, name)

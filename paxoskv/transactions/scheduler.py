@@ -22,7 +22,7 @@ _STALE_TIMERS_MAX: Final = 4096
 class Task:
     """A running routine."""
 
-    __slots__ = ("attempt", "busy_since", "is_ready", "routine", "wake_at")
+    __slots__ = ("attempt", "behind", "busy_since", "is_ready", "routine", "wake_at")
 
     def __init__(self, routine: Routine[None]) -> None:
         self.routine = routine
@@ -30,8 +30,18 @@ class Task:
         self.wake_at = NEVER
         self.busy_since = NEVER
         """When it began to wait for the engine or for an evaluation. Waiting for another node's lock does not count."""
+        self.behind: Sequence[Task] = ()
+        """While it waits for another task of this node, that task is first here."""
         self.attempt = 0
         """The number of earlier attempts, if it runs a transaction."""
+
+    @property
+    def stalled_since(self) -> float:
+        """The `busy_since` of this task, or of the one that it ultimately waits for. Waits form no cycle (X13)."""
+        task = self
+        while task.behind and task.behind[0] is not task:
+            task = task.behind[0]
+        return task.busy_since
 
 
 class Batch:
@@ -124,6 +134,14 @@ class Scheduler:
                 return False
             yield until
         return True
+
+    def wait_behind(self, tasks: Sequence[Task], condition: Callable[[], object], until: float) -> Routine[bool]:
+        """Like `wait`, for a condition that depends on whichever task is first in `tasks`."""
+        task = self.current
+        task.behind = tasks
+        is_met = yield from self.wait(condition, until)
+        task.behind = ()
+        return is_met
 
     def sleep(self, seconds: float) -> Routine[None]:
         """Wait for this long."""
