@@ -145,6 +145,9 @@ class Writes:
                 break
         claims.release(key)
         del self.by_key[key]
+        if waiting.ticket:
+            # The node keeps its place if its last write has failed, or was answered from the result table.
+            self._blockers.monitor(key)
 
     def _take_turn(self, key: bytes, waiting: _Waiting) -> Routine[None]:
         """Send all waiting writes until none is refused."""
@@ -160,8 +163,6 @@ class Writes:
                 for write in waiting.refused + waiting.held:
                     self._finish(write, found)
                 waiting.refused, waiting.held = [], []
-        else:
-            self._blockers.monitor(key)  # The node may still have a place.
         others = [place.node for place in seen.queue if place.node != self._node]
         self._probes.announce_turn(others[0] if others else 0, key)
 
