@@ -235,8 +235,8 @@ PAXOS = (
         "failed condition leaves no trace",
         "B2",
         _EVALUATE + "Draft.apply",
-        "return _execute(tail, operation, version, value_bytes_max)",
-        "result = _execute(tail, operation, version, value_bytes_max)\n"
+        "return _execute(tail, operation, origin, version, value_bytes_max)",
+        "result = _execute(tail, operation, origin, version, value_bytes_max)\n"
         "        if tail.modified != version:\n"
         "            del tail.lineage[origin]\n"
         "            tail.lineage.update({origin: last} if last else {})\n"
@@ -397,10 +397,10 @@ PAXOS = (
         "expired by the reader's clock alone",
         "B8",
         _READER + "_answer",
-        "if expires_at and expires_at <= self._context.wall_ms:",
-        "if expires_at and expires_at <= self._context.wall_ms:\n"
+        "if expires_at and expires_at <= self._context.wall_ms",
+        "if expires_at and expires_at <= self._context.wall_ms and not guard.is_locked(guarded):\n"
         "            value, version, expires_at = None, 0, 0\n"
-        "        if False:",
+        "        if False",
     ),
     Mutant(
         "answers for a former incarnation reach the new one",
