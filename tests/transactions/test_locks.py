@@ -1,0 +1,234 @@
+"""Locking, committing and recovery: rules X1 to X7 of docs/internals/transactions.md."""
+
+import pytest
+from harness.rules import Rules
+from harness.transactions import UNKNOWN, World, check, get, incr, put
+
+from paxoskv.core.guard_operations import Acquire, Commit, Release
+from paxoskv.core.operations import ABORTED, CONDITION_FAILED, OK, PUT
+from paxoskv.core.transaction import Action
+
+A, B, C = b"a", b"b", b"c"
+ACQUIRE = "core.guard:_acquire"
+ATTEMPT = "transactions.attempt:Attempt."
+RECOVERY = "transactions.recovery:Recovery."
+rules = Rules()
+catches = rules.catches
+
+
+@catches("X1", "write_through", "core.guard:apply", "guard.lock is not None or guard.ticket_of", "guard.ticket_of")
+def test_a_write_waits_for_the_lock():
+    world = World()
+    transaction = world.begin(1, incr(A), incr(B))
+    commit = world.intercept(1, Commit)
+    write = world.submit(2, incr(B, 10))
+    world.run(0.02)
+    world.complete(commit)
+    assert world.settle() == {"a": b"1", "b": b"11"}
+    assert (transaction.values, write.result.value) == ([1, 1], 11)
+
+
+@catches("X1", "lock_through", ACQUIRE, "guard.lock is not None or ", "")
+def test_another_transaction_waits_for_the_lock():
+    world = World()
+    world.begin(1, incr(A), incr(C))
+    commit = world.intercept(1, Commit)
+    world.begin(2, incr(B), incr(C))
+    world.run(0.02)
+    world.complete(commit)
+    assert world.settle() == {"a": b"1", "b": b"1", "c": b"2"}
+
+
+@catches("X1", "expire_locked", "core.guard:is_locked", "return bool(encoded)", "return False")
+@catches("X16", "read_expired", "transactions.reads:Reads.read", "is_error(value) or", "True or")
+def test_a_locked_value_does_not_expire_and_a_read_waits_for_it():
+    world = World()
+    world.call(1, Action(PUT, B, b"lease", expiry=world.wall_ms + 10))
+    transaction = world.begin(1, check(B, b"lease"), put(A, b"written under the lease"))
+    commit = world.intercept(1, Commit)
+    world.run(0.02)
+    read = world.submit(2, get(B))
+    world.run(0.02)
+    assert not read.is_done
+    world.complete(commit)
+    assert world.settle() == {"a": b"written under the lease"}
+    assert (transaction.status, read.status, read.result.value) == (OK, OK, None)
+
+
+@catches("X2", "own_names", ACQUIRE, "cell.guard = ", "version = 1000 + origin\n    cell.guard = ")
+@catches("X2", "reuse_names", ACQUIRE, "cell.guard = ", "version = cell.modified + 1\n    cell.guard = ")
+@catches("X4", "commit_any_lock", "core.guard:_commit", "lock.name != request.name or ", "")
+def test_a_late_acquire_does_not_revive_an_aborted_attempt():
+    world = World()
+    world.begin(1, incr(A), incr(B))
+    late = world.intercept(1, Acquire, A)
+    world.lose(late)
+    commit = world.intercept(1, Commit)
+    world.pause(1)
+    world.call(2, incr(B, 10))
+    world.execute(late)
+    world.complete(commit)
+    world.resume(1)
+    assert world.settle() == {"a": b"1", "b": b"11"}
+
+
+@catches("X2", "version_kept", "core.guard:_install", "lock.name", "cell.modified")
+def test_a_transaction_reports_the_new_versions_and_keeps_those_of_keys_that_it_only_reads():
+    world = World(a=b"0", b=b"0", c=b"0")
+    before = [world.call(2, get(key)).version for key in (A, B, C)]
+    reported = [result.version for result in world.wait(world.begin(1, incr(A), incr(B), get(C))).results]
+    world.settle()
+    assert [world.call(2, get(key)).version for key in (A, B, C)] == reported
+    assert [new > old for old, new in zip(before, reported, strict=True)] == [True, True, False]
+
+
+@catches(
+    "X3",
+    "unlocked_reads",
+    ACQUIRE,
+    "if guard.lock is not None",
+    "if request.returns_value:\n"
+    "        return Result(OK, version.to_bytes(8) + cell.value, cell.version)\n"
+    "    if guard.lock is not None",
+)
+def test_there_is_no_write_skew():
+    world = World(x=b"on", y=b"on")
+    first = world.begin(1, put(A, b"1"), check(b"y", b"on"), put(b"x", b"off"))
+    commit = world.intercept(1, Commit)
+    second = world.begin(2, put(B, b"2"), check(b"x", b"on"), put(b"y", b"off"))
+    world.run(0.02)
+    world.complete(commit)
+    assert world.settle() == {"a": b"1", "x": b"off", "y": b"on"}
+    assert (first.status, second.status) == (OK, CONDITION_FAILED)
+
+
+@catches(
+    "X4",
+    "commit_unchecked",
+    "core.guard:_commit",
+    "lock = guard.lock",
+    "lock = guard.lock or Lock(request.name, 1, 0, b'', 0)",
+)
+@catches("X5", "skip_abort", RECOVERY + "remove_lock", "failure = yield from", "failure = None and")
+def test_an_attempt_that_has_lost_a_lock_cannot_commit():
+    world = World()
+    transaction = world.begin(1, incr(A), incr(B))
+    commit = world.intercept(1, Commit)
+    world.pause(1)
+    world.call(2, incr(B, 10))
+    world.complete(commit)
+    world.resume(1)
+    assert world.settle() == {"a": b"1", "b": b"11"}
+    assert (commit.result.status, transaction.values) == (ABORTED, [1, 11])
+
+
+ANSWER_EARLY = ("while True:", "if not outcome.writes:\n        return Verdict(own.result)\n    while True:")
+
+
+@catches("X4", "answer_early", "transactions.committer:Committer.commit", *ANSWER_EARLY)
+def test_a_locked_read_is_answered_only_if_it_kept_all_its_locks():
+    world = World(a=b"5", b=b"5")
+    snapshot = world.begin(1, get(A), get(B), get(b"z"))  # The absent key makes it take locks.
+    acquire = world.intercept(1, Acquire, B)
+    world.pause(1)
+    world.transact(2, incr(A, -1), incr(B, 1))
+    world.run(0.01)
+    world.complete(acquire)
+    world.resume(1)
+    assert world.wait(snapshot).values == [b"4", b"6", None]
+
+
+@catches("X4", "fail_early", "transactions.committer:Committer.commit", *ANSWER_EARLY)
+def test_a_condition_fails_only_on_a_state_that_has_existed():
+    world = World(a=b"5", b=b"5")
+    transaction = world.begin(1, incr(A, 0), incr(B, 0), check(B, b"5"))
+    acquire = world.intercept(1, Acquire, B)
+    world.pause(1)
+    world.transact(2, incr(A), incr(B))
+    world.run(0.01)
+    world.execute(acquire)
+    world.transact(2, incr(A, -1), incr(B, -1))
+    world.complete(acquire)
+    world.resume(1)
+    assert world.wait(transaction).values == [5, 5, None]
+
+
+@catches("X5", "abort_decided", "core.guard:_release", "lock.decision and not request.is_finished", "False", A)
+@catches("X5", "finish_without_values", "transactions.recovery:releases_of", "Release(name, write)", "Release(name)", B)
+@pytest.mark.parametrize("key", [A, B, C])
+def test_recovery_finishes_a_committed_transaction(key):
+    world = World()
+    world.begin(1, incr(A), incr(B), incr(C))
+    world.execute(world.intercept(1, Commit))
+    world.crash(1)
+    assert world.call(2, incr(key, 10)).value == 11
+    world.sweep()
+    assert world.settle() == {"a": b"1", "b": b"1", "c": b"1", key.decode(): b"11"}
+
+
+@catches("X5", "coordinator_skips_anchor", ATTEMPT + "abort", "self.has_sent_commit and", "False and")
+def test_a_coordinator_that_gives_up_on_its_commit_releases_the_anchor_first():
+    world = World()
+    transaction = world.begin(1, incr(A), incr(B))
+    late = world.intercept(1, Commit)
+    world.lose(late)
+    while resend := world.intercept(1, Commit, unless=transaction):
+        world.lose(resend)
+    release = world.intercept(1, Release, A)
+    world.run(0.01)
+    world.execute(late)
+    world.complete(release)
+    assert transaction.status == UNKNOWN.status
+    assert world.settle() == {"a": b"1", "b": b"1"}
+
+
+@catches("X6", "release_any", "core.guard:_release", " or lock.name != request.name", "")
+def test_a_late_release_leaves_a_later_lock_alone():
+    world = World()
+    world.begin(1, incr(A), incr(C))
+    late = world.intercept(1, Release, C)
+    world.crash(1)
+    world.begin(2, incr(B), incr(C))
+    commit = world.intercept(2, Commit)
+    world.execute(late)
+    world.complete(commit)
+    assert world.settle() == {"a": b"1", "b": b"1", "c": b"2"}
+
+
+@catches(
+    "X7",
+    "anchor_first",
+    ATTEMPT + "finish",
+    "if not decision:",
+    "yield from self._services.recovery.submit_all({self._anchor: Release(self.name, None, True)})\n"
+    "    if not decision:",
+)
+def test_the_decision_outlives_a_coordinator_that_has_not_released_every_key():
+    world = World()
+    transaction = world.begin(1, incr(A), incr(B))
+    world.intercept(1, Release, B)
+    world.run(0.01)
+    world.crash(1)
+    world.sweep()
+    assert transaction.status == OK
+    assert world.settle() == {"a": b"1", "b": b"1"}
+
+
+@catches("X7", "assume_released", ATTEMPT + "finish", "decision)) is None:", "decision)) is None or True:", 1)
+@catches("X7", "recovery_assumes_released", RECOVERY + "resolve", "return failure or ", "return ", 2)
+@pytest.mark.parametrize("node", [1, 2], ids=["coordinator", "other node"])
+def test_the_decision_stays_while_a_release_has_an_unknown_outcome(node):
+    world = World()
+    world.begin(1, incr(A), incr(B))
+    commit = world.intercept(1, Commit)
+    world.unreachable.add((node, B))
+    world.complete(commit)
+    if node != 1:
+        world.crash(1)
+        world.sweep()
+    world.run(0.2)
+    world.unreachable.clear()
+    assert world.settle() == {"a": b"1", "b": b"1"}
+
+
+test_each_mutant_is_caught = rules.mutant_test()
