@@ -19,7 +19,9 @@ from paxoskv.client.coordination.lease_loss import LeaseLoss
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.store import Event
 from paxoskv.client.coordination.watch import Watch
-from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
+from paxoskv.client.results import ActionResult, Appended, Counter, Entry, Found, Swapped
+from paxoskv.client.transactions.atomic import Atomic
+from paxoskv.client.transactions.workspace import Transaction
 from paxoskv.core.errors import (
     AuthenticationFailed,
     BadRequest,
@@ -28,6 +30,7 @@ from paxoskv.core.errors import (
     ConfigurationError,
     IntegerOverflow,
     LockLost,
+    LockNotHeld,
     LockTimeout,
     NotAnInteger,
     NotANumber,
@@ -66,7 +69,9 @@ else:
 
 
 __all__ = [
+    "ActionResult",
     "Appended",
+    "Atomic",
     "AuthenticationFailed",
     "BadRequest",
     "Client",
@@ -83,6 +88,7 @@ __all__ = [
     "LeaseLoss",
     "Lock",
     "LockLost",
+    "LockNotHeld",
     "LockTimeout",
     "NotANumber",
     "NotAnInteger",
@@ -100,6 +106,7 @@ __all__ = [
     "StorageError",
     "Swapped",
     "TimestampRefused",
+    "Transaction",
     "Unavailable",
     "ValueTooLarge",
     "ValueUnavailable",

@@ -4,13 +4,17 @@ from paxoskv.client.blocking import BlockingClient, connect
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.coordination.blocking_lease import BlockingLease
 from paxoskv.client.coordination.blocking_watch import BlockingWatch
+from paxoskv.client.transactions.atomic import BlockingAtomic
+from paxoskv.client.transactions.workspace import BlockingTransaction
 
 __all__ = [
+    "BlockingAtomic",
     "BlockingClient",
     "BlockingElection",
     "BlockingLease",
     "BlockingLock",
     "BlockingSemaphore",
+    "BlockingTransaction",
     "BlockingWatch",
     "connect",
 ]

@@ -33,6 +33,7 @@ TYPES: Final = {
     operations.APPEND: (int,),
     operations.SWAP: (bytes, _NOTHING),
     operations.EXPIRE: (_NOTHING,),
+    operations.TRANSACTION: (bytes,),
 }
 """The valid types of a reply's value, by operation kind."""
 MALFORMED: Final = {

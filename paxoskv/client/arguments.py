@@ -59,8 +59,13 @@ def expiry_of(ttl: float | None, keep_ttl: bool) -> tuple[Expiry, int | None]:
     return None, lifetime_ms_of(None if ttl == math.inf else ttl)
 
 
-def version_of(if_version: int | None) -> int | None:
-    """Validate an `if_version` argument."""
+def version_of(if_version: int | None, what: str = "if_version") -> int | None:
+    """Validate a version. `what` names the argument in errors."""
     if if_version is None or (type(if_version) is int and 0 <= if_version <= operations.CONDITION_MAX):
         return if_version
-    raise BadRequest(f"if_version is a version returned by an earlier call, or 0 for an absent key, not {if_version!r}")
+    raise BadRequest(f"{what} is a version returned by an earlier call, or 0 for an absent key, not {if_version!r}")
+
+
+def key_text(key: bytes) -> str:
+    """Quote a key for an error message."""
+    return repr(key.decode(errors="backslashreplace"))

@@ -16,11 +16,16 @@ from paxoskv.client.caller import Caller
 from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.coordination.blocking_lease import BlockingLease
 from paxoskv.client.coordination.blocking_watch import BlockingWatch
+from paxoskv.client.coordination.fence import Holder
 from paxoskv.client.credentials import Credentials, Tls
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.loop_thread import LoopThread
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.routing import CLOSED
+from paxoskv.client.transactions.atomic import BlockingAtomic
+from paxoskv.client.transactions.blocking import run_blocking
+from paxoskv.client.transactions.transact import LeaseKey, Transact, names_of
+from paxoskv.client.transactions.workspace import BlockingTransaction
 from paxoskv.core.errors import ClientClosed, PaxosKVError
 
 T = TypeVar("T")
@@ -274,6 +279,27 @@ class BlockingClient:
         while (entry := self._run(update.write(function(self._run(update.read()))))) is None:
             pass
         return entry
+
+    def atomic(self) -> BlockingAtomic:
+        """See `Client.atomic`."""
+        return BlockingAtomic(lambda commit: self._run(commit(self._client)))
+
+    def snapshot(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry]:
+        """See `Client.snapshot`."""
+        return self._run(self._client.snapshot(names_of(keys), timeout=timeout))
+
+    def transact(
+        self,
+        function: Callable[[BlockingTransaction], T],
+        *,
+        keys: Iterable[Data] = (),
+        lock: Holder | None = None,
+        lease: LeaseKey | None = None,
+        timeout: float | None = None,
+    ) -> T:
+        """See `Client.transact`. The function is a plain one, runs on the calling thread, and may read any key."""
+        thread = self._thread
+        return run_blocking(thread, Transact(thread.client, keys, lock, lease, timeout), function)
 
     def watch(
         self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False

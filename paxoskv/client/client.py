@@ -6,13 +6,14 @@ import os
 import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
 from types import TracebackType
-from typing import Any, Final, Literal, overload
+from typing import Any, Final, Literal, TypeVar, overload
 
 from paxoskv.client import bulk
 from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Data, bytes_of, seconds_of
 from paxoskv.client.coordination.background import Background
 from paxoskv.client.coordination.election import Election
+from paxoskv.client.coordination.fence import Holder
 from paxoskv.client.coordination.lease import Lease
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.coordination.strays import Strays
@@ -26,6 +27,10 @@ from paxoskv.client.requests import Request, ScanPage
 from paxoskv.client.results import Entry, Found
 from paxoskv.client.retry import Call
 from paxoskv.client.routing import Router
+from paxoskv.client.transactions.atomic import Atomic
+from paxoskv.client.transactions.execution import read_snapshot
+from paxoskv.client.transactions.transact import LeaseKey, Transact, names_of, run_async
+from paxoskv.client.transactions.workspace import BlockingTransaction, Transaction
 from paxoskv.core.errors import (
     BadRequest,
     ClientClosed,
@@ -33,6 +38,8 @@ from paxoskv.core.errors import (
 )
 from paxoskv.core.operations import CONDITION_FAILED
 from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit, prefix_end
+
+T = TypeVar("T")
 
 FORKED: Final = "this client was used before the process was forked; connect another one in the child"
 
@@ -233,6 +240,59 @@ class Client(KeyOperations):
 
     def _begin_update(self, key: Data, ttl: float | None, timeout: float | None) -> Update:
         return Update(self, key, ttl, self._timeout if timeout is None else seconds_of(timeout))
+
+    def atomic(self) -> Atomic:
+        """Begin a transaction: add checks and operations on up to 1,000 keys, then await its `commit`."""
+        return Atomic(self)
+
+    async def snapshot(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry]:
+        """Return the entries that the keys had at one moment, in the given order."""
+        names = names_of(keys)
+        seconds = self._timeout if timeout is None else seconds_of(timeout)
+        entries = await read_snapshot(self, dict.fromkeys(names), seconds)
+        return [entries[name] for name in names]
+
+    @overload
+    async def transact(
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        keys: Iterable[Data] = (),
+        lock: Holder | None = None,
+        lease: LeaseKey | None = None,
+        timeout: float | None = None,
+    ) -> T: ...
+
+    @overload
+    async def transact(
+        self,
+        function: Callable[[BlockingTransaction], T],
+        *,
+        keys: Iterable[Data] = (),
+        lock: Holder | None = None,
+        lease: LeaseKey | None = None,
+        timeout: float | None = None,
+    ) -> T: ...
+
+    async def transact(
+        self,
+        function: Callable[[Any], Any],
+        *,
+        keys: Iterable[Data] = (),
+        lock: Holder | None = None,
+        lease: LeaseKey | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        """Run `function(tx)` as one transaction, and return its result. It calls `tx.get`, `tx.put` and `tx.delete`.
+
+        Writes are buffered, and committed if no key that was read has changed. Otherwise the function runs again, so it
+        must have no other effects. Raises ConditionFailed if conflicts last for `timeout`.
+
+        The function sees `keys` as one snapshot. Other reads may disagree with each other, but a result or an exception
+        is delivered only if they did not. An async function awaits `tx.get`. A plain one does not, and can read only
+        `keys`. `lock`, and `lease` as a pair of a lease and a key, work like `Atomic.check_lock` and `check_lease`.
+        """
+        return await run_async(Transact(self, keys, lock, lease, timeout), function)
 
     def watch(self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False) -> Watch:
         """Return a watch that yields the current state of a key, or of all keys with `prefix`, and then their changes.

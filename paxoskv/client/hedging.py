@@ -6,13 +6,17 @@ from typing import Final
 WRITE: Final = 0
 READ: Final = 1
 SCAN: Final = 2
+TRANSACTION: Final = 3
 
 SMALL_BYTES: Final = 4096
 """Larger values are slow on every node. They are not sampled, and get BYTE_S for each byte before a hedge."""
 BYTE_S: Final = 2e-7
+FEW_KEYS: Final = 16
+"""Likewise, a transaction with more keys gets KEY_S for each."""
+KEY_S: Final = 0.001
 SAMPLE_EVERY: Final = 8
 
-_DELAYS_S_MIN: Final = (0.025, 0.025, 0.25)
+_DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.05)
 # The estimate before any reply, high enough not to hedge every first call across regions.
 _LATENCY_S_FIRST: Final = 0.05
 # Enough for an application's calls in flight when a node fails. Under sustained overload, hedges add at most
@@ -30,8 +34,8 @@ class Hedging:
         """By class: how long to wait before hedging."""
         self.replies = 0
         """Successful replies so far."""
-        self._means = [_LATENCY_S_FIRST] * 3
-        self._deviations = [0.0] * 3
+        self._means = [_LATENCY_S_FIRST] * len(_DELAYS_S_MIN)
+        self._deviations = [0.0] * len(_DELAYS_S_MIN)
         self._tokens = _BURST
         self._credited = 0
         self._refilled_at = 0.0

@@ -7,19 +7,23 @@ from typing import Final
 from paxoskv.core.errors import Unavailable
 
 WRITES_MAX: Final = 256
+TRANSACTIONS_MAX: Final = 8
+"""Transactions on one anchor run one at a time, and have larger results. They have their own window, so that a queue
+of them does not delay plain writes, such as the renewal of a lock that they check."""
 
 
 class KeyWindow:
     """A semaphore for each key. Waiters enter in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, places: int = WRITES_MAX) -> None:
+        self._places = places
         self._counts: dict[bytes, int] = {}
         self._waiters: dict[bytes, deque[asyncio.Future[None]]] = {}
 
     def try_acquire(self, key: bytes) -> bool:
         """Take a place if one is free."""
         count = self._counts.get(key, 0)
-        if count >= WRITES_MAX:
+        if count >= self._places:
             return False
         self._counts[key] = count + 1
         return True

@@ -1,20 +1,30 @@
-"""The two kinds of request, in the form that the retry policy sends them."""
+"""The kinds of request, in the form that the retry policy sends them."""
 
 from collections.abc import Callable
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from msgspec import Struct
 
 from paxoskv.client.connection import Connection
-from paxoskv.client.hedging import SCAN
+from paxoskv.client.hedging import BYTE_S, FEW_KEYS, KEY_S, READ, SCAN, SMALL_BYTES, TRANSACTION
 from paxoskv.client.link import Link
+from paxoskv.core import features, operations, transaction
+from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.operations import GET, Argument, Expiry
+
+_HOLD_PATIENCE_S: Final = 0.5
+
+
+def _extra_s(argument: Argument) -> float:
+    return BYTE_S * len(argument) if type(argument) is bytes and len(argument) > SMALL_BYTES else 0.0
 
 
 class KeyRequest(Struct, gc=False):
     """An operation on one key."""
 
     name: ClassVar[str] = "this read"
+    patience_s: ClassVar[float] = 0.0
+    """How long a responsive node gets before a hedge, however short the usual latency."""
     request_class: int
     kind: int
     key: bytes
@@ -22,6 +32,19 @@ class KeyRequest(Struct, gc=False):
     condition: Argument
     expiry: Expiry
     lifetime_ms: int | None
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the request changes nothing, so that it can be repeated without an id."""
+        return self.request_class == READ
+
+    @property
+    def extra_s(self) -> float:
+        """How much longer than others of its class a large request may take."""
+        return _extra_s(self.argument)
+
+    def is_supported(self, connection: Connection) -> bool:
+        return True
 
     def check_limits(self, link: Link) -> None:
         link.check(self.key, self.argument, self.condition)
@@ -46,7 +69,9 @@ class ScanPage(Struct, gc=False):
     name: ClassVar[str] = "the scan"
     request_class: ClassVar[int] = SCAN
     kind: ClassVar[int] = GET
-    argument: ClassVar[Argument] = None
+    is_read: ClassVar[bool] = True
+    extra_s: ClassVar[float] = 0.0
+    patience_s: ClassVar[float] = 0.0
     start: bytes
     end: bytes | None
     cursor: bytes | None
@@ -58,6 +83,9 @@ class ScanPage(Struct, gc=False):
         """The routing key, which spreads the pages over the nodes."""
         return self.cursor or self.start
 
+    def is_supported(self, connection: Connection) -> bool:
+        return True
+
     def check_limits(self, link: Link) -> None:
         link.check_bounds(self.start, self.end)
 
@@ -67,4 +95,43 @@ class ScanPage(Struct, gc=False):
         )
 
 
-Request = KeyRequest | ScanPage
+class TransactionRequest:
+    """A transaction. It is routed, and gets its operation id, like a write to its smallest key."""
+
+    name: Final = "the transaction"
+    request_class: Final = TRANSACTION
+    kind: Final = operations.TRANSACTION
+
+    def __init__(self, request: transaction.Request) -> None:
+        keys = request.keys()
+        self.key = keys[0]
+        self.is_read = not any([action.writes for action in request.actions])
+        self._actions = request.actions
+        self._encoded = transaction.encode(request)
+        self._checked: tuple[int, int] | None = None
+        """The limits that the request is known to meet."""
+        self.extra_s = _extra_s(self._encoded) + (KEY_S * len(keys) if len(keys) > FEW_KEYS else 0.0)
+        # A hold waits for contended keys, and a needless copy would lock them again until it lapses.
+        self.patience_s = _HOLD_PATIENCE_S if request.begins_hold else 0.0
+
+    def is_supported(self, connection: Connection) -> bool:
+        """Whether the node has enabled transactions. An older release would close the connection."""
+        return connection.hello is not None and features.TRANSACTIONS in connection.hello.capabilities
+
+    def check_limits(self, link: Link) -> None:
+        assert link.connection is not None
+        hello = link.connection.hello
+        assert hello is not None
+        if (limits := (hello.key_bytes_max, hello.value_bytes_max)) == self._checked:
+            return
+        for action in self._actions:
+            link.check(action.key, action.argument, action.condition)
+        if (size := len(self._encoded)) > (limit := transaction.bytes_max(hello.value_bytes_max)):
+            raise OutOfLimits(f"a transaction has at most {limit} bytes, this one {size}; split it into smaller ones")
+        self._checked = limits
+
+    def submit(self, connection: Connection, timeout_ms: int, callback: Callable[..., None], retry: bytes) -> int:
+        return connection.submit(self.kind, self.key, self._encoded, None, timeout_ms, callback, retry=retry)
+
+
+Request = KeyRequest | ScanPage | TransactionRequest

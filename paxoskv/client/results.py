@@ -1,6 +1,6 @@
 """Result types of the client API."""
 
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 Value_co = TypeVar("Value_co", bound=bytes | None, covariant=True)
 
@@ -17,6 +17,17 @@ class Found(NamedTuple, Generic[Value_co]):
 
     key: bytes
     value: Value_co
+    version: int
+
+
+class ActionResult(NamedTuple):
+    """The result of one action of a transaction, and its key's version after that action.
+
+    `value` is, by action: get, the value; swap, the previous value; incr, the new number; append, the new length;
+    delete, expire and persist, whether the key existed. For the others it is None.
+    """
+
+    value: Any
     version: int
 
 

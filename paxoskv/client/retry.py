@@ -7,7 +7,8 @@
     fails in any other way      raise          raise, once all copies have    raise
 
 `core.retry` decides what the copies of a write prove. When every node has been tried, the call backs off exponentially
-and starts over, until its deadline. Most operations never get here: see `first_attempt`.
+and starts over, until its deadline. A transaction counts as a read unless it has an action that writes. Most operations
+never get here: see `first_attempt`.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from typing import Any, Final
 
 from paxoskv.client import answers
 from paxoskv.client.connection import LOST, UNSENT, Connection
-from paxoskv.client.hedging import BYTE_S, SAMPLE_EVERY, SCAN, SMALL_BYTES, WRITE
+from paxoskv.client.hedging import READ, SAMPLE_EVERY, SCAN, TRANSACTION, WRITE
 from paxoskv.client.link import Link, node_timeout_ms
 from paxoskv.client.requests import Request
 from paxoskv.client.routing import Router
@@ -25,6 +26,7 @@ from paxoskv.core.errors import OutcomeUnknown, OutOfLimits, PaxosKVError, Unava
 from paxoskv.core.operations import CONDITION_FAILED, ERROR_STATUS_MIN
 from paxoskv.core.results import Result
 from paxoskv.core.retry import Verdict, WriteCopies
+from paxoskv.wire.lock_queue import LOCK_QUEUES
 
 Reply = tuple[Any, ...]
 
@@ -35,6 +37,7 @@ _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
 # How long to wait for the copy that executed a write, when another reports only that it did.
 _VALUE_S: Final = 1.0
+_NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
 
 
 class _Attempt:
@@ -72,6 +75,8 @@ class Call:
     """The timestamp that a refusal has asked for."""
     _is_in_window = False
     """Whether the call holds a place in the key window."""
+    answered_by: Link | None = None
+    """The link that has delivered the result."""
 
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop, request: Request, timeout: float) -> None:
         self._router = router
@@ -79,7 +84,8 @@ class Call:
         self._request = request
         self._timeout = timeout
         self._deadline = 0.0
-        self._is_read = request.request_class != WRITE
+        self._is_read = request.is_read
+        self._window = router.transaction_window if request.request_class == TRANSACTION else router.key_window
         self._first = b""
         """The first copy's operation id, if the write has one."""
         self._attempts: list[_Attempt] = []
@@ -108,23 +114,23 @@ class Call:
     def abandon(self) -> None:
         """Stop waiting for replies, and leave the key window. This may be repeated."""
         self._abandon_attempts()
-        if self._is_in_window and self._router.key_window is not None:
+        if self._is_in_window and self._window is not None:
             self._is_in_window = False
-            self._router.key_window.release(self._request.key)
+            self._window.release(self._request.key)
 
-    async def run(self) -> Reply:
-        """Return the first successful reply, or raise the error that ends the call."""
+    async def run(self, link: Link | None = None) -> Reply:
+        """Return the first successful reply, or raise the error that ends the call. `link` is tried first."""
         router, loop, attempts = self._router, self._loop, self._attempts
         key, now = self._request.key, loop.time()
         if not attempts:
             self._deadline = now + self._timeout
-            if not self._is_read and router.key_window is not None:
-                if not router.key_window.try_acquire(key):
-                    await router.key_window.wait(key, self._timeout)
+            if not self._is_read and self._window is not None:
+                if not self._window.try_acquire(key):
+                    await self._window.wait(key, self._timeout)
                     now = loop.time()
                 self._is_in_window = True
         try:
-            link = router.pick_ready(key, self._is_read) if not attempts and now < self._deadline else None
+            link = self._first_link(link) if not attempts and now < self._deadline else None
             while True:
                 if not attempts:
                     if link is None:
@@ -154,6 +160,13 @@ class Call:
                 del final
         finally:
             self.abandon()
+
+    def _first_link(self, preferred: Link | None) -> Link | None:
+        """Return the link for the first attempt, if one can take it right now."""
+        link = preferred
+        if link is None or self._router.closed or not (link.usable and link.is_ready):
+            link = self._router.pick_ready(self._request.key, self._is_read)
+        return link if link is not None and self._can_carry(link) else None
 
     def _send(self, link: Link, now: float) -> None:
         router, request, connection = self._router, self._request, link.connection
@@ -190,27 +203,30 @@ class Call:
     def _finish(self, attempt: _Attempt) -> Reply:
         """Return or raise the result of the attempt that was executed."""
         router, request, reply = self._router, self._request, attempt.reply
-        self._doubt = None
+        self._doubt, self.answered_by = None, attempt.link
         if self._first and router.write_ids is not None and (self._copies is None or self._copies.may_acknowledge):
             router.write_ids.acknowledge(request.key, self._first)
         if attempt is not self._attempts[0]:
             self._attempts[0].link.health.record_overtaken(self._is_read)
         router.hedging.replies += 1
-        if attempt.link.health.samples or not router.hedging.replies % SAMPLE_EVERY or request.request_class == SCAN:
-            self._record_latency(attempt)
+        is_on_one_key = request.request_class in (READ, WRITE)
+        if attempt.link.health.samples or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
+            self._record_latency(attempt, is_on_one_key)
+        if request.request_class == TRANSACTION:
+            return reply  # Only its decoded value tells which action has failed.
         if reply[0] >= CONDITION_FAILED:
             raise self._error_of(reply, attempt.link.address)
-        if request.request_class != SCAN and type(reply[1]) not in answers.TYPES[request.kind]:
+        if is_on_one_key and type(reply[1]) not in answers.TYPES[request.kind]:
             name = operations.KIND_NAMES[request.kind]
             raise OutcomeUnknown(f"a node answered the {name} with a value of the wrong type")
         return reply
 
-    def _record_latency(self, attempt: _Attempt) -> None:
+    def _record_latency(self, attempt: _Attempt, is_on_one_key: bool) -> None:
         request, health = self._request, attempt.link.health
-        if type(request.argument) is not bytes or len(request.argument) <= SMALL_BYTES:
+        if not request.extra_s:
             seconds = self._loop.time() - attempt.sent_at
             self._router.hedging.record_latency(request.request_class, seconds)
-            if health.samples and request.request_class != SCAN:
+            if health.samples and is_on_one_key:
                 health.record_latency(self._is_read, seconds)
         if attempt is self._attempts[0]:
             health.record_recovered(self._is_read)
@@ -279,6 +295,8 @@ class Call:
             return Unavailable(
                 f"no node answered {request.name} within {self._timeout:g} s; last tried {address}: {reason}"
             )
+        if status == retry.VALUE_UNAVAILABLE and request.request_class == TRANSACTION and not self._is_read:
+            return ValueUnavailable(_NO_RESULTS)
         error = answers.error_of(status, value, 0 if request.request_class == SCAN else reply[2], address)
         return error if error.definite or not self._is_read else Unavailable(str(error))
 
@@ -289,10 +307,7 @@ class Call:
         left = self._deadline - now
         if not (self._first or self._is_read):
             return left
-        argument = self._request.argument
-        delay_s = self._router.hedging.delays_s[self._request.request_class]
-        if type(argument) is bytes and len(argument) > SMALL_BYTES:
-            delay_s += BYTE_S * len(argument)
+        delay_s = self._router.hedging.delays_s[self._request.request_class] + self._request.extra_s
         if waited_s := now - self._attempts[0].sent_at:
             delay_s = max(delay_s, min(waited_s, _BACKOFF_S_MAX))
         return delay_s if 3 * delay_s < left else min(delay_s, _share_of(left))
@@ -302,9 +317,13 @@ class Call:
         router, attempts = self._router, self._attempts
         if not (self._first or self._is_read) or router.closed or len(router.links) == 1:
             return
+        latest = attempts[-1]
+        is_patient = now < latest.sent_at + self._request.patience_s and not latest.link.is_unresponsive
         for attempt in attempts:
             if now - attempt.connection.heard_at > (now - attempt.sent_at) / 2:
                 attempt.link.suspect(attempt.connection)
+        if is_patient:
+            return
         link = router.pick(self._request.key, self._tried | {attempt.link for attempt in attempts}, self._is_read)
         if link is None or not (link.usable and link.has_room and self._can_carry(link)):
             self._tried = frozenset()
@@ -317,8 +336,27 @@ class Call:
                 self._send(link, now)
 
     def _can_carry(self, link: Link) -> bool:
-        """Whether the node would recognize a copy. During an upgrade, some enable operation ids before others."""
-        return not self._first or (link.connection is not None and link.connection.takes_ids)
+        """Whether the node would recognize the request and its id. In an upgrade, some enable features earlier."""
+        connection = link.connection
+        if connection is None or not self._request.is_supported(connection):
+            return False
+        return not self._first or connection.takes_ids
+
+    def _pass_over(self, link: Link) -> None:
+        """Skip a node that cannot carry the request. Raises if an older release keeps transactions off."""
+        self._tried |= {link}
+        connections = [each.connection for each in self._router.links if each.connection and each.connection.verified]
+        if any(map(self._request.is_supported, connections)):
+            return
+        for connection in connections:
+            # Every release that supports transactions has this capability, whatever its cluster has enabled.
+            if connection.hello is not None and LOCK_QUEUES not in connection.hello.capabilities:
+                raise Unavailable(
+                    f"{connection.address} runs a release without transactions; upgrade all nodes to use them"
+                )
+        self._error = Unavailable(
+            f"{link.address}: transactions are not enabled until all nodes are upgraded and have been up together"
+        )
 
     # Waiting for a node, while no attempt is in flight.
 
@@ -336,7 +374,7 @@ class Call:
             if left <= 0:
                 raise error or Unavailable(f"not sent within {self._timeout:g} s, so it did not happen")
             if not self._can_carry(link):
-                self._tried |= {link}
+                self._pass_over(link)
             elif not self._is_read and link.is_unresponsive:
                 await self._hold_write(link, left)
             elif not link.has_room:

@@ -25,10 +25,21 @@ class ConditionFailed(PaxosKVError):
 
     code, status = "condition-failed", operations.CONDITION_FAILED
 
-    def __init__(self, message: str, value: bytes | None = None, version: int = 0) -> None:
+    def __init__(
+        self,
+        message: str,
+        value: bytes | None = None,
+        version: int = 0,
+        key: bytes | None = None,
+        action: int | None = None,
+    ) -> None:
         super().__init__(message)
         self.value = value
         self.version = version
+        self.key = key
+        """In a transaction, the key on which it has failed."""
+        self.action = action
+        """After `commit`, the position of the action that has failed, counted from 0."""
 
 
 class NotAnInteger(ConditionFailed):
@@ -68,7 +79,7 @@ class BadRequest(PaxosKVError):
 
 
 class OutOfLimits(BadRequest):
-    """The key is empty, or the key or value exceeds the cluster's size limit. The operation was not sent."""
+    """The key is empty, or a key, value or transaction exceeds the cluster's limit. The operation was not sent."""
 
     code, status = "out-of-limits", 0
 
@@ -128,7 +139,7 @@ class OutcomeUnknown(PaxosKVError):
 
 
 class ValueUnavailable(OutcomeUnknown):
-    """A resent write took effect once, but the value that it returned was over 64 bytes and was not kept."""
+    """A resent write took effect once, but its result was not kept, being over 64 bytes (a transaction's: 2 KiB)."""
 
     code, status = "value-unavailable", 33
 
@@ -153,6 +164,12 @@ class LockLost(PaxosKVError):
     """A lock's lease ended before its release, so another client may have held it at the same time."""
 
     code, definite = "lock-lost", False
+
+
+class LockNotHeld(LockLost):
+    """A transaction required a lock, election or lease that was not held. Nothing changed."""
+
+    code, definite = "lock-not-held", True
 
 
 class ProtocolError(PaxosKVError):

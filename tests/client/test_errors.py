@@ -13,7 +13,7 @@ SENT = [cls for cls in errors.all_errors() if cls.status]
 
 def test_only_unknown_outcomes_and_lost_locks_are_indefinite() -> None:
     for cls in errors.all_errors():
-        assert cls.definite is not issubclass(cls, paxoskv.OutcomeUnknown | paxoskv.LockLost)
+        assert cls.definite is not (issubclass(cls, paxoskv.OutcomeUnknown) or cls is paxoskv.LockLost)
 
 
 def test_indefinite_errors_are_never_retryable() -> None:

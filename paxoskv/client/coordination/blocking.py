@@ -8,6 +8,7 @@ from typing import Any, Self, TypeVar
 from paxoskv.client.arguments import Data
 from paxoskv.client.coordination.blocking_watch import BlockingWatch
 from paxoskv.client.coordination.election import Election, Terms, published
+from paxoskv.client.coordination.fence import Fence
 from paxoskv.client.coordination.lock import Lock, Semaphore
 from paxoskv.client.loop_thread import LoopThread
 from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
@@ -75,6 +76,9 @@ class BlockingLock:
             return _run_or_abandon(self._thread, self._lock.release(), self._lock._abandon)
         return self.held
 
+    def _fence(self) -> Fence:
+        return self._lock._fence()
+
     def __enter__(self) -> Self:
         self.acquire()
         return self
@@ -118,6 +122,9 @@ class BlockingElection:
     def resign(self) -> None:
         """See `Election.resign`."""
         _run_or_abandon(self._thread, self._election.resign(), self._election._abandon)
+
+    def _fence(self) -> Fence:
+        return self._election._fence()
 
     def leader(self) -> bytes | None:
         """See `Election.leader`."""

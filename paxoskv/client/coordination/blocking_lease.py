@@ -5,6 +5,7 @@ import os
 from types import TracebackType
 
 from paxoskv.client.arguments import Data
+from paxoskv.client.coordination.fence import Fence
 from paxoskv.client.coordination.lease import Lease
 from paxoskv.client.coordination.lease_loss import LeaseLoss
 from paxoskv.client.loop_thread import LoopThread
@@ -54,6 +55,9 @@ class BlockingLease:
                 self._thread.post(self._lease._begin_close)  # The interrupt may have come before the call began.
             raise
         return False
+
+    def _fence_key(self, key: bytes) -> Fence:
+        return self._lease._fence_key(key)
 
     def __enter__(self) -> "BlockingLease":
         self._thread.run(self._lease.__aenter__())

@@ -108,6 +108,19 @@ class Claim:
         """The failure that the claim is waiting out, if any."""
         return self.error or (None if self._search is None else self._search.outage)
 
+    def condition(self) -> bytes | int | None:
+        """Return a condition on `key` that proves that the claim has lasted, or None if it has not.
+
+        Renewals keep the value. But a write in doubt could restore it after another holder's turn.
+        """
+        if not (self.token and self.held):
+            return None
+        return self._version if self.key in self._in_doubt else self._value
+
+    def may_have_written(self, value: bytes | None) -> bool:
+        """Whether this is the claim's value."""
+        return value == self._value
+
     # Waiting.
 
     def contend(self, waits: bool) -> asyncio.Task[bool]:

@@ -4,8 +4,9 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from paxoskv.client.arguments import Data, bytes_of
+from paxoskv.client.arguments import Data, bytes_of, key_text
 from paxoskv.client.coordination.claim import LockStore, label_of
+from paxoskv.client.coordination.fence import Fence
 from paxoskv.client.coordination.lock import Lock
 from paxoskv.client.coordination.store import Event, Events
 from paxoskv.core.errors import BadRequest, LockTimeout
@@ -54,6 +55,10 @@ class Election:
         """Start to resign, without suspending."""
         term, self._term = self._term, None
         return None if term is None else term._abandon()
+
+    def _fence(self) -> Fence:
+        term = self._term
+        return Fence(self._store, f"election {key_text(self.name)}", None) if term is None else term._fence()
 
     async def leader(self) -> bytes | None:
         """Return the leader's value, or None if there is no leader."""

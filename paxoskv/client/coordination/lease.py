@@ -6,8 +6,9 @@ import os
 from types import TracebackType
 from typing import Final
 
-from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of, seconds_of
-from paxoskv.client.coordination.lease_key import LeaseKey
+from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of, seconds_of
+from paxoskv.client.coordination.fence import Fence
+from paxoskv.client.coordination.lease_key import LeaseKey, LeaseTenure
 from paxoskv.client.coordination.lease_loss import LeaseLoss
 from paxoskv.client.coordination.lease_store import LeaseStore
 from paxoskv.client.coordination.store import Owner
@@ -54,6 +55,11 @@ class Lease:
         """Whether the key's last write succeeded and has not run out. Another writer shows at the next renewal."""
         each = self._keys.get(bytes_of(key, "key"))
         return each is not None and each.is_wanted and each.loss is None and not self._is_forked()
+
+    def _fence_key(self, key: bytes) -> Fence:
+        each = self._keys.get(key)
+        tenure = LeaseTenure(each) if each is not None and self.holds(key) else None
+        return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure)
 
     async def put(self, key: Data, value: Data, *, timeout: float | None = None) -> int:
         """Set the key, whatever it holds now, and keep it from then on. Returns its version, which renewals raise.

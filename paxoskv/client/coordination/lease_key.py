@@ -55,6 +55,8 @@ class LeaseKey:
         """The value to keep in the store, if any."""
         self._version = 0
         """The version of the lease's last write (E2), or 0 once the key is known to have another."""
+        self._first_version = 0
+        """The version that began the present run of the lease's own writes, each conditional on the one before."""
         self._doubts: deque[tuple[bytes, int]] = deque(maxlen=_DOUBTS_MAX)
         """The value and the condition of each write that may have taken effect unnoticed, or still may."""
         self._unclaimed = 0
@@ -318,6 +320,8 @@ class LeaseKey:
         for request in self._requests:
             if request.value is None:  # A delete has waited for this write, which has given the key a new TTL.
                 request.deadline = self._machine.monotonic() + store.ttl
+        if not condition or condition != self._version:
+            self._first_version = version
         self._value, self._version, self._unclaimed = value, version, 0
         self._due_at, self._valid_until = sent_at + _RENEW_AFTER * store.ttl, sent_at + _USABLE * store.ttl
         # The client may have connected only during the call.
@@ -411,3 +415,23 @@ class LeaseKey:
         earlier, self._loss = self._loss, loss
         if self._is_kept() and (earlier is None or earlier.cause != loss.cause):
             self._on_loss(loss)
+
+
+class LeaseTenure:
+    """Lasts while the lease keeps a key without a gap. Only the version can prove that (E2)."""
+
+    def __init__(self, kept: LeaseKey) -> None:
+        self.key = kept.key
+        self._kept = kept
+        self._first_version = kept._first_version
+
+    def condition(self) -> int | None:
+        """Return the key's version, or None if the key has been lost, even if it was written again."""
+        kept = self._kept
+        has_lasted = kept.is_wanted and kept.loss is None and kept._first_version == self._first_version
+        return kept._version if has_lasted and kept._version else None
+
+    def may_have_written(self, value: bytes | None) -> bool:
+        """Whether the lease renews this value, or is writing it."""
+        kept = self._kept
+        return value is not None and value in [kept._value, *[request.value for request in kept._requests]]

@@ -5,8 +5,9 @@ import math
 from types import TracebackType
 from typing import Any, Final, Self
 
-from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
+from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.coordination.claim import Claim, LockStore
+from paxoskv.client.coordination.fence import Fence
 from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
 
@@ -157,7 +158,10 @@ class Lock:
 
     @property
     def _shown(self) -> str:
-        return f"{self._noun} {self.name.decode(errors='backslashreplace')!r}"
+        return f"{self._noun} {key_text(self.name)}"
+
+    def _fence(self) -> Fence:
+        return Fence(self._store, self._shown, self._claim if self.held else None)
 
     def _cancel_block(self) -> None:
         if self._block is not None:

@@ -1,0 +1,156 @@
+"""Sends a transaction's actions, and turns the answer into results or an error."""
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from paxoskv.client import answers
+from paxoskv.client.arguments import key_text
+from paxoskv.client.coordination.fence import Fence
+from paxoskv.client.coordination.store import Owner
+from paxoskv.client.link import Link, node_timeout_ms
+from paxoskv.client.requests import TransactionRequest
+from paxoskv.client.results import Entry
+from paxoskv.client.retry import Call
+from paxoskv.core import errors, operations, transaction
+from paxoskv.core.errors import ConditionFailed, OutcomeUnknown, OutOfLimits, PaxosKVError, ProtocolError, Unavailable
+from paxoskv.core.operations import GET, OK
+from paxoskv.core.results import Result
+from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Answer, Request
+
+_RENEWAL_POLL_S: Final = 0.005
+_RELEASE_S: Final = 1.0
+
+
+class Hold(NamedTuple):
+    """Keys that a node keeps locked for a moment, for this client's next transaction on the same keys (X17)."""
+
+    number: int
+    keys: tuple[bytes, ...]
+    link: Link
+
+
+def check_counts(keys: int, actions: int) -> None:
+    """Raise OutOfLimits for a transaction with too many keys or actions."""
+    if keys > KEYS_MAX:
+        raise OutOfLimits(f"a transaction has at most {KEYS_MAX:,} keys; split it into smaller ones")
+    if actions > ACTIONS_MAX:
+        raise OutOfLimits(f"a transaction has at most {ACTIONS_MAX:,} actions; split it into smaller ones")
+
+
+def entry_of(result: Result) -> Entry:
+    """Convert the result of a get."""
+    assert not isinstance(result.value, int)
+    return Entry(result.value, result.version)
+
+
+async def read_snapshot(client: Owner, keys: Collection[bytes], timeout: float) -> dict[bytes, Entry]:
+    """Return the state that distinct keys had at one moment."""
+    results = await execute(client, [Action(GET, key) for key in keys], {}, timeout)
+    return dict(zip(keys, map(entry_of, results), strict=True))
+
+
+async def execute(
+    client: Owner,
+    actions: Sequence[Action],
+    fences: Mapping[int, Fence],
+    timeout: float,
+    *,
+    wants_results: bool = True,
+    hold: Hold | None = None,
+) -> list[Result]:
+    """Run a transaction. `fences` supply the conditions of the CHECK actions at their positions.
+
+    If a fence's condition fails only because its key was renewed, the transaction is sent again.
+    """
+    loop = client._start()
+    client._router.check_open()
+    if not actions:
+        return []
+    actions, deadline = list(actions), loop.time() + timeout
+    while True:
+        for position, fence in fences.items():
+            fence.check_owner(client)
+            actions[position] = Action(CHECK, fence.tenure.key, None, fence.condition())
+        request = Request(actions, wants_results, 0 if hold is None else hold.number)
+        try:
+            return (await _send(client, request, None if hold is None else hold.link, timeout))[0]
+        except ConditionFailed as conflict:
+            if conflict.action is None or conflict.action not in fences:
+                raise
+            failed, value = conflict.action, conflict.value
+        await _wait_for_renewal(fences[failed], actions[failed].condition, value, deadline)
+
+
+async def _wait_for_renewal(fence: Fence, failed: bytes | int | None, value: bytes | None, deadline: float) -> None:
+    """Return once the fence has a newer condition than the one that has failed on this value. Raises LockNotHeld."""
+    while True:
+        is_renewed = fence.condition() != failed
+        if not (is_renewed or fence.tenure.may_have_written(value)):
+            raise fence.error()
+        if asyncio.get_running_loop().time() >= deadline:
+            raise Unavailable(f"could not confirm in time that {fence.shown} is still held; nothing was changed")
+        if is_renewed:
+            return
+        await asyncio.sleep(_RENEWAL_POLL_S)
+
+
+async def begin_hold(
+    client: Owner, number: int, keys: Collection[bytes], reads: Collection[bytes], timeout: float
+) -> tuple[Hold, dict[bytes, Entry]]:
+    """Have a node hold distinct keys, and return the state of those among `reads`."""
+    request = Request([Action(GET if key in reads else CHECK, key) for key in keys], True, number, True)
+    # Holding takes replicated writes, and the commit will go to the same node.
+    results, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)
+    entries = {key: entry_of(result) for key, result in zip(keys, results, strict=True) if key in reads}
+    return Hold(number, request.keys(), link), entries
+
+
+def release_hold(hold: Hold) -> None:
+    """Ask the node to end a hold now, and ignore its answer. Otherwise other callers would wait for it to lapse."""
+    if (connection := hold.link.connection) is not None and hold.link.usable:
+        request = Request([Action(CHECK, key) for key in hold.keys], False, hold.number)
+        if (carried := TransactionRequest(request)).is_supported(connection):
+            connection.forget(carried.submit(connection, node_timeout_ms(_RELEASE_S), lambda *reply: None, b""))
+
+
+async def _send(client: Owner, request: Request, link: Link | None, timeout: float) -> tuple[list[Result], Link]:
+    """Try `link` first. Returns the results, and the link that has delivered them."""
+    check_counts(len(request.keys()), len(request.actions))
+    carried = TransactionRequest(request)
+    call = Call(client._router, client._start(), carried, timeout)
+    status, encoded, *_ = await call.run(link)
+    assert call.answered_by is not None
+    if (answer := _decode(request, status, encoded)) is None:
+        kind = ProtocolError if carried.is_read else OutcomeUnknown
+        raise kind(f"{call.answered_by.address} sent a malformed answer to the transaction")
+    if answer.failed is not None:
+        raise _error_of(status, answer.failed, request.actions[answer.failed], answer.results[0])
+    return answer.results, call.answered_by
+
+
+def _decode(request: Request, status: int, encoded: bytes) -> Answer | None:
+    """Return the answer, or None if it does not fit the request."""
+    try:
+        answer = transaction.decode_answer(encoded)
+    except (msgspec.DecodeError, TypeError):
+        return None
+    if answer.failed is None:
+        fits = status == OK and len(answer.results) == (len(request.actions) if request.wants_results else 0)
+    else:
+        fits = status in answers.FAILURES and len(answer.results) == 1 and 0 <= answer.failed < len(request.actions)
+    return answer if fits else None
+
+
+def _error_of(status: int, position: int, action: Action, result: Result) -> PaxosKVError:
+    kind = errors.BY_STATUS[status]
+    assert issubclass(kind, ConditionFailed)
+    name = "check" if action.kind == CHECK else operations.KIND_NAMES[action.kind]
+    state = f"has version {result.version}" if result.version else "is absent"
+    message = (
+        f"action {position} ({name} of {key_text(action.key)}) failed: {answers.FAILURES[status]}; "
+        f"the key {state}, and the transaction changed nothing"
+    )
+    return kind(message, result.value if type(result.value) is bytes else None, result.version, action.key, position)

@@ -1,0 +1,192 @@
+"""Optimistic transactions: run a function, commit its writes on the versions that it read, and repeat on a conflict.
+
+A node evaluates all checks of a commit at one moment. So if they pass, every value that the function has seen is the
+key's value at that moment, and running the function then would have given the same outcome. That holds for an absent
+key too, although it has no version: whether it existed in between makes no difference.
+"""
+
+import asyncio
+import contextlib
+import inspect
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from paxoskv.client import bulk
+from paxoskv.client.arguments import Data, bytes_of, key_text, seconds_of
+from paxoskv.client.coordination.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
+from paxoskv.client.coordination.store import Owner
+from paxoskv.client.results import Entry
+from paxoskv.client.transactions.execution import Hold, begin_hold, check_counts, execute, read_snapshot, release_hold
+from paxoskv.client.transactions.workspace import Transaction, Workspace
+from paxoskv.core.errors import BadRequest, ConditionFailed, PaxosKVError, PermissionDenied
+from paxoskv.core.transaction import CHECK, KEYS_MAX, Action
+from paxoskv.wire.net.machine import current_machine
+
+LeaseKey = tuple[KeysHolder, Data]
+
+CONFLICTS_BEFORE_HOLD: Final = 2
+_BACKOFF_S_MIN: Final = 0.002
+_BACKOFF_S_MAX: Final = 0.2
+_REFUSALS: Final = (BadRequest, PermissionDenied)
+"""Errors that depend on the keys and values in a request."""
+
+
+def names_of(keys: Iterable[Data]) -> list[bytes]:
+    """Convert the keys of a snapshot. Raises OutOfLimits as soon as there are too many distinct ones."""
+    names: list[bytes] = []
+    distinct: set[bytes] = set()
+    for key in bulk.keys_of(keys):
+        names.append(name := bytes_of(key, "key"))
+        distinct.add(name)
+        check_counts(len(distinct), 0)
+    return names
+
+
+class Transact:
+    """The steps of one call of `transact`. The caller runs the function between `begin` and `commit` or `validate`.
+
+    Each request gets the whole timeout. A shorter one would turn contention into an unknown outcome.
+    """
+
+    def __init__(
+        self, client: Owner, keys: Iterable[Data], lock: Holder | None, lease: LeaseKey | None, timeout: float | None
+    ) -> None:
+        self._client = client
+        self._timeout = client._timeout if timeout is None else seconds_of(timeout)
+        self._declared = dict.fromkeys(names_of(keys))
+        self._fences: list[Fence] = [] if lock is None else [fence_of_lock(lock)]
+        if lease is not None:
+            if type(lease) is not tuple or len(lease) != 2:
+                raise BadRequest("lease is a pair of a lease and one of its keys")
+            self._fences.append(fence_of_lease(*lease))
+        self._machine = current_machine()
+        self._deadline = self._machine.monotonic() + self._timeout
+        self._conflicts = 0
+        self._backoff_s = _BACKOFF_S_MIN
+        self._workspace = Workspace({})
+        self._hold: Hold | None = None
+        self._holds_values = True
+        """False once the values have proved too large for one answer."""
+        self._outage: PaxosKVError | None = None
+        """The error of a read that has used up its timeout."""
+
+    async def begin(self) -> Workspace:
+        """Read the declared keys for the next run of the function."""
+        for fence in self._fences:
+            fence.check_owner(self._client)
+            fence.condition()
+        snapshot = await self._begin_hold() if self._conflicts >= CONFLICTS_BEFORE_HOLD else None
+        if snapshot is None:
+            snapshot = await read_snapshot(self._client, self._declared, self._timeout)
+        self._workspace = Workspace(snapshot)
+        return self._workspace
+
+    async def _begin_hold(self) -> dict[bytes, Entry] | None:
+        """Hold the keys of the last run, so that this one does not starve. Returns None if that is impossible."""
+        last = self._workspace
+        keys = self._declared | last.keys | dict.fromkeys([fence.tenure.key for fence in self._fences])
+        if len(keys) > KEYS_MAX:
+            return None
+        number = 1 + self._machine.rng.getrandbits(62)
+        if self._holds_values:
+            # The node refuses to return values that exceed one answer. The function then reads them one by one.
+            with contextlib.suppress(*_REFUSALS):
+                reads = self._declared.keys() | last.reads.keys()
+                self._hold, snapshot = await begin_hold(self._client, number, keys, reads, self._timeout)
+                return snapshot
+            self._holds_values = False
+        # The last run may have taken a forbidden key from inconsistent reads.
+        with contextlib.suppress(*_REFUSALS):
+            self._hold, snapshot = await begin_hold(self._client, number, keys, self._declared, self._timeout)
+            return snapshot
+        return None
+
+    async def read(self, key: bytes) -> Entry:
+        """Read a key outside the snapshot."""
+        try:
+            return await self._client.get(key, timeout=self._timeout)
+        except PaxosKVError as error:
+            if error.retryable:
+                self._outage = error
+            raise
+
+    async def commit(self) -> bool:
+        """Apply the function's writes. Returns False if it must run again."""
+        try:
+            return await self._finish(list(self._workspace.writes.values()), self._fences)
+        except _REFUSALS as refusal:
+            if await self.validate(refusal):
+                raise
+            return False
+
+    async def validate(self, error: Exception) -> bool:
+        """Return whether an error has come from consistent reads. Otherwise the function must run again."""
+        # An outage says nothing about the values, and validating would take another timeout.
+        return error is self._outage or await self._finish([], [])
+
+    async def _finish(self, writes: list[Action], fences: list[Fence]) -> bool:
+        workspace = self._workspace
+        workspace.is_open = False
+        if not writes and not fences and workspace.has_read_one_state:
+            return True
+        # Fences go first, so that a lost lock is not taken for a conflict.
+        actions = [Action(CHECK, fence.tenure.key) for fence in fences]
+        actions += [Action(CHECK, key, None, entry.version) for key, entry in workspace.reads.items()]
+        actions += writes
+        if self._hold is not None:
+            used = {action.key for action in actions}
+            if used.issubset(self._hold.keys):
+                actions += [Action(CHECK, key) for key in self._hold.keys if key not in used]
+            else:
+                self._release_hold()
+        hold, self._hold = self._hold, None
+        try:
+            await execute(self._client, actions, dict(enumerate(fences)), self._timeout, wants_results=False, hold=hold)
+        except ConditionFailed as conflict:
+            await self._record_conflict(conflict)
+            return False
+        return True
+
+    async def _record_conflict(self, conflict: ConditionFailed) -> None:
+        """Raise if time is up. Back off if a hold has not helped."""
+        self._conflicts += 1
+        if self._conflicts > CONFLICTS_BEFORE_HOLD:
+            await asyncio.sleep(self._machine.rng.uniform(0, self._backoff_s))
+            self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
+        if self._machine.monotonic() >= self._deadline:
+            assert conflict.key is not None
+            reason = (
+                f"other writers kept changing the transaction's keys for {self._timeout:g} s, last "
+                f"{key_text(conflict.key)}; nothing was changed; make its function faster or its timeout longer"
+            )
+            raise ConditionFailed(reason, conflict.value, conflict.version, conflict.key) from None
+
+    def end(self) -> None:
+        """Finish the call, whatever its outcome. This does not suspend."""
+        self._workspace.is_open = False
+        self._release_hold()
+
+    def _release_hold(self) -> None:
+        hold, self._hold = self._hold, None
+        if hold is not None:
+            release_hold(hold)
+
+
+async def run_async(steps: Transact, function: Callable[[Any], Any]) -> Any:
+    """Run the loop on the client's event loop."""
+    try:
+        while True:
+            transaction = Transaction(await steps.begin(), steps.read)
+            try:
+                result = function(transaction)
+                if inspect.isawaitable(result):
+                    transaction._is_awaited = True
+                    result = await result
+            except Exception as error:
+                if await steps.validate(error):
+                    raise
+            else:
+                if await steps.commit():
+                    return result
+    finally:
+        steps.end()

@@ -1,0 +1,119 @@
+"""What the function of `transact` sees: the values that it has read, overlaid with its buffered writes."""
+
+from collections.abc import Awaitable, Callable
+
+from paxoskv.client.arguments import Data, bytes_of, expiry_of, key_text
+from paxoskv.client.results import Entry
+from paxoskv.client.transactions.execution import check_counts
+from paxoskv.core.errors import BadRequest
+from paxoskv.core.operations import DELETE, KEEP, PUT
+from paxoskv.core.transaction import Action
+
+
+class Workspace:
+    """The state of one run of the function. It does no I/O."""
+
+    def __init__(self, snapshot: dict[bytes, Entry]) -> None:
+        self.reads: dict[bytes, Entry] = {}
+        self.writes: dict[bytes, Action] = {}
+        self.keys: dict[bytes, None] = {}
+        """The keys that were read or written, in order."""
+        self.is_open = True
+        self._snapshot = snapshot
+
+    @property
+    def has_read_one_state(self) -> bool:
+        """Whether the reads are known to show the keys at one moment."""
+        return len(self.reads) <= 1 or self.reads.keys() <= self._snapshot.keys()
+
+    def needs_read(self, key: bytes) -> bool:
+        """Whether `record_read` must come before `value_of`."""
+        self._check(key)
+        return key not in self.writes and key not in self.reads and key not in self._snapshot
+
+    def record_read(self, key: bytes, entry: Entry) -> None:
+        """Keep a key's state, unless a concurrent read of it was first."""
+        self._touch(key)
+        self.reads.setdefault(key, entry)
+
+    def value_of(self, key: bytes) -> bytes | None:
+        """Return the key's value as this run sees it."""
+        if (write := self.writes.get(key)) is not None:
+            assert not isinstance(write.argument, int)
+            return write.argument
+        if key not in self.reads:
+            self.record_read(key, self._snapshot[key])
+        return self.reads[key].value
+
+    def write(self, action: Action) -> None:
+        """Buffer a put or a delete, in place of the key's earlier one."""
+        self._touch(action.key)
+        if action.expiry == KEEP and (earlier := self.writes.get(action.key)) is not None:
+            action = Action(PUT, action.key, action.argument, None, earlier.expiry, earlier.lifetime_ms)
+        self.writes[action.key] = action
+
+    def _touch(self, key: bytes) -> None:
+        self._check(key)
+        self.keys[key] = None
+
+    def _check(self, key: bytes) -> None:
+        if not self.is_open:
+            raise BadRequest("this transaction has ended; use it only until its function returns")
+        check_counts(len(self.keys) + (key not in self.keys), 0)
+
+
+class _Writes:
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace = workspace
+
+    def put(self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
+        """Set the value when the transaction commits. `ttl` and `keep_ttl` work as in `Client.put`."""
+        data = bytes_of(value, "value")
+        self._workspace.write(Action(PUT, bytes_of(key, "key"), data, None, *expiry_of(ttl, keep_ttl)))
+
+    def delete(self, key: Data) -> None:
+        """Delete the key when the transaction commits."""
+        self._workspace.write(Action(DELETE, bytes_of(key, "key")))
+
+
+class BlockingTransaction(_Writes):
+    """The argument of a plain function in `transact`."""
+
+    def __init__(self, workspace: Workspace, read: Callable[[bytes], Entry]) -> None:
+        super().__init__(workspace)
+        self._read = read
+
+    def get(self, key: Data) -> bytes | None:
+        """Return the key's value, or None if it is absent. The transaction sees its own writes."""
+        name = bytes_of(key, "key")
+        if self._workspace.needs_read(name):
+            self._workspace.record_read(name, self._read(name))
+        return self._workspace.value_of(name)
+
+
+class Transaction(_Writes):
+    """The argument of an async function in `Client.transact`.
+
+    A plain function gets one too, whose `get` returns the value itself. A lambda may be either kind of function, so the
+    two are told apart by when they call `get`: an async function runs only once its result is awaited.
+    """
+
+    def __init__(self, workspace: Workspace, read: Callable[[bytes], Awaitable[Entry]]) -> None:
+        super().__init__(workspace)
+        self._read = read
+        self._is_awaited = False
+
+    def get(self, key: Data) -> Awaitable[bytes | None]:
+        """Return the key's value, or None if it is absent. The transaction sees its own writes."""
+        if self._is_awaited:
+            return self._get(bytes_of(key, "key"))
+        return BlockingTransaction(self._workspace, _refuse_read).get(key)  # type: ignore[return-value]
+
+    async def _get(self, key: bytes) -> bytes | None:
+        if self._workspace.needs_read(key):
+            self._workspace.record_read(key, await self._read(key))
+        return self._workspace.value_of(key)
+
+
+def _refuse_read(key: bytes) -> Entry:
+    raise BadRequest(f"a plain function cannot wait for key {key_text(key)}; list it in keys, or use async def")
