@@ -11,15 +11,15 @@ from paxoskv.core.results import Result
 from paxoskv.core.transaction import CHECK, Action, Answer, Request
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction, too_large
 
-BLIND_KINDS: Final = (operations.PUT, operations.DELETE, operations.EXPIRE, CHECK)
-"""Without a condition, these neither depend on the key's value nor reveal it."""
+BLIND_KINDS: Final = (operations.PUT, operations.DELETE, CHECK)
+"""Without a condition, these do not depend on the key's value. An expire does, because it writes the value back."""
 _DIGEST_BYTES: Final = 12
 # Many small actions can each copy a large value. All copies may add up to this many times the size limit.
 _COPIES_MAX: Final = 64
 
 
 def is_blind(action: Action) -> bool:
-    """Whether an action needs neither the key's value nor the right to read it."""
+    """Whether an action can be evaluated without the key's value."""
     return action.kind in BLIND_KINDS and action.condition is None
 
 
