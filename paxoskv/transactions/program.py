@@ -69,7 +69,9 @@ def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, 
                 copied += len(done.value or b"")
             result = Result(done.status, done.result, version, expires_at)
         if result.status not in (OK, ABSENT):
-            return Outcome(result.status, transaction.encode(Answer([result], position)))
+            # The effects of earlier actions are discarded, so the client gets the stored state.
+            stored = Result(result.status, before[key].value, before[key].version, before[key].expires_at)
+            return Outcome(result.status, transaction.encode(Answer([stored], position)))
         if request.wants_results:
             results.append(result)
             returned += len(result.value) if type(result.value) is bytes else 0
