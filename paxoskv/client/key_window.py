@@ -9,7 +9,9 @@ from paxoskv.core.errors import Unavailable
 WRITES_MAX: Final = 256
 TRANSACTIONS_MAX: Final = 8
 """Transactions on one anchor run one at a time, and have larger results. They have their own window, so that a queue
-of them does not delay plain writes, such as the renewal of a lock that they check."""
+of them does not delay plain writes."""
+FENCED_MAX: Final = 4
+"""Transactions that check one lock or lease. Its renewal waits at the node for all that were sent before it."""
 
 
 class KeyWindow:

@@ -19,7 +19,7 @@ from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
 from paxoskv.client.hedging import WRITE, Hedging
 from paxoskv.client.identity import ClusterPin, explain_unverified
-from paxoskv.client.key_window import TRANSACTIONS_MAX, KeyWindow
+from paxoskv.client.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWindow
 from paxoskv.client.link import Hooks, Link, WaitQueue
 from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
@@ -56,6 +56,7 @@ class Router:
         """Set by `start`, if writes are retried."""
         self.key_window = KeyWindow() if retry_writes else None
         self.transaction_window = KeyWindow(TRANSACTIONS_MAX) if retry_writes else None
+        self.fence_window = KeyWindow(FENCED_MAX)
         self.hedging = Hedging()
         self.timers = [Deadlines() for _ in self.hedging.delays_s]
         """By request class, since only similar timeouts can share a timer."""

@@ -86,7 +86,7 @@ def steady(monkeypatch):
     """Keep a slow machine from ending loans: they do not expire, and no reply is overdue or counts as slow."""
     monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
     monkeypatch.setattr(caller, "TERM_S", 10 * WAIT_S)
-    monkeypatch.setattr("paxoskv.client.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 3)
+    monkeypatch.setattr("paxoskv.client.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
     monkeypatch.setattr("paxoskv.client.health._SLOW_S", WAIT_S)
 
 

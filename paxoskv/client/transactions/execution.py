@@ -1,7 +1,8 @@
 """Sends a transaction's actions, and turns the answer into results or an error."""
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -19,6 +20,7 @@ from paxoskv.core.errors import ConditionFailed, OutcomeUnknown, OutOfLimits, Pa
 from paxoskv.core.operations import GET, OK
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Answer, Request
+from paxoskv.wire.net.machine import current_machine
 
 _RENEWAL_POLL_S: Final = 0.005
 _RELEASE_S: Final = 1.0
@@ -70,18 +72,34 @@ async def execute(
     if not actions:
         return []
     actions, deadline = list(actions), loop.time() + timeout
-    while True:
-        for position, fence in fences.items():
-            fence.check_owner(client)
-            actions[position] = Action(CHECK, fence.tenure.key, None, fence.condition())
-        request = Request(actions, wants_results, 0 if hold is None else hold.number)
-        try:
-            return (await _send(client, request, None if hold is None else hold.link, timeout))[0]
-        except ConditionFailed as conflict:
-            if conflict.action is None or conflict.action not in fences:
-                raise
-            failed, value = conflict.action, conflict.value
-        await _wait_for_renewal(fences[failed], actions[failed].condition, value, deadline)
+    # A hold has had its turn.
+    async with _taking_turns(client, fences.values() if hold is None else (), timeout):
+        while True:
+            for position, fence in fences.items():
+                fence.check_owner(client)
+                actions[position] = Action(CHECK, fence.tenure.key, None, fence.condition())
+            request = Request(actions, wants_results, 0 if hold is None else hold.number)
+            # A last-moment attempt would turn a definite failure into an unknown outcome.
+            seconds = max(deadline - loop.time(), timeout / 4) if fences else timeout
+            try:
+                return (await _send(client, request, None if hold is None else hold.link, seconds))[0]
+            except ConditionFailed as conflict:
+                if conflict.action is None or conflict.action not in fences:
+                    raise
+                failed, value = conflict.action, conflict.value
+            await _wait_for_renewal(fences[failed], actions[failed].condition, value, deadline)
+
+
+@contextlib.asynccontextmanager
+async def _taking_turns(client: Owner, fences: Iterable[Fence], timeout: float) -> AsyncIterator[None]:
+    """Keep a backlog of transactions in the client, where it cannot delay the renewal of the lock that they check."""
+    window = client._router.fence_window
+    with contextlib.ExitStack() as places:
+        for key in sorted({fence.tenure.key for fence in fences}):
+            if not window.try_acquire(key):
+                await window.wait(key, timeout)
+            places.callback(window.release, key)
+        yield
 
 
 async def _wait_for_renewal(fence: Fence, failed: bytes | int | None, value: bytes | None, deadline: float) -> None:
@@ -98,12 +116,14 @@ async def _wait_for_renewal(fence: Fence, failed: bytes | int | None, value: byt
 
 
 async def begin_hold(
-    client: Owner, number: int, keys: Collection[bytes], reads: Collection[bytes], timeout: float
+    client: Owner, keys: Collection[bytes], reads: Collection[bytes], fences: Iterable[Fence], timeout: float
 ) -> tuple[Hold, dict[bytes, Entry]]:
-    """Have a node hold distinct keys, and return the state of those among `reads`."""
+    """Have a node hold distinct keys, and return the state of those among `reads`. They include those of `fences`."""
+    number = 1 + current_machine().rng.getrandbits(62)
     request = Request([Action(GET if key in reads else CHECK, key) for key in keys], True, number, True)
-    # Holding takes replicated writes, and the commit will go to the same node.
-    results, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)
+    async with _taking_turns(client, fences, timeout):
+        # Holding takes replicated writes, and the commit will go to the same node.
+        results, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)
     entries = {key: entry_of(result) for key, result in zip(keys, results, strict=True) if key in reads}
     return Hold(number, request.keys(), link), entries
 

@@ -87,17 +87,16 @@ class Transact:
         keys = self._declared | last.keys | dict.fromkeys([fence.tenure.key for fence in self._fences])
         if len(keys) > KEYS_MAX:
             return None
-        number = 1 + self._machine.rng.getrandbits(62)
         if self._holds_values:
             # The node refuses to return values that exceed one answer. The function then reads them one by one.
             with contextlib.suppress(*_REFUSALS):
                 reads = self._declared.keys() | last.reads.keys()
-                self._hold, snapshot = await begin_hold(self._client, number, keys, reads, self._timeout)
+                self._hold, snapshot = await begin_hold(self._client, keys, reads, self._fences, self._timeout)
                 return snapshot
             self._holds_values = False
         # The last run may have taken a forbidden key from inconsistent reads.
         with contextlib.suppress(*_REFUSALS):
-            self._hold, snapshot = await begin_hold(self._client, number, keys, self._declared, self._timeout)
+            self._hold, snapshot = await begin_hold(self._client, keys, self._declared, self._fences, self._timeout)
             return snapshot
         return None
 

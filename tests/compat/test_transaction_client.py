@@ -1,0 +1,27 @@
+"""A current client refuses transactions on a released node, and uses them once that is upgraded."""
+
+import pytest
+from harness.native import wait_until
+
+import paxoskv.sync
+from compat.release import LATEST
+from compat.test_upgrade import new_cluster
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [LATEST])
+def test_transactions_begin_to_work_when_the_node_is_upgraded(release, tmp_path):
+    with (
+        release.running(new_cluster(tmp_path, "paxos", nodes=1)) as cluster,
+        paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv,
+    ):
+        kv.put("a", "1")
+        link, builder = kv._client._router.links[0], kv.atomic().incr("a").incr("b")
+        connection = link.connection
+        with pytest.raises(paxoskv.Unavailable, match="release without transactions; upgrade all nodes"):
+            builder.commit()
+        assert (kv.get("a").value, link.connection) == (b"1", connection)
+        cluster.stop(1)
+        wait_until(lambda: link.connection is None)
+        cluster.start(1)
+        assert [result.value for result in builder.commit()] == [2, 1]
