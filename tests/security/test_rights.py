@@ -85,7 +85,7 @@ def connect(served):
 
 
 def test_every_operation_needs_its_rights(connect):
-    kinds = set(range(len(op.KIND_NAMES)))
+    kinds = set(range(len(op.KIND_NAMES))) - {op.TRANSACTION, op.GUARD}  # See test_transaction_rights.py.
     expected = {None: set(), "reader": {op.GET}, "writer": {op.PUT, op.DELETE, op.EXPIRE}, "both": kinds}
     for name, allowed in expected.items():
         connection, refused = connect(name), DENIED if name else NO_LOGIN

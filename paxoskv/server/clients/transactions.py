@@ -45,6 +45,8 @@ def _check_request(operation: Operation, request: Request) -> str:
         return f"a transaction has 1 to {KEYS_MAX} keys and at most {ACTIONS_MAX} actions; split it into smaller ones"
     if operation.key != keys[0] or not is_well_formed(operation.retry):
         return "a transaction needs its smallest key as the request's key, and a valid operation id or none"
+    if request.begins_hold and not request.hold:
+        return "a transaction that begins a hold needs a number for it"
     for position, action in enumerate(actions):
         if not action.is_well_formed() or (request.begins_hold and action.writes):
             return f"action {position} of the transaction has a wrong kind, argument, condition or expiry"
