@@ -45,7 +45,7 @@ _BACKUP_COMMANDS = ("backup", "restore", "salvage", "compact")
 _SHARED_MODULES = dict.fromkeys(_DATA_COMMANDS, "data") | dict.fromkeys(_BACKUP_COMMANDS, "backup")
 _SECTIONS = {
     "Run a cluster": ("cluster", "serve", "status", "health", "member", "raft"),
-    "Read and write keys": (*_DATA_COMMANDS, "watch", "lock"),
+    "Read and write keys": (*_DATA_COMMANDS, "txn", "watch", "lock"),
     "Secure a cluster": ("certs", "user"),
     "Back up and recover": _BACKUP_COMMANDS,
     "Test and measure": ("demo", "bench", "compare", "verify", "check"),
@@ -259,6 +259,8 @@ def report(error: PaxosKVError, as_json: bool) -> None:
     if isinstance(error, ConditionFailed):
         if as_json:
             fields = {"error": error.code, "definite": True, "message": message}
+            if error.key is not None:
+                fields |= {"action": error.action} | value_fields(error.key, "key")
             say(json.dumps(fields | value_fields(error.value) | {"version": error.version}))
         elif error.value is not None and len(error.value) <= _SHOWN_BYTES_MAX:
             message += f"; its value is {ascii(error.value)[1:]}"
