@@ -27,7 +27,7 @@ IsSameStream = Callable[[Operation, Operation], bool]
 """Whether a client relies on the order of these two writes."""
 
 _OVERTAKEN: Final = error(
-    errors.Unavailable, "a later write overtook this one while a transaction held the key; nothing was changed"
+    errors.Overloaded, "a later write overtook this one while a transaction held the key; nothing was changed"
 )
 
 
