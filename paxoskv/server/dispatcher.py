@@ -6,8 +6,6 @@ to all requests belongs here.
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
-from functools import partial
 from typing import Any, Final, Protocol
 
 from paxoskv.core import errors
@@ -15,11 +13,12 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import ERROR_STATUS_MIN, OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.server.auth.login import Authenticator
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.clients.calls import Access, Call, Caller, CallTable
-from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of
+from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of, refusal
 from paxoskv.server.clients.transactions import admit_transaction
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -35,6 +34,7 @@ from paxoskv.wire.net.partial_requests import PartialRequests
 
 _REFUSAL_LOG_INTERVAL_S: Final = 10.0
 _INTERNAL_TIMEOUT_S: Final = 5.0
+_TOO_MANY_KEYS: Final = refusal(errors.BadRequest, f"a transaction has at most {KEYS_MAX} keys")
 
 
 class ReplyTarget(Protocol):
@@ -82,7 +82,6 @@ class Dispatcher:
         self._context = context
         self._driver = driver
         self._cluster = cluster
-        self._reservations = peers.reservations
         self._futures = FutureTarget()
         self._scans: dict[Operation, ScanFilter] = {}
         self._blind_retries: set[Operation] = set()
@@ -117,6 +116,11 @@ class Dispatcher:
     def stopping(self) -> bool:
         """Whether the node is shutting down and rejects new requests."""
         return self._driver.draining
+
+    @property
+    def has_transactions(self) -> bool:
+        """Whether the cluster has enabled transactions."""
+        return self.policy.check_transactions() is None
 
     @property
     def leader_hint(self) -> int:
@@ -194,12 +198,6 @@ class Dispatcher:
             return self.policy.check_operations(operations, session)
         return [(operation, error) for operation in operations]
 
-    def submit(self, operations: Sequence[Operation], session: Session) -> None:
-        """Check and execute operations. Each `ReplyTarget` gets exactly one result, never before this call returns."""
-        if self._reservations.active:
-            operations = self._reservations.delay(operations, partial(self.submit_now, session=session))
-        self.submit_now(operations, session)
-
     def refuse(self, operation: Operation, session: Session, error: Result) -> None:
         """Answer an operation as `submit` would, with `error` unless it fails an ordinary check."""
         if self.stats is not None:
@@ -207,12 +205,11 @@ class Dispatcher:
         answer: tuple[Operation, Result] = (operation, self.check(operation, session) or error)
         self._context.loop.call_soon(self.deliver, [answer])
 
-    def reserve(self, key: bytes) -> AbstractContextManager[None]:
-        """Make `submit` delay a key's operations briefly, on all nodes."""
-        return self._reservations.reserve(key)
+    def submit(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
+        """Check and execute operations. Each `ReplyTarget` gets exactly one result, never before this call returns.
 
-    def submit_now(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
-        """Like `submit`, but ignore reservations. The steps of a larger request are not counted."""
+        The steps of a larger request are not counted.
+        """
         if self.stats is not None and is_counted:
             self.stats.record_start(operations)
         if refused := self._refused(operations, session):
@@ -233,6 +230,20 @@ class Dispatcher:
             self._driver.begin(admitted)
         else:
             answer: tuple[Operation, Result] = (operation, admitted)
+            self._context.loop.call_soon(self.deliver, [answer])
+
+    def begin(self, transaction: Transaction, needs: Sequence[Operation], session: Session) -> None:
+        """Start a transaction if `submit` would accept all of `needs`, which must cover its keys.
+
+        The result of its operation is delivered as for `submit`, and is not counted.
+        """
+        assert {each.key for each in needs} == set(transaction.keys)
+        refused = self._refused(needs, session)
+        error = refused[0][1] if refused else self.policy.check_transactions()
+        if error is None and len(transaction.keys) <= KEYS_MAX:
+            self._driver.begin(transaction)
+        else:
+            answer: tuple[Operation, Result] = (transaction.operation, error or _TOO_MANY_KEYS)
             self._context.loop.call_soon(self.deliver, [answer])
 
     def scan(self, operation: ScanOperation, session: Session) -> None:

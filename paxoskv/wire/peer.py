@@ -155,7 +155,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     """The sender's map, if the recipient is no longer in it."""
     vitals: Vitals = msgspec.field(default_factory=Vitals)
     reserved_keys: tuple[bytes, ...] = ()
-    """See `server.clients.reservations`."""
+    """Ignored. Release e889a799 sends it, and expects the next field at the position after it."""
     clock: ClockReport | None = None
 
 

@@ -9,7 +9,7 @@ from harness.redis_server import eventually
 from paxoskv.core import errors
 from paxoskv.core.operations import PUT
 from paxoskv.core.results import Result
-from paxoskv.server.redis.atomic import executor, process
+from paxoskv.server.redis.atomic import batch, process
 
 # The compiled build inlines the timeout that patient_executor extends.
 pytestmark = pytest.mark.interpreted
@@ -27,7 +27,7 @@ async def client(server):
 
 @pytest.fixture(autouse=True)
 def patient_executor(monkeypatch):
-    monkeypatch.setattr(executor, "_GRACE_S", 100.0)
+    monkeypatch.setattr(batch, "_GRACE_S", 100.0)
 
 
 async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
@@ -38,8 +38,8 @@ async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
         ("return string.rep('x', 2^20):rep(100)", "memory limit"),
         ("pcall(string.rep, string.rep('x', 2^20), 100) return 1", "memory limit"),
         ("local t = {} t[1] = t return t", "nested too deeply"),
-        ("pcall(redis.call, 'get', 'other')", "several keys"),
-        ("redis.pcall('flushall')", "several keys"),
+        ("pcall(redis.call, 'get', 'other')", "declare its keys"),
+        ("redis.pcall('flushall')", "over all keys"),
         ("redis.call('lpush', KEYS[1], 1)", "Unknown Redis command"),
         ("redis.call('set', KEYS[1], string.rep('x', 2^21))", "1048576 bytes"),
     ]:
@@ -91,7 +91,7 @@ async def test_a_write_is_repeated_after_a_conflict_but_not_after_an_unknown_out
     assert writes == [b"1", b"11", b"12"]
 
 
-async def test_a_script_that_loses_every_conflict_fails_definitely(server, client):
+async def test_without_transactions_a_script_that_loses_every_conflict_fails_definitely(server, client):
     host = server.host
 
     def interfere(operation):

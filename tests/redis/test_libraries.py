@@ -1,12 +1,19 @@
 """Libraries that use scripts and transactions, with their defaults, on real clusters."""
 
+import asyncio
+import contextlib
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import aiocache
+import dogpile.cache
 import limits
 import pottery
 import pytest
 import redis
+import redis.asyncio
 import redis_lock
 
 
@@ -62,21 +69,111 @@ def test_watch_loses_no_update(ports, redis_client):
     assert redis_client.get("n") == b"30"
 
 
-def test_a_transaction_over_several_keys_changes_nothing_and_names_the_remedy(redis_client):
-    def write(pipeline):
+def test_pipelines_and_transactions_of_redis_py_span_keys(ports, redis_client):
+    def transfer(pipeline):
+        source, target = map(int, pipeline.mget("a", "b"))
         pipeline.multi()
-        pipeline.set("a", 1)
+        pipeline.set("a", source - 1).set("b", target + 1)
 
-    for attempt in (
-        redis_client.pipeline().set("a", 1).incr("b").execute,
-        redis_client.pipeline().set("a", 1).dbsize().execute,
-        lambda: redis_client.transaction(write, "b"),
-        lambda: redis_client.transaction(write, "a", "b"),
-    ):
-        with pytest.raises(redis.ResponseError, match=r"pipeline\(transaction=False\)"):
-            attempt()
-    assert redis_client.mget("a", "b") == [None, None]
-    assert redis_client.transaction(write, "a") == [True]
+    def work(client):
+        client.transaction(transfer, "a", "b")
+        client.pipeline().decr("a").incr("b").execute()
+        return [sum(map(int, client.pipeline().get("a").get("b").execute()))]
+
+    redis_client.mset({"a": 100, "b": 0})
+    assert through_all_nodes(ports, work, 2) == [100] * 6
+    assert redis_client.mget("a", "b") == [b"88", b"12"]
+
+
+async def test_pipelines_and_transactions_of_redis_py_span_keys_with_asyncio(ports, redis_client):
+    async def swap(pipeline):
+        first, second = await pipeline.mget("a", "b")
+        pipeline.multi()
+        pipeline.set("a", second).set("b", first)
+
+    async with redis.asyncio.Redis(port=ports[1]) as client:
+        assert await client.pipeline().set("a", 1).incrby("b", 2).execute() == [True, 2]
+        await asyncio.gather(*[client.transaction(swap, "a", "b", "absent") for _ in range(3)])
+    assert redis_client.mget("a", "b") == [b"2", b"1"]
+
+
+@pytest.mark.extended
+def test_a_default_pipeline_holds_a_thousand_keys_and_names_the_remedy_for_more(redis_client):
+    def fill(count, value):
+        pipeline = redis_client.pipeline()
+        for number in range(count):
+            pipeline.set(f"k{number}", value)
+        return pipeline.execute()
+
+    assert fill(1000, "old") == [True] * 1000
+    with pytest.raises(redis.ResponseError, match=r"limited to 1000 keys.*pipeline\(transaction=False\)"):
+        fill(1001, "new")
+    assert redis_client.mget([f"k{number}" for number in range(1001)]) == [b"old"] * 1000 + [None]
+
+
+MANY = {f"key{number}": [number] for number in range(20)}
+
+
+def assert_all_expire(client, count):
+    lifetimes = [client.ttl(key) for key in client.keys("*key*")]
+    assert len(lifetimes) == count
+    assert all(0 < seconds <= 300 for seconds in lifetimes)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("backend", ["django.core.cache.backends.redis.RedisCache", "django_redis.cache.RedisCache"])
+def test_django_caches_set_many(ports, redis_client, backend):
+    """Django's settings are global, so it gets its own process."""
+    program = f"""
+from django.conf import settings
+settings.configure(CACHES={{"default": {{"BACKEND": {backend!r}, "LOCATION": "redis://127.0.0.1:{ports[0]}"}}}})
+from django.core.cache import cache
+cache.set_many({MANY!r})
+assert cache.get_many({list(MANY)!r}) == {MANY!r}
+if hasattr(cache, "delete_pattern"):
+    assert cache.delete_pattern("key1?") == 10
+else:
+    cache.delete_many([f"key{{number}}" for number in range(10, 20)])
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    assert_all_expire(redis_client, 10)
+
+
+async def test_aiocache_sets_many_with_a_ttl(ports, redis_client):
+    cache = aiocache.Cache(aiocache.Cache.REDIS, port=ports[0])
+    async with contextlib.aclosing(cache.client):  # Its own close() calls a deprecated method.
+        assert await cache.multi_set(list(MANY.items()), ttl=300)
+        assert await cache.multi_get(list(MANY)) == list(MANY.values())
+    assert_all_expire(redis_client, len(MANY))
+
+
+@pytest.mark.parametrize("arguments", [{}, {"redis_expiration_time": 300}], ids=["mset", "pipeline"])
+def test_dogpile_sets_and_creates_many(ports, redis_client, arguments):
+    region = dogpile.cache.make_region().configure("dogpile.cache.redis", arguments={"port": ports[0], **arguments})
+    with region.backend.writer_client:
+        region.set_multi(MANY)
+        found = region.get_or_create_multi(["key1", "key-a", "key-b"], lambda *keys: [key.upper() for key in keys])
+        assert found == [[1], "KEY-A", "KEY-B"]
+        assert region.get_multi([*MANY, "key-b"]) == [*MANY.values(), "KEY-B"]
+    if arguments:
+        assert_all_expire(redis_client, len(MANY) + 2)
+
+
+def test_the_sliding_window_counter_of_limits_admits_exactly_its_limit(ports, redis_client):
+    limit = limits.parse("10/hour")
+
+    def limiter_of(client):
+        storage = limits.storage.RedisStorage("redis://", connection_pool=client.connection_pool)
+        return limits.strategies.SlidingWindowCounterRateLimiter(storage)
+
+    assert sum(through_all_nodes(ports, lambda client: [limiter_of(client).hit(limit) for _ in range(3)], 2)) == 10
+    (current,) = redis_client.keys()
+    redis_client.expire(current, 1980)  # The window has ended 27 minutes ago, so 55% of its hits still count.
+    limiter = limiter_of(redis_client)
+    assert [limiter.hit(limit) for _ in range(6)] == [True] * 5 + [False]
+    assert limiter.get_window_stats(limit).remaining == 0
+    limiter.clear(limit)
+    assert not redis_client.keys()
 
 
 def test_the_fixed_window_of_limits_admits_exactly_its_limit(ports, redis_client):
@@ -106,7 +203,7 @@ def test_pottery_generates_ids_and_locks(redis_client):
 def test_python_redis_lock_cannot_release_as_the_manual_says(redis_client):
     lock = redis_lock.Lock(redis_client, "lock")
     assert lock.acquire(blocking=False)
-    with pytest.raises(redis.ResponseError, match="several keys"):
+    with pytest.raises(redis.ResponseError, match=r"Unknown Redis command.*lpush"):
         lock.release()
 
 

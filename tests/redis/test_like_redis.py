@@ -193,7 +193,9 @@ COMMANDS = st.one_of(
     command_of(b"EXPIREAT", KEYS, LATER, CONDITIONS),
     command_of(b"PEXPIREAT", KEYS, LATER.map(lambda seconds: seconds + b"000"), CONDITIONS),
     command_of(words("MGET", "DEL", "UNLINK", "EXISTS", "TOUCH"), st.lists(KEYS, max_size=4)),
-    command_of(b"MSET", st.lists(st.one_of(KEYS, VALUES), max_size=4)),
+    command_of(words("MSET", "MSETNX"), st.lists(st.one_of(KEYS, VALUES), max_size=4)),
+    command_of(words("RENAME", "RENAMENX"), KEYS, KEYS),
+    command_of(b"COPY", KEYS, KEYS, words("", "REPLACE")),
     command_of(words("KEYS *", "DBSIZE", "SCAN 0 MATCH nope", "PING", "nope", "CLIENT GETNAME", "FLUSHALL")),
 )
 
@@ -215,6 +217,25 @@ def test_replies_to_random_commands_match_redis(
     ours, theirs = [pipelined(line, commands) for line in both]
     for arguments, answer, expected in zip(commands, ours, theirs, strict=True):
         assert alike(arguments[0], answer, expected), f"{arguments}: {answer!r}, Redis says {expected!r}"
+
+
+def can_be_queued(command: list[bytes]) -> bool:
+    """Commands over all keys are refused in a transaction, and remaining lifetimes depend on timing."""
+    return b"" not in command and command[0].lower() not in (b"keys", b"dbsize", b"scan", b"flushall", *TIMES)
+
+
+@pytest.mark.extended
+@settings(deadline=None, suppress_health_check=list(HealthCheck), max_examples=30)
+@given(transactions=st.lists(st.lists(COMMANDS.filter(can_be_queued), max_size=6), max_size=5))
+def test_random_transactions_match_redis(
+    both: tuple[RawConnection, RawConnection], transactions: list[list[list[bytes]]]
+) -> None:
+    commands = [[b"MSET", b"a", b"1", b"b", b"text"], [b"DEL", b"c", b"\0\r\n"]]
+    for queued in transactions:
+        commands += [[b"MULTI"], *queued, [b"EXEC"], [b"MGET", b"a", b"b", b"c", b"\0\r\n"]]
+    for line in both:
+        line(b"FLUSHALL")
+    assert pipelined(both[0], commands) == pipelined(both[1], commands)
 
 
 NAMED = st.lists(st.sampled_from(b"ab-^]*"), min_size=1, max_size=4).map(bytes)

@@ -205,11 +205,10 @@ def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(redis_client: re
     assert redis_client.evalsha(script.sha.upper(), 1, "lock", "token") == 0
 
 
-def test_a_lock_script_over_several_keys_is_refused(redis_client: redis.Redis) -> None:
-    redis_client.mset({"a": "token", "b": "token"})
-    with pytest.raises(redis.ResponseError, match="over several keys is not supported"):
-        redis_client.eval(SCRIPTS["release of redlock"], 2, "a", "b", "token")
-    assert redis_client.mget("a", "b") == [b"token"] * 2
+def test_a_lock_script_releases_several_keys(redis_client: redis.Redis) -> None:
+    redis_client.mset({"a": "token", "b": "token", "c": "other"})
+    assert redis_client.eval(SCRIPTS["release of redlock"], 3, "a", "b", "c", "token") == 2
+    assert redis_client.mget("a", "b", "c") == [None, None, b"other"]
 
 
 INCREMENT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"

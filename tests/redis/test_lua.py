@@ -26,7 +26,7 @@ def script(source, *arguments):
 
 
 def request(*steps, protocol=2, value=None):
-    return Request(b"k", KeyState(value, 0, 0), [Program(list(steps), protocol, len(steps) > 1)], 1, MIB)
+    return Request({b"k": KeyState(value, 0, 0)}, [Program(list(steps), protocol, [b"k"], len(steps) > 1)], 1, MIB)
 
 
 def assert_same_answer(port, step, protocol=2):
@@ -138,7 +138,7 @@ INCR = "local n = redis.call('incr', KEYS[1]) "
 )
 def test_the_last_integer_reply_keeps_64_bits_and_the_script_takes_effect_once(source, start):
     response = respond(request(script(source, b"%d" % start), value=b"%d" % start))
-    assert (response.replies, response.written.value) == ([b":%d\r\n" % (start + 1)], b"%d" % (start + 1))
+    assert (response.replies, response.writes[b"k"].value) == ([b":%d\r\n" % (start + 1)], b"%d" % (start + 1))
 
 
 def test_each_script_of_a_transaction_keeps_64_bits():
@@ -156,12 +156,12 @@ def test_random_numbers_do_not_hide_where_an_integer_came_from():
 def test_an_integer_of_unclear_origin_is_refused_without_effect(result):
     response = respond(request(script(f"{INCR} return {result}"), value=b"%d" % 2**60))
     assert "cannot tell whether" in response.replies[0].reason
-    assert response.written is None
+    assert not response.writes
 
 
 def test_large_replies_end_a_batch():
-    programs = [Program([[b"GET", b"k"]], 2)] * 64
-    assert len(respond(Request(b"k", KeyState(bytes(MIB), 0, 0), programs, 1, MIB), lambda: 0).replies) == 1
+    programs = [Program([[b"GET", b"k"]], 2, [b"k"])] * 64
+    assert len(respond(Request({b"k": KeyState(bytes(MIB), 0, 0)}, programs, 1, MIB), lambda: 0).replies) == 1
 
 
 def shared(count):

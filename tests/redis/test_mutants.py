@@ -4,9 +4,11 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.core.operations import GET
+from paxoskv.server.redis.atomic.executor import Executor
+from paxoskv.server.redis.atomic.worker import respond
 
 PIPELINE = "paxoskv.server.redis.pipeline:Pipeline."
-WRITE = "paxoskv.server.redis.atomic.executor:_Batch._write"
+WRITE = "paxoskv.server.redis.atomic.batch:Batch._write"
 SELECT = "After a failed SELECT, no command reaches database 0."
 COMMIT = "A transaction commits only if its key is unchanged."
 WATCHED = "WATCH k;MULTI;{};EXEC"
@@ -30,11 +32,12 @@ SCENARIOS = {
 }
 
 
-async def keeps_the_value(server, commands):
-    """Run the commands while another client rewrites the key just before their first write."""
+async def keeps_the_value(server, commands, rewrites=True):
+    """Run the commands, while another client may rewrite the key just before their first write."""
     values = server.host.values
     values[b"k"] = (b"kept", 1, 0)
-    server.host.judge = lambda operation: None if operation.kind == GET else values.update({b"k": (b"kept", 2, 0)})
+    if rewrites:
+        server.host.judge = lambda each: None if each.kind == GET else values.update({b"k": (b"kept", 2, 0)})
     reader, writer = await server.connect()
     writer.write(f"{commands};QUIT;".replace(";", "\r\n").encode())
     await reader.read()
@@ -47,3 +50,43 @@ async def test_the_mutant_is_caught(server, mutant):
     assert await keeps_the_value(server, SCENARIOS[mutant])
     with planted(mutant):
         assert not await keeps_the_value(server, SCENARIOS[mutant])
+
+
+READS = "paxoskv.server.redis.commands.jobs:_keys_to_read"
+FETCH = "A transaction fetches every value that it may use."
+SEVERAL_KEYS = {
+    Mutant("failed_set_replaces", FETCH, READS, " and len(step) == 3", ""): "MULTI;SET k 1 EX 0;EXPIRE k 99;GET o;EXEC",
+    Mutant("failed_mset_replaces", FETCH, READS, " and len(step) % 2", ""): "MULTI;MSET k 1 o;EXPIRE k 99;EXEC",
+    Mutant(
+        "undeclared_key_allowed",
+        FETCH,
+        "paxoskv.server.redis.atomic.worker:Draft._run_step",
+        "step.keys if len(program.keys) > 1 else ",
+        "",
+    ): "MULTI;EXISTS k o;EVAL \"redis.call('expire','k',99)\" 0;EXEC",
+    Mutant(
+        "only_first_key_watched",
+        COMMIT,
+        "paxoskv.server.redis.atomic.worker:Draft.run",
+        "program.watched.items()",
+        "list(program.watched.items())[:1]",
+    ): "WATCH k o;SET o 1;MULTI;SET k 1;EXEC",
+}
+
+
+class InProcessWorker:
+    async def evaluate(self, request):
+        return respond(request)
+
+    async def close(self):
+        pass
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("mutant", SEVERAL_KEYS, ids=str)
+async def test_the_mutant_is_caught_with_several_keys(server, mutant):
+    server.host.has_transactions = True
+    server.sessions.executor = Executor(InProcessWorker())
+    assert await keeps_the_value(server, SEVERAL_KEYS[mutant], rewrites=False)
+    with planted(mutant):
+        assert not await keeps_the_value(server, SEVERAL_KEYS[mutant], rewrites=False)

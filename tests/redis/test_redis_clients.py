@@ -161,8 +161,8 @@ def test_a_key_expires(redis_client: redis.Redis) -> None:
     assert redis_client.set("k", "w", nx=True)
 
 
-def test_atomic_multi_key_commands_are_refused_with_a_reason(redis_client: redis.Redis) -> None:
-    for command in ("RENAME a b", "MSETNX a 1", "EVAL x 2 a b"):
+def test_unsupported_commands_are_refused_with_a_reason(redis_client: redis.Redis) -> None:
+    for command in ("PUBLISH a b", "MOVE a 1"):
         with pytest.raises(redis.ResponseError, match="is not supported: "):
             redis_client.execute_command(*command.split())
 

@@ -16,6 +16,7 @@ USERS = {
     "root": Rights(admin=True),
     "reader": Rights(read=(b"k",)),
     "writer": Rights(write=(b"k",)),
+    "copier": Rights(read=(b"",), write=(b"own",)),
     "default": Rights(read=(b"own",), write=(b"own",)),
 }
 COMMANDS = [each for parent in TABLE.values() for each in parent.subcommands.values() or [parent]]
@@ -95,6 +96,31 @@ def test_a_user_sees_and_changes_only_permitted_keys(address, root):
             with pytest.raises(redis.exceptions.NoPermissionError):
                 attempt()
     assert root.mget("own", "k") == [b"2", b"7"]
+
+
+def test_rights_are_checked_for_every_key_before_any_changes(address, root):
+    root.set("own", 1)
+    write_second = "redis.call('set', KEYS[1], 0) return redis.call('set', KEYS[2], 0)"
+    with redis.Redis(*address, password="pw") as client:
+        for attempt in (
+            client.pipeline().set("own", 0).get("k").execute,
+            lambda: client.eval(write_second, 2, "own", "k"),
+            lambda: client.copy("k", "own", replace=True),
+            lambda: client.rename("own", "k"),
+            lambda: client.msetnx({"own2": 0, "k2": 0}),
+            lambda: root.eval("return 1", 2, "own", USERS_KEY),
+            lambda: root.mset({"own": 0, USERS_KEY: 0}),
+        ):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                attempt()
+    with redis.Redis(*address, username="copier", password="pw") as client:
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.eval(write_second, 2, "own", "k")
+        assert client.copy("k", "own2")
+        assert client.pipeline().get("k").incr("own2").execute() == [b"7", 8]
+    with redis.Redis(*address, username="writer", password="pw") as client:
+        assert client.mset({"k1": 1, "k2": 2})
+    assert root.mget("own", "own2", "k", "k2") == [b"1", b"8", b"7", b"2"]
 
 
 def test_pipelined_commands_run_as_the_user_who_sent_them(address, root):

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.clients.reservations import Reservations
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.lifecycle.exits import Superseded
@@ -53,7 +52,6 @@ class Peers:
         self._cluster = cluster
         self._on_map_change = on_map_change
         self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
-        self.reservations = Reservations(context.id, self.send_heartbeats)
         self.queue_listener: Callable[[int, Ask | Place], None] = lambda node, message: None
         self.address_listener: Callable[[], None] = lambda: None
         """Called when a peer has announced a new client address."""
@@ -163,7 +161,6 @@ class Peers:
                 pinned=membership.pinned,
                 progress=progress,
                 vitals=self._context.vitals,
-                reserved_keys=self.reservations.announced_keys(),
                 cluster_map=b"" if node in members else self._hello.cluster_map,
             )
             link.send_if_writable(framing.pack(heartbeat))
@@ -341,7 +338,6 @@ class Peers:
         self._cluster.record_heartbeat(hello, heartbeat)
         self.heartbeats[node] = heartbeat
         self.maps.record_heartbeat(heartbeat)
-        self.reservations.update(node, heartbeat.reserved_keys)
         self._enable_features()
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
         self._context.clocks.record_heartbeat(node, heartbeat.wall_ms, heartbeat.clock)

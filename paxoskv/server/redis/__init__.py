@@ -7,7 +7,7 @@ A command passes through these modules:
     pipeline     checks a command (`rights`, `validation`), runs its handler (`commands`) and keeps replies in order
     order        holds an operation back until earlier commands on its key allow it to start
     host         the node, which executes operations
-    atomic       executes scripts and transactions as a read and a conditional write
+    atomic       executes scripts, transactions and the commands that are atomic over several keys
     replies      results to bytes
 
 `session` holds the per-connection settings that commands can read and change. `cursors` holds the positions of scans.

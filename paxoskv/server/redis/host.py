@@ -1,7 +1,6 @@
 """The interface between the Redis-compatible API and its node."""
 
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
 from paxoskv.core.cluster.map import ClusterMap
@@ -10,6 +9,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.server.auth.session import Session
 from paxoskv.server.redis.cursors import Cursors
+from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire.net.output_backlog import OutputBacklog
 from paxoskv.wire.net.partial_requests import PartialRequests
 
@@ -63,6 +63,10 @@ class Host(Protocol):
     def knows_users(self) -> bool:
         """Whether the node has read the cluster's users, or knows that there are none."""
 
+    @property
+    def has_transactions(self) -> bool:
+        """Whether the cluster has enabled transactions, which `begin` needs. That is permanent."""
+
     def announced_map(self) -> ClusterMap:
         """Build the cluster map for clients, with the addresses that the members have announced."""
 
@@ -90,18 +94,18 @@ class Host(Protocol):
     def awaits_time(self) -> bool:
         """Whether the time is unknown, but may be known in a moment. Poll every TIME_POLL_S."""
 
-    def submit(self, operations: Sequence[Operation], session: Session) -> None:
+    def submit(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
         """Queue operations whose `reply` is `(connection, waiter)`.
 
         The host later calls `connection.completed(waiter, result)` for each, and then `connection.flush()` if that
-        returned True. It calls neither before `submit` returns.
+        returned True. It calls neither before `submit` returns. The steps of a larger request are not counted.
         """
 
-    def reserve(self, key: bytes) -> AbstractContextManager[None]:
-        """Make `submit` delay a key's operations briefly, on all nodes."""
+    def begin(self, transaction: Transaction, needs: Sequence[Operation], session: Session) -> None:
+        """Start a transaction if `submit` would accept all of `needs`, which must cover its keys.
 
-    def submit_now(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
-        """Like `submit`, but ignore reservations. The steps of a larger request are not counted."""
+        The result of its operation is delivered as for `submit`, and is not counted.
+        """
 
     def count_request(self, name: str, status: int, seconds: float | None = None) -> None:
         """Count a request that `submit` and `scan` do not see. A refusal has no duration."""

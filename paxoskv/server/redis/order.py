@@ -7,9 +7,11 @@ Redis runs commands serially. Here that would cost a quorum round trip each, so 
 - Commands on different keys with the same hash tag run one after another.
 - A deletion waits for all earlier commands except deletions, because it may release a lock that guards them. It stops
   waiting if an unconditional write to its key follows, since locks are not acquired that way. A script or
-  transaction that turns out to delete its key is deferred without effect, and runs again as a deletion.
+  transaction that turns out to delete a key is deferred without effect, and runs again as a deletion. If it has
+  several keys, it may also write guarded data, so later deletions still wait for it.
 
-Commands on other keys may overtake a blocked single-key command. No command waits for a later one.
+Commands on other keys may overtake a blocked single-key command. A multi-key command starts once all its keys are free,
+and no later command starts before it. No command waits for a later one.
 """
 
 from collections import deque
@@ -19,7 +21,7 @@ from typing import Final
 from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.slots import hash_tag
-from paxoskv.server.redis.atomic.executor import Job
+from paxoskv.server.redis.atomic.job import Job
 from paxoskv.server.redis.commands.expiry import FIRST_MS
 from paxoskv.server.redis.commands.table import Call, Plan, SingleCall
 from paxoskv.server.redis.host import Host
@@ -42,6 +44,8 @@ class Order:
         """Calls waiting for a busy key, oldest first."""
         self.deletions: dict[bytes, SingleCall] = {}
         """Deletions that have acquired their key and wait for earlier commands."""
+        self.deferred: set[Plan] = set()
+        """Jobs over several keys that wait for earlier commands before they delete."""
         self.ready: list[Operation] = []
         """Operations to submit to the host."""
         self.ready_jobs: list[Job] = []
@@ -68,6 +72,20 @@ class Order:
         if self._connection is not None:
             self.deletions[call.key] = call
 
+    def defer_plan(self, plan: Plan) -> None:
+        """Run a job over several keys again when it may delete. It keeps the keys meanwhile."""
+        if self._connection is not None:
+            self.deferred.add(plan)
+
+    def start_job(self, plan: Plan) -> None:
+        """Start the job of a plan that has reserved its keys."""
+        job = plan.job
+        assert job is not None
+        job.deadline = self._host.now() + OPERATION_S_MAX
+        job.reply = (self._connection, (plan, 0))
+        job.program.may_delete = self._may_delete(plan)
+        self.ready_jobs.append(job)
+
     def is_tag_busy(self, keys: Iterable[bytes]) -> bool:
         """Whether one of the keys shares its hash tag with a different key that is in use."""
         for key in keys:
@@ -89,12 +107,12 @@ class Order:
             if not self.tagged[tag]:
                 del self.tagged[tag]
 
-    def is_any_busy(self, keys: Sequence[bytes]) -> bool:
+    def is_any_busy(self, keys: Iterable[bytes]) -> bool:
         return not self.busy.keys().isdisjoint(keys)
 
     def try_reserve(self, plan: Plan, keys: Sequence[bytes]) -> bool:
         """Reserve the keys of a plan. Return False, reserving none, if the plan must wait."""
-        if self.busy and (self.is_any_busy(keys) or (plan.deletes and not self._may_delete())):
+        if self.busy and (self.is_any_busy(keys) or (plan.deletes and not self._may_delete(plan))):
             return False
         # A repeated key is reserved once. Releasing it twice would drop the next command's reservation.
         reserved = dict.fromkeys(keys, EXCLUSIVE)
@@ -169,15 +187,21 @@ class Order:
         if not waiting:
             del self.blocked[key]
 
-    def _may_delete(self) -> bool:
-        """Whether every unfinished call is a deletion."""
-        return all([call.deletes or call.reply is not None for call in self._calls])
+    def _may_delete(self, plan: Plan) -> bool:
+        """Whether every unfinished call before a plan is a deletion."""
+        for call in self._calls:
+            if not call.deletes and call.reply is None:
+                return call is plan
+        return True
 
     def start_deletions(self) -> None:
         """Start the deletions that no longer wait for an earlier command."""
         now = self._host.now()
         for call in self._calls:
             if not call.deletes and call.reply is None:
+                if type(call) is Plan and call in self.deferred:
+                    self.deferred.remove(call)
+                    self.start_job(call)
                 return
             if type(call) is SingleCall and self.deletions.get(call.key) is call:
                 del self.deletions[call.key]
@@ -187,4 +211,5 @@ class Order:
         """Drop the calls that have not started, because the client has disconnected."""
         self.blocked.clear()
         self.deletions.clear()
+        self.deferred.clear()
         self._connection = None  # Breaks a reference cycle.

@@ -20,7 +20,7 @@ from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.server.redis import replies, rights
-from paxoskv.server.redis.atomic.executor import DEFERRED
+from paxoskv.server.redis.atomic.job import DEFERRED
 from paxoskv.server.redis.commands import find
 from paxoskv.server.redis.commands.client import NO_DATABASE
 from paxoskv.server.redis.commands.expiry import TimeUnknown
@@ -54,7 +54,8 @@ _PLANS_MAX: Final = 16
 _SLICE_ARGUMENTS: Final = 8192
 """A command with more arguments is validated in slices of this size, one per event-loop iteration."""
 _ATOMIC_ARGUMENTS_MAX: Final = 65_536
-"""Limit for EVAL, WATCH and queued commands, which are not validated in slices."""
+"""Limit for EVAL, queued commands and `_UNSLICED`, which are not validated in slices."""
+_UNSLICED: Final = frozenset(("watch", "msetnx"))
 
 _TAG_START: Final = ord("{")
 _GET: Final = (b"GET", b"get")
@@ -193,7 +194,7 @@ class Pipeline:
             if self._session.in_transaction and spec.name not in NOT_QUEUED:
                 self._enqueue(command, spec)
                 return True
-            if len(command) > _SLICE_ARGUMENTS and spec.last_key < 0 and spec.name != "watch":
+            if len(command) > _SLICE_ARGUMENTS and spec.last_key < 0 and spec.name not in _UNSLICED:
                 return self._try_long_command(command, spec)
             return self._try_handler(command, spec, now)
         except CommandError as error:
@@ -223,7 +224,9 @@ class Pipeline:
             raise CommandError(f"TRYAGAIN {self._host.partial_requests.reason}")
         spec = find(command)
         rights.check_command(self._session, spec)
-        if len(command) > _ATOMIC_ARGUMENTS_MAX and (self._session.in_transaction or "noscript" in spec.flags):
+        if len(command) > _ATOMIC_ARGUMENTS_MAX and (
+            self._session.in_transaction or "noscript" in spec.flags or spec.name in _UNSLICED
+        ):
             raise CommandError(f"ERR this command is limited to {_ATOMIC_ARGUMENTS_MAX} arguments")
         if self._session.select_failed and spec.accesses_data:
             raise CommandError(NO_DATABASE)
@@ -259,8 +262,10 @@ class Pipeline:
     def _must_wait(self, spec: Command) -> bool:
         if self._exclusive is not None or self._plans_in_flight >= _PLANS_MAX:
             return True
-        if spec.name == "exec" and self._order.is_tag_busy(self._session.transaction.keys):
-            return True
+        if spec.name == "exec":  # Its handler ends the transaction, so it cannot be tried again.
+            keys = self._session.transaction.keys
+            if (len(keys) > 1 and self._order.is_any_busy(keys)) or self._order.is_tag_busy(keys):
+                return True
         is_serial = self._sessions.serial or self._session.full_order
         return (is_serial or spec.covers_all or spec.name in rights.CHANGES_USER) and bool(self._order.busy)
 
@@ -339,7 +344,7 @@ class Pipeline:
     def _try_plan(self, plan: Plan, spec: Command, keys: Sequence[bytes], exclusive: bool) -> bool:
         for operation in plan.operations:
             self._validator.check_operation(operation)
-        if not self._order.try_reserve(plan, keys):
+        if not self._order.try_reserve(plan, keys if plan.job is None else plan.job.program.keys):
             return False
         self._add_call(plan)
         if exclusive:
@@ -367,7 +372,9 @@ class Pipeline:
         for index, operation in enumerate(step.operations):
             operation.deadline = deadline
             operation.reply = (self._driver, (call, index))
-            if isinstance(operation, ScanOperation):
+            if operation is step.job:
+                self._order.start_job(call)
+            elif isinstance(operation, ScanOperation):
                 self._ready_scans.append(operation)
             elif isinstance(operation, CursorLookup):
                 self._host.cursors.look_up(operation)
@@ -380,7 +387,7 @@ class Pipeline:
     def submit(self) -> None:
         """Pass all operations that are ready to the host."""
         order = self._order
-        if order.deletions:
+        if order.deletions or order.deferred:
             order.start_deletions()
         if order.ready:
             operations, order.ready = order.ready, []
@@ -404,6 +411,9 @@ class Pipeline:
             self._order.release(waiter[0].key)
         else:
             call, index = waiter
+            if result is DEFERRED:
+                self._order.defer_plan(call)
+                return
             call.results[index] = result
             call.left -= 1
             if not call.left:

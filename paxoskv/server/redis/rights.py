@@ -28,5 +28,5 @@ def check_command(session: Session, spec: Command) -> None:
 
 def check_writes(session: Session, spec: Command, keys: Sequence[bytes]) -> None:
     """Raise CommandError if the command writes to a key without the write right."""
-    if "write" in spec.flags and not all([session.access.may_write(key) for key in keys]):
+    if not all([session.access.may_write(key) for key in spec.written(keys)]):
         raise CommandError("NOPERM this user has no write right for one of the keys")

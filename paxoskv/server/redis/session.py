@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from paxoskv.server.auth.session import Session as Access
-from paxoskv.server.redis.atomic.executor import Executor, Worker
-from paxoskv.server.redis.atomic.process import WorkerProcess
+from paxoskv.server.redis.atomic.executor import Executor
+from paxoskv.server.redis.atomic.process import Worker, WorkerProcess
 from paxoskv.server.redis.fair_queue import FairQueue
 from paxoskv.server.redis.host import Host
 from paxoskv.server.redis.script_cache import ScriptCache
@@ -52,6 +52,8 @@ class Session:
     """The client asked for a database other than 0. Data commands are refused until SELECT 0 or RESET."""
     closing: bool = False
     """Set by QUIT."""
+    is_isolated: bool = False
+    """True in the worker, where commands run on a private copy of their keys and are therefore atomic."""
 
     def reset(self) -> None:
         """Apply RESET."""
@@ -66,7 +68,7 @@ class Session:
             self.replies = ON
 
     def end_transaction(self) -> None:
-        """Forget the queued commands and the watched key."""
+        """Forget the queued commands and the watched keys."""
         self.sessions.transaction_bytes -= self.transaction.size
         self.transaction = Transaction()
         self.in_transaction = False

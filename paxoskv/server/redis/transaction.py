@@ -7,10 +7,10 @@ class Transaction:
     """A transaction that has not been executed."""
 
     def __init__(self) -> None:
-        self.program = Program([], 2, is_transaction=True)
-        """A pipelined WATCH may fill in its version after EXEC was parsed, but always before EXEC runs."""
+        self.program = Program([], 2, [], is_transaction=True)
+        """A pipelined WATCH may fill in its versions after EXEC was parsed, but always before EXEC runs."""
         self.keys: set[bytes] = set()
-        """The watched and used keys. More than one is an error."""
+        """The watched and used keys. WATCH may exceed the limit, which EXEC then reports."""
         self.commands: list[list[bytes]] = []
         self.size = 0
         self.slow_commands = 0

@@ -1,10 +1,13 @@
-"""Atomic execution of scripts and transactions on one key, by optimistic concurrency control.
+"""Atomic execution of scripts, transactions and commands over several keys.
 
-    executor   reads the key, has programs evaluated, and writes the result if the key's version is unchanged
+    job        one script, transaction or command, as the pipeline hands it over
+    executor   queues the jobs that share keys, and runs them in batches
+    batch      reads or locks a batch's keys, has its programs evaluated, and commits the result
     process    the node's side of the worker process
-    worker     evaluates programs on a copy of the key, with the ordinary command handlers
+    worker     evaluates programs on a copy of their keys, with the ordinary command handlers
     messages   what the node and the worker exchange
+    limits     the limits on keys and bytes, and their errors
 
-Only the effect is replicated, as a conditional put or delete. Replicas never run Lua, so they cannot diverge, and
-evaluation has no side effects, so it can be repeated or killed at any point.
+Only the effect is replicated. Replicas never run Lua, so they cannot diverge, and evaluation has no side effects, so it
+can be repeated or killed at any point.
 """

@@ -5,13 +5,11 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from paxoskv.core.guard_operations import Write
+
 HEADER_BYTES: Final = 4
 CPU_S_MAX: Final = 1.0
 """The kernel kills the worker when one request has used this much CPU time."""
-ONE_KEY_ONLY: Final = (
-    "ERR a transaction or script over several keys is not supported: use one for each key, "
-    "or send the commands without MULTI (in redis-py, pipeline(transaction=False))"
-)
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
@@ -30,13 +28,17 @@ Step = Script | list[bytes] | bytes
 
 
 class Program(Struct):
-    """The steps of one EVAL or EXEC."""
+    """The steps of one EVAL, EXEC or other atomic command."""
 
     steps: list[Step]
     protocol: int
+    keys: list[bytes]
+    """The distinct keys that it watches or may use."""
     is_transaction: bool = False
-    watched_version: int | None = None
-    may_write: bool = True
+    watched: dict[bytes, int] = msgspec.field(default_factory=dict)
+    """The version that each watched key must have. That of an absent key is 0."""
+    unwritable: set[bytes] = msgspec.field(default_factory=set)
+    """The keys for which the client lacks the write right."""
     may_delete: bool = True
     """False while a deletion could overtake earlier commands of the connection; see `server.redis.order`."""
 
@@ -45,16 +47,16 @@ class KeyState(Struct, frozen=True):
     """The worker's copy of a key."""
 
     value: bytes | None
+    """Empty if the key exists and no program needs its value."""
     expires_at: int
     version: int | None
     """None after a write, whose version is not known until it commits."""
 
 
 class Request(Struct, frozen=True):
-    """Programs to evaluate in order. The key is empty if they have none."""
+    """Programs to evaluate in order, and the state of all their keys."""
 
-    key: bytes
-    state: KeyState
+    states: dict[bytes, KeyState]
     programs: list[Program]
     now_ms: int
     value_bytes_max: int
@@ -72,8 +74,8 @@ class Response(Struct, frozen=True):
     """The outcome of the first programs of a request, at least one."""
 
     replies: list[bytes | Refusal | None]
-    """None for a program that had no effect because it may not delete the key yet."""
-    written: KeyState | None
+    """None for a program that had no effect because it may not delete a key yet."""
+    writes: dict[bytes, Write]
 
 
 def frame(message: Request | Response) -> bytearray:

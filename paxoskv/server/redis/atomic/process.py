@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections import deque
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -27,6 +27,16 @@ class WorkerFailed(Exception):
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.reason)
         self.refusal = refusal
+
+
+class Worker(Protocol):
+    """Evaluates programs. A node uses a `WorkerProcess`."""
+
+    def evaluate(self, request: Request) -> "asyncio.Future[Response]":
+        """Queue a request. The future may fail with WorkerFailed, and may be cancelled."""
+
+    async def close(self) -> None:
+        """Stop evaluating."""
 
 
 class WorkerProcess:

@@ -1,4 +1,4 @@
-"""The worker process. It evaluates programs on a copy of their key, and exits when its node does."""
+"""The worker process. It evaluates programs on a copy of their keys, and exits when its node does."""
 
 import contextlib
 import resource
@@ -11,14 +11,16 @@ from typing import BinaryIO, Final, cast
 
 import msgspec
 
+from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
+from paxoskv.core.transaction import bytes_max
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic import heap
+from paxoskv.server.redis.atomic.limits import COVERS_ALL, too_many_bytes, write_bytes
 from paxoskv.server.redis.atomic.messages import (
     CPU_S_MAX,
     HEADER_BYTES,
-    ONE_KEY_ONLY,
     KeyState,
     Program,
     Refusal,
@@ -61,11 +63,11 @@ class _FrozenHost:
     def __init__(self, request: Request) -> None:
         self.stopping = False
         self._knows_time = request.knows_time
-        self.key_bytes_max = len(request.key)
+        self.key_bytes_max = max([len(key) for key in request.states], default=0)
         self.value_bytes_max = request.value_bytes_max
-        # The key had not expired when it was read.
-        expires_at = request.state.expires_at
-        self._now_ms = min(request.now_ms, expires_at - 1) if expires_at else request.now_ms
+        # No key had expired when it was read.
+        expiries = [state.expires_at - 1 for state in request.states.values() if state.expires_at]
+        self._now_ms = min([request.now_ms, *expiries])
 
     def wall_ms(self) -> int:
         return self._now_ms
@@ -74,31 +76,54 @@ class _FrozenHost:
         return self._knows_time
 
 
+class _Changes:
+    """The keys that one program has written so far."""
+
+    def __init__(self) -> None:
+        self.states: dict[bytes, KeyState] = {}
+        self.size = 0
+
+    def copy(self) -> "_Changes":
+        other = _Changes()
+        other.states, other.size = dict(self.states), self.size
+        return other
+
+    def put(self, key: bytes, state: KeyState) -> None:
+        if key in self.states:
+            self.size -= write_bytes(key, self.states[key].value)
+        self.states[key] = state
+        self.size += write_bytes(key, state.value)
+
+
 class Draft:
-    """A key with uncommitted changes."""
+    """Keys with uncommitted changes."""
 
     def __init__(self, request: Request) -> None:
-        self.state = request.state
-        self._key = request.key
+        self.states = dict(request.states)
+        """The keys as the finished programs have left them."""
+        self._changes = _Changes()
         self._host = cast(Host, _FrozenHost(request))
-        self._session = Session(self._host, Sessions(), address="", local_address="")
+        self._session = Session(self._host, Sessions(), address="", local_address="", is_isolated=True)
         self._validator = Validator(self._host)
         self._room = 0
         """How many more bytes of values the current command may return."""
 
     def run(self, program: Program) -> bytes | Refusal | None:
-        """Apply a program and return its reply, or None if it must wait before it deletes the key."""
-        before = self.state
-        if program.watched_version is not None and program.watched_version != before.version:
-            return replies.null_array(program.protocol)
+        """Apply a program and return its reply, or None if it must wait before it deletes a key."""
+        for key, version in program.watched.items():
+            if self.states[key].version != version:
+                return replies.null_array(program.protocol)
+        self._changes = _Changes()
         try:
             reply = self._run_steps(program)
         except Aborted as error:
-            self.state = before
             return Refusal(status_of(str(error)), str(error).partition(" ")[2])
-        if before.value is not None and self.state.value is None and not program.may_delete:
-            self.state = before
-            return None
+        changed = self._changes.states
+        if not program.may_delete:
+            for key, state in changed.items():
+                if state.value is None and self.states[key].value is not None:
+                    return None
+        self.states.update(changed)
         return reply
 
     def _run_steps(self, program: Program) -> bytes:
@@ -120,21 +145,25 @@ class Draft:
         elif step.compile_only:
             check_syntax(step.source, out)
         else:
-            call = partial(self._call_from_script, step, program)
-            trial = partial(self._trial, self.state)
+            # The value of a job's only key is always there. Otherwise only those of declared keys are.
+            declared = frozenset(step.keys if len(program.keys) > 1 else program.keys)
+            call = partial(self._call_from_script, step, declared, program)
+            trial = partial(self._trial, self._changes.copy())
             with heap.trimmed():
                 run_script(step.source, step.keys, step.arguments, call, trial, program.protocol, out)
 
     @contextlib.contextmanager
-    def _trial(self, start: KeyState) -> Iterator[None]:
+    def _trial(self, start: _Changes) -> Iterator[None]:
         """Let commands run on an earlier state, and discard their effects."""
-        current, self.state = self.state, start
+        current, self._changes = self._changes, start.copy()
         try:
             yield
         finally:
-            self.state = current
+            self._changes = current
 
-    def _call_from_script(self, script: Script, program: Program, command: list[bytes], room: int) -> bytes:
+    def _call_from_script(
+        self, script: Script, declared: frozenset[bytes], program: Program, command: list[bytes], room: int
+    ) -> bytes:
         try:
             spec = look_up(command)
         except CommandError:
@@ -143,23 +172,20 @@ class Draft:
         if not spec.fits(len(command)):
             return replies.error("ERR Wrong number of args calling Redis command from script")
         if spec.covers_all:
-            raise Aborted(ONE_KEY_ONLY)
+            raise Aborted(COVERS_ALL)
         is_supported = spec.name not in VERSIONED if spec.first_key else spec.name in _KEYLESS_IN_SCRIPTS
         if "noscript" in spec.flags or not is_supported:
             return replies.error("ERR This Redis command is not allowed from script")
         if script.read_only and "write" in spec.flags:
             return replies.error("ERR Write commands are not allowed from read-only scripts.")
+        if not declared.issuperset(spec.keys(command[spec.words :])):
+            raise Aborted("ERR a script must declare its keys: pass them in KEYS")
         return self._run_command(spec, command, program, 2, room)
 
     def _run_command(self, spec: Command, command: list[bytes], program: Program, protocol: int, room: int) -> bytes:
         self._room = room
         arguments = command[spec.words :]
-        for key in spec.keys(arguments):
-            if not self._key:
-                raise Aborted("ERR a script must declare its key: pass it as KEYS[1]")
-            if key != self._key:
-                raise Aborted(ONE_KEY_ONLY)
-        if "write" in spec.flags and not program.may_write:
+        if program.unwritable and not program.unwritable.isdisjoint(spec.written(spec.keys(arguments))):
             raise Aborted("NOPERM this user has no write right for the key")
         try:
             outcome = spec.handler(self._session, arguments)
@@ -180,7 +206,8 @@ class Draft:
             self._validator.check_operation(operation)
         except CommandError as error:
             raise Aborted(str(error)) from None
-        state = self.state
+        key, changes = operation.key, self._changes
+        state = changes.states[key] if key in changes.states else self.states[key]
         # Without the VERSIONED commands, a version only tells whether the key exists.
         version = 0 if state.value is None else 1
         done = evaluate(operation, state.value, version, state.expires_at, self._host.value_bytes_max)
@@ -191,8 +218,11 @@ class Draft:
                 raise ReplyTooLarge
         if done.effect:
             has_expired = 0 < done.expires_at <= self._host.wall_ms()
-            self.state = KeyState(None, 0, None) if has_expired else KeyState(done.value, done.expires_at, None)
-        return Result(done.status, done.result, 0, self.state.expires_at)
+            state = KeyState(None, 0, None) if has_expired else KeyState(done.value, done.expires_at, None)
+            changes.put(key, state)
+            if len(changes.states) > 1 and changes.size > (limit := bytes_max(self._host.value_bytes_max)):
+                raise Aborted(too_many_bytes(limit))
+        return Result(done.status, done.result, 0, state.expires_at)
 
 
 def respond(request: Request, cpu_time: Callable[[], float] = time.process_time) -> Response:
@@ -207,7 +237,8 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
         size += len(reply) if isinstance(reply, bytes) else 0
         if cpu_time() > stop_at or size > _BATCH_REPLY_BYTES:
             break
-    return Response(finished, draft.state if draft.state.version is None else None)
+    writes = {key: Write(state.value, state.expires_at) for key, state in draft.states.items() if state.version is None}
+    return Response(finished, writes)
 
 
 def main() -> None:

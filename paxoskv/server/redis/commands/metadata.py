@@ -41,10 +41,13 @@ _TIPS: Final = {
     "function|list": _ORDER_VARIES,
     "mget": ("request_policy:multi_shard",),
     "mset": ("request_policy:multi_shard", "response_policy:all_succeeded"),
+    "msetnx": ("request_policy:multi_shard", "response_policy:agg_min"),
 }
 _READS_AND_UPDATES: Final = ("RW", "access", "update")
 _DELETES: Final = ("RM", "delete")
 _OVERWRITES: Final = ("OW", "update")
+_INSERTS: Final = ("OW", "insert")
+_TAKES: Final = ("RW", "access", "delete")
 _READS_METADATA: Final = ("RO",)
 _KEY_FLAGS: Final = {
     "incr": _READS_AND_UPDATES,
@@ -58,7 +61,10 @@ _KEY_FLAGS: Final = {
     "cas": _READS_AND_UPDATES,
     "eval": _READS_AND_UPDATES,
     "evalsha": _READS_AND_UPDATES,
-    "getdel": ("RW", "access", "delete"),
+    "getdel": _TAKES,
+    "rename": _TAKES,
+    "renamenx": _TAKES,
+    "copy": ("RO", "access"),
     "del": _DELETES,
     "unlink": _DELETES,
     "delv": _DELETES,
@@ -68,7 +74,8 @@ _KEY_FLAGS: Final = {
     "type": _READS_METADATA,
     "object|encoding": _READS_METADATA,
     "strlen": _READS_METADATA,
-    "setnx": ("OW", "insert"),
+    "setnx": _INSERTS,
+    "msetnx": _INSERTS,
     "setex": _OVERWRITES,
     "psetex": _OVERWRITES,
     "mset": _OVERWRITES,
@@ -90,6 +97,11 @@ def tips(found: Command) -> tuple[str, ...]:
 def key_flags(found: Command) -> tuple[str, ...]:
     """Return the flags that describe how the command accesses its keys."""
     return _KEY_FLAGS.get(found.name) or (("RO", "access") if "readonly" in found.flags else ("RW", "update"))
+
+
+def destination_flags(found: Command) -> tuple[str, ...]:
+    """Return the flags for the second key of a command that has a source and a destination."""
+    return _INSERTS if found.name == "renamenx" else _OVERWRITES
 
 
 def key_notes(found: Command) -> str:

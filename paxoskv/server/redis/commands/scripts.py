@@ -4,12 +4,13 @@ from typing import Final
 
 from paxoskv.core.results import Result
 from paxoskv.server.redis import replies
-from paxoskv.server.redis.atomic.executor import Job
-from paxoskv.server.redis.atomic.messages import ONE_KEY_ONLY, Program, Script
+from paxoskv.server.redis.atomic.messages import Program, Script
+from paxoskv.server.redis.commands.jobs import distinct_keys, job_reply, size_of, start_program
 from paxoskv.server.redis.commands.table import (
     NO_KEY,
     Arguments,
     CommandError,
+    Plan,
     SingleCall,
     check_flush_mode,
     command,
@@ -22,19 +23,7 @@ from paxoskv.server.redis.session import Session
 
 _SOURCE_BYTES_MAX: Final = 1024 * 1024
 _DIGEST_BYTES: Final = 40
-_WORD_OVERHEAD_BYTES: Final = 48
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
-
-
-def size_of(words: list[bytes]) -> int:
-    """Estimate the memory that a command takes."""
-    return sum(map(len, words)) + _WORD_OVERHEAD_BYTES * len(words)
-
-
-def job_reply(result: Result, protocol: int) -> bytes:
-    """Return the reply that the worker encoded."""
-    assert isinstance(result.value, bytes)
-    return result.value
 
 
 def _remember(session: Session, source: bytes) -> bytes:
@@ -45,7 +34,7 @@ def _remember(session: Session, source: bytes) -> bytes:
     return source
 
 
-def _start(session: Session, script: Script) -> SingleCall:
+def _start(session: Session, script: Script) -> SingleCall | Plan:
     def finish(result: Result, protocol: int) -> bytes:
         reply = job_reply(result, protocol)
         if reply.startswith(b"-ERR Error compiling script"):
@@ -53,12 +42,12 @@ def _start(session: Session, script: Script) -> SingleCall:
         return reply
 
     size = size_of([script.source, *script.keys, *script.arguments])
-    key = script.keys[0] if script.keys else b""
-    return SingleCall(Job(key, Program([script], session.protocol), size, session.access), finish)
+    program = Program([script], session.protocol, distinct_keys(session, script.keys))
+    return start_program(session, program, size, finish)
 
 
 def _register_eval(name: str, by_digest: bool, read_only: bool) -> None:
-    def handler(session: Session, arguments: Arguments) -> SingleCall:
+    def handler(session: Session, arguments: Arguments) -> SingleCall | Plan:
         if by_digest and len(arguments[0]) != _DIGEST_BYTES:
             raise CommandError(_NO_SCRIPT)
         count = integer(arguments[1])
@@ -67,15 +56,13 @@ def _register_eval(name: str, by_digest: bool, read_only: bool) -> None:
         if count < 0:
             raise CommandError("ERR Number of keys can't be negative")
         keys = arguments[2 : 2 + count]
-        if len(set(keys)) > 1:
-            raise CommandError(ONE_KEY_ONLY)
         source = session.sessions.scripts.find(arguments[0]) if by_digest else _remember(session, arguments[0])
         if source is None:
             raise CommandError(_NO_SCRIPT)
         return _start(session, Script(source, keys, arguments[2 + count :], read_only))
 
     flags = f"{'readonly ' if read_only else ''}noscript stale skip_monitor no_mandatory_keys movablekeys"
-    summary = f"Runs a {'read-only ' if read_only else ''}Lua script on at most one key."
+    summary = f"Runs a {'read-only ' if read_only else ''}Lua script."
     syntax = f"{'sha1' if by_digest else 'script'} numkeys:integer [key...] [arg...]"
     command(name, -3, flags, (3, 3, 1), "scripting", "7.0.0" if read_only else "2.6.0", summary, syntax)(handler)
 
@@ -88,7 +75,7 @@ container("script", "scripting", "2.6.0", "Manages this node's script cache.")
 
 
 @command("script|load", 3, "noscript stale", NO_KEY, "scripting", "2.6.0", "Caches a script for EVALSHA.", "script")
-def script_load(session: Session, arguments: Arguments) -> SingleCall:
+def script_load(session: Session, arguments: Arguments) -> SingleCall | Plan:
     return _start(session, Script(_remember(session, arguments[0]), [], [], compile_only=True))
 
 

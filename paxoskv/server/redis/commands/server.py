@@ -53,13 +53,17 @@ def _key_specifications(found: Command, protocol: int) -> list[bytes]:
         index, kind = found.first_key - 1, b"keynum"
         where = pairs(keynumidx=replies.ZERO, firstkey=replies.ONE, keystep=replies.ONE)
     note = metadata.key_notes(found)
+    accesses = [(index, metadata.key_flags(found))]
+    if found.has_destination:
+        accesses.append((found.last_key, metadata.destination_flags(found)))
     return [
         pairs(
             **({"notes": replies.bulk(note.encode())} if note else {}),
-            flags=replies.set_of([replies.simple(flag) for flag in metadata.key_flags(found)], protocol),
-            begin_search=pairs(type=replies.bulk(b"index"), spec=pairs(index=replies.integer(index))),
+            flags=replies.set_of([replies.simple(flag) for flag in flags], protocol),
+            begin_search=pairs(type=replies.bulk(b"index"), spec=pairs(index=replies.integer(position))),
             find_keys=pairs(type=replies.bulk(kind), spec=where),
         )
+        for position, flags in accesses
     ]
 
 

@@ -29,6 +29,7 @@ from paxoskv.server.redis.commands.expiry import (
     lifetime_option,
     parse_expiry_option,
 )
+from paxoskv.server.redis.commands.jobs import start_command, try_atomic_puts
 from paxoskv.server.redis.commands.table import (
     ALL_KEYS,
     ONE_KEY,
@@ -236,12 +237,31 @@ def mget(session: Session, arguments: Arguments) -> Plan:
     return in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), WINDOW_LARGE)
 
 
-@command(
-    "mset", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys, not atomically.", "(key value)..."
-)
+@command("mset", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys.", "(key value)...")
 def mset(session: Session, arguments: Arguments) -> Plan:
     if len(arguments) % 2:
         raise CommandError(arity_error("mset"))
+    return try_atomic_puts(session, arguments) or _put_each(arguments, replies.OK)
+
+
+@command(
+    "msetnx", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys if none exists.", "(key value)..."
+)
+def msetnx(session: Session, arguments: Arguments) -> SingleCall | Plan:
+    if len(arguments) % 2:
+        raise CommandError(arity_error("msetnx"))
+    if not session.is_isolated:
+        return start_command(session, b"msetnx", arguments)
+
+    def put_if_absent(results: list[Result], protocol: int) -> bytes | Plan:
+        exists = any([result.value is not None for result in results])
+        return replies.ZERO if exists else _put_each(arguments, replies.ONE)
+
+    return Plan(each_key(GET)(arguments[::2]), put_if_absent)
+
+
+def _put_each(arguments: Arguments, reply: bytes) -> Plan:
+    """Return the plan that sets keys independently of each other."""
     changed = False
 
     def begin(pairs: Arguments) -> list[Operation]:
@@ -254,7 +274,7 @@ def mset(session: Session, arguments: Arguments) -> Plan:
         changed = True
         return failed
 
-    return in_windows(arguments, begin, take, lambda protocol: replies.OK, 2 * WINDOW)
+    return in_windows(arguments, begin, take, lambda protocol: reply, 2 * WINDOW)
 
 
 @command("append", 3, "write denyoom fast", ONE_KEY, "string", "2.0.0", "Appends to the value of a key.", "key value")

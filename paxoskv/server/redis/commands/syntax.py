@@ -11,8 +11,9 @@ from typing import Final
 from paxoskv.server.redis import replies
 
 _WORDS: Final = re.compile(r"\.\.\.|[\[\]|()]|[^\s\[\]|().]+")
+_SECOND_KEYS: Final = ("newkey", "destination")
 _TYPES: Final = {
-    "key": "key",
+    **dict.fromkeys(("key", "source", *_SECOND_KEYS), "key"),
     "pattern": "pattern",
     "timestamp": "unix-time",
     "unix-time-seconds": "unix-time",
@@ -39,7 +40,7 @@ class Argument:
         """Encode the argument for COMMAND DOCS."""
         fields = [("name", replies.bulk(self.name.encode())), ("type", replies.bulk(self.type.encode()))]
         if self.type == "key":
-            fields.append(("key_spec_index", replies.ZERO))
+            fields.append(("key_spec_index", replies.ONE if self.name in _SECOND_KEYS else replies.ZERO))
         if self.token:
             fields.append(("token", replies.bulk(self.token.encode())))
         if self.flags:

@@ -9,7 +9,9 @@ from paxoskv.core.numbers import parse_integer
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.server.redis import replies
+from paxoskv.server.redis.atomic.job import Job
 from paxoskv.server.redis.session import Session
+from paxoskv.transactions.results import KEY_BUSY
 
 Arguments = list[bytes]
 """A command's arguments, without its name."""
@@ -29,6 +31,8 @@ TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 _DELETIONS: Final = frozenset((operations.DELETE, operations.TAKE))
 ONE_KEY: Final = (1, 1, 1)
+TWO_KEYS: Final = (1, 2, 1)
+"""A source and a destination."""
 NO_KEY: Final = (0, 0, 0)
 ALL_KEYS: Final = (1, -1, 1)
 
@@ -74,7 +78,7 @@ class SingleCall(Call):
 class Plan(Call):
     """A call that runs in one or more steps, each a list of concurrent operations."""
 
-    __slots__ = ("finish", "keys", "left", "operations", "results")
+    __slots__ = ("finish", "job", "keys", "left", "operations", "results")
 
     def __init__(self, operations: list[Operation], finish: Finish) -> None:
         super().__init__()
@@ -82,6 +86,9 @@ class Plan(Call):
         self.keys: Sequence[bytes] = ()
         """The keys that this call has reserved."""
         self.operations = operations
+        first = operations[0]
+        self.job = first if isinstance(first, Job) else None
+        """Set if the only operation is a job over several keys."""
         self.finish = finish
         self.results: list[Result] = []
         self.left = 0
@@ -140,8 +147,12 @@ class Command:
         if self.has_movable_keys:
             count = parse_integer(arguments[first - 1]) or 0
             return arguments[first : first + count] if 0 < count <= len(arguments) - first else ()
-        last = first + 1 if self.first_key == self.last_key else None
+        last = self.last_key - self.words + 1 if self.last_key > 0 else None
         return arguments[first : last : self.key_step]
+
+    def written(self, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """Those of the command's keys that need the write right."""
+        return () if "write" not in self.flags else keys[1:] if self.name == "copy" else keys
 
     def fits(self, count: int) -> bool:
         """Whether `count` arguments, including the name, satisfy the arity."""
@@ -153,8 +164,13 @@ class Command:
         return bool(self.first_key) or self.covers_all
 
     @property
+    def has_destination(self) -> bool:
+        """Whether the command's keys are a source and a destination."""
+        return self.last_key > self.first_key
+
+    @property
     def has_movable_keys(self) -> bool:
-        """Whether an argument gives the number of keys, as in EVAL. Only one key is supported."""
+        """Whether an argument gives the number of keys, as in EVAL."""
         return "movablekeys" in self.flags
 
     @property
@@ -238,13 +254,8 @@ def container(
     command(f"{name}|help", 2, "loading stale", NO_KEY, group, help_since, "Prints this help.")(help_)
 
 
-_TWO_KEYS: Final = "commands are atomic on one key only; use separate GET, SET and DEL commands"
 _NO_PUBSUB: Final = "paxoskv has no pub/sub"
 _REFUSED: Final = {
-    "rename": _TWO_KEYS,
-    "renamenx": _TWO_KEYS,
-    "copy": _TWO_KEYS,
-    "msetnx": "commands are atomic on one key only; use SET with NX for each key",
     "subscribe": _NO_PUBSUB,
     "psubscribe": _NO_PUBSUB,
     "publish": _NO_PUBSUB,
@@ -334,7 +345,9 @@ def failure(result: Result) -> bytes | None:
     """Return the error reply for a failed result, or None if the operation was evaluated."""
     if result.status < operations.ERROR_STATUS_MIN:
         return None
-    return replies.error(f"{_CODES.get(result.status, 'ERR')} {_reason(result)}")
+    # CLUSTERDOWN would make a cluster client reconnect to all nodes.
+    code = "TRYAGAIN" if result is KEY_BUSY else _CODES.get(result.status, "ERR")
+    return replies.error(f"{code} {_reason(result)}")
 
 
 def status_of(text: str) -> int:

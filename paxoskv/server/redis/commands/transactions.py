@@ -1,23 +1,30 @@
-"""MULTI, EXEC, DISCARD and WATCH on one key. `server.redis.atomic` executes the queued commands."""
+"""MULTI, EXEC, DISCARD and WATCH. `server.redis.atomic` executes the queued commands."""
 
 from collections.abc import Sequence
 from typing import Final
 
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
+from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.server.redis import replies
-from paxoskv.server.redis.atomic.executor import Job
-from paxoskv.server.redis.atomic.messages import ONE_KEY_ONLY, Step
-from paxoskv.server.redis.commands.scripts import job_reply, size_of
+from paxoskv.server.redis.atomic.job import Job
+from paxoskv.server.redis.atomic.limits import COVERS_ALL, REMEDY
+from paxoskv.server.redis.atomic.messages import Step
+from paxoskv.server.redis.commands.jobs import check_key_count, size_of, start_program
 from paxoskv.server.redis.commands.table import (
     ALL_KEYS,
     NO_KEY,
+    WINDOW_LARGE,
     Arguments,
     Command,
     CommandError,
+    Plan,
     SingleCall,
     command,
+    each_key,
     find,
+    in_windows,
+    worst_failure,
 )
 from paxoskv.server.redis.session import Session
 
@@ -39,19 +46,20 @@ def enqueue(session: Session, spec: Command, words: list[bytes], keys: Sequence[
     transaction = session.transaction
     if spec.name in _FORBIDDEN or (spec.name == "select" and words[1] != b"0"):
         raise CommandError("ERR Command not allowed inside a transaction")
-    used = transaction.keys.union(keys)
-    if spec.covers_all or len(used) > 1:
-        raise CommandError(ONE_KEY_ONLY)
+    if spec.covers_all:
+        raise CommandError(COVERS_ALL)
+    added = set(keys) - transaction.keys
+    check_key_count(session, len(transaction.keys) + len(added))
     size = size_of(words)
     if not spec.first_key and "fast" not in spec.flags:
         transaction.slow_commands += 1
     if transaction.slow_commands > _SLOW_COMMANDS_MAX:
         raise CommandError(f"ERR a transaction is limited to {_SLOW_COMMANDS_MAX} server commands")
     if len(transaction.commands) >= _COMMANDS_MAX or transaction.size + size > _BYTES_MAX:
-        raise CommandError(f"ERR a transaction is limited to {_COMMANDS_MAX} commands and {_BYTES_MAX} bytes")
+        raise CommandError(f"ERR a transaction is limited to {_COMMANDS_MAX} commands and {_BYTES_MAX} bytes: {REMEDY}")
     if session.sessions.transaction_bytes + size > _ALL_BYTES_MAX:
         raise CommandError("TRYAGAIN open transactions use too much of this node's memory")
-    transaction.keys = used
+    transaction.keys |= added
     transaction.commands.append(words)
     transaction.size += size
     session.sessions.transaction_bytes += size
@@ -64,7 +72,7 @@ def abort(session: Session, reason: str) -> str:
     return f"EXECABORT Transaction discarded because of: {reason.removeprefix('ERR ')}"
 
 
-@command("multi", 1, _FLAGS, NO_KEY, "transactions", "1.2.0", "Starts a transaction on one key.")
+@command("multi", 1, _FLAGS, NO_KEY, "transactions", "1.2.0", "Starts a transaction.")
 def multi(session: Session, arguments: Arguments) -> bytes:
     if session.in_transaction:
         return replies.error("ERR MULTI calls can not be nested")  # Raising would abort the transaction.
@@ -73,24 +81,26 @@ def multi(session: Session, arguments: Arguments) -> bytes:
 
 
 @command("exec", 1, "noscript loading stale skip_slowlog", NO_KEY, "transactions", "1.2.0", "Executes a transaction.")
-def exec_(session: Session, arguments: Arguments) -> SingleCall:
+def exec_(session: Session, arguments: Arguments) -> SingleCall | Plan:
     if not session.in_transaction:
         raise CommandError("ERR EXEC without MULTI")
     transaction = session.transaction
     session.end_transaction()
     if transaction.failed:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    if len(transaction.keys) > 1:
-        raise CommandError(abort(session, ONE_KEY_ONLY))
-    job = Job(min(transaction.keys, default=b""), transaction.program, 0, session.access)
-    job.program.protocol = session.protocol
+    try:
+        check_key_count(session, len(transaction.keys))
+    except CommandError as error:
+        raise CommandError(abort(session, str(error))) from None
+    program, total = transaction.program, 0
+    program.protocol, program.keys = session.protocol, sorted(transaction.keys)
     for words in transaction.commands:
         step, size = _prepare(session, words)
-        job.program.steps.append(step)
-        job.size += size
-        if job.size > _BYTES_MAX:
+        program.steps.append(step)
+        total += size
+        if total > _BYTES_MAX:
             raise CommandError(abort(session, f"a transaction with its scripts is limited to {_BYTES_MAX} bytes"))
-    return SingleCall(job, job_reply)
+    return start_program(session, program, total)
 
 
 def _prepare(session: Session, words: list[bytes]) -> tuple[Step, int]:
@@ -104,9 +114,10 @@ def _prepare(session: Session, words: list[bytes]) -> tuple[Step, int]:
         outcome = replies.error(str(error))
     if isinstance(outcome, bytes):
         return outcome, len(outcome)
-    assert isinstance(outcome, SingleCall)
-    assert isinstance(outcome.operation, Job)
-    return outcome.operation.program.steps[0], outcome.operation.size
+    assert isinstance(outcome, (SingleCall, Plan))
+    job = outcome.operation if isinstance(outcome, SingleCall) else outcome.job
+    assert isinstance(job, Job)
+    return job.program.steps[0], job.size
 
 
 @command("discard", 1, _FLAGS, NO_KEY, "transactions", "2.0.0", "Discards a transaction.")
@@ -117,27 +128,35 @@ def discard(session: Session, arguments: Arguments) -> bytes:
     return replies.OK
 
 
-@command("watch", -2, _FLAGS, ALL_KEYS, "transactions", "2.2.0", "Makes EXEC fail if the key changes.", "key...")
-def watch(session: Session, arguments: Arguments) -> bytes | SingleCall:
+@command("watch", -2, _FLAGS, ALL_KEYS, "transactions", "2.2.0", "Makes EXEC fail if a key changes.", "key...")
+def watch(session: Session, arguments: Arguments) -> bytes | SingleCall | Plan:
     if session.in_transaction:
         return replies.error("ERR WATCH inside MULTI is not allowed")
-    keys, program = session.transaction.keys, session.transaction.program
+    used, watched = session.transaction.keys, session.transaction.program.watched
+    keys: list[bytes] = []
     for key in arguments:
-        if len(keys) < 2:
-            keys.add(key)
-    # A second key fails the transaction, not WATCH: a pipelined EXEC would run unguarded after a refused WATCH.
-    if len(keys) > 1 or program.watched_version is not None:
+        # Too many keys fail the transaction, not WATCH: a pipelined EXEC would run unguarded after a refused WATCH.
+        if key not in used and len(used) <= KEYS_MAX:
+            used.add(key)
+            watched[key] = _UNKNOWN_VERSION
+            keys.append(key)
+    if not keys or len(used) > KEYS_MAX:
         return replies.OK
-    program.watched_version = _UNKNOWN_VERSION
+    unread = iter(list(keys))
 
-    def finish(result: Result, protocol: int) -> bytes:
-        program.watched_version = result.version
-        return replies.OK
+    def take(results: list[Result], protocol: int) -> bytes | None:
+        failed = worst_failure(results)
+        if failed is None:
+            for result in results:
+                watched[next(unread)] = result.version
+        return failed
 
-    return SingleCall(Operation(GET, arguments[0]), finish)
+    if len(keys) == 1:
+        return SingleCall(Operation(GET, keys[0]), lambda result, protocol: take([result], protocol) or replies.OK)
+    return in_windows(keys, each_key(GET), take, lambda protocol: replies.OK, WINDOW_LARGE)
 
 
-@command("unwatch", 1, _FLAGS, NO_KEY, "transactions", "2.2.0", "Stops watching the key.")
+@command("unwatch", 1, _FLAGS, NO_KEY, "transactions", "2.2.0", "Stops watching all keys.")
 def unwatch(session: Session, arguments: Arguments) -> bytes:
     session.end_transaction()
     return replies.OK

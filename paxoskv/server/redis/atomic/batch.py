@@ -1,0 +1,199 @@
+"""Commits a batch of jobs, at most once.
+
+A batch on one key is optimistic: it reads the key, evaluates, and writes on condition that the version is unchanged. It
+takes effect at its write, or at its read if nothing is written. It is evaluated again only after a failed condition,
+which proves that the write was not applied.
+
+A batch on several keys runs in the transaction layer, which locks them. So does one that keeps conflicting: plain
+writes never lose a conflict, but they take turns with locks (X14).
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.guard_operations import Write
+from paxoskv.core.operations import CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, TRANSACTION, Operation
+from paxoskv.core.results import Result
+from paxoskv.server.redis import replies
+from paxoskv.server.redis.atomic.job import DEFERRED, Job
+from paxoskv.server.redis.atomic.limits import REMEDY
+from paxoskv.server.redis.atomic.messages import KeyState, Refusal, Request, Response
+from paxoskv.server.redis.atomic.process import Worker, WorkerFailed
+from paxoskv.server.redis.host import TIME_POLL_S, Host
+from paxoskv.transactions import transaction as layer
+from paxoskv.transactions.results import is_error, is_in_doubt
+
+_GRACE_S: Final = 1.0
+"""Extra time for an attempt that starts just before a deadline."""
+_CONFLICTS_BEFORE_LOCKING: Final = 2
+_TIMED_OUT: Final = Refusal(errors.Overloaded.status, "a key or the script worker is busy")
+_STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
+_ABSENT: Final = KeyState(None, 0, 0)
+
+LockedStates = Mapping[bytes, layer.KeyState]
+Finish = Callable[[layer.Outcome], None]
+
+
+def keys_of(jobs: list[Job]) -> tuple[bytes, ...]:
+    """Return the distinct keys of jobs in ascending order."""
+    return tuple(sorted({key for job in jobs for key in job.program.keys}))
+
+
+class Batch:
+    """Jobs that run in order and commit together. None may join later, or it could miss a write that preceded it.
+
+    All must be MSETs, or none. The host checks their rights against the first job's session.
+    """
+
+    def __init__(self, host: Host, worker: Worker, jobs: list[Job], deadline: float) -> None:
+        self._host = host
+        self._worker = worker
+        self._jobs = jobs
+        self._key = jobs[0].key
+        self._deadline = deadline
+        self._replies: list[bytes | Refusal | None] = []
+        """The replies of the transaction's last evaluation, the only one that can take effect."""
+        self._events: asyncio.Queue[Result | tuple[LockedStates, Finish]] = asyncio.Queue()
+        """Results from the host, and the transaction layer's requests for an evaluation."""
+
+    async def commit(self) -> list[Result]:
+        """Return the results of the first jobs, at least one. The others have had no effect."""
+        if self._host.now() >= self._deadline:
+            return [_result_of(_TIMED_OUT)]
+        if len(self._jobs[0].program.keys) < 2 and (results := await self._commit_optimistically()):
+            return results
+        while True:
+            result = await self._transact()
+            if not is_error(result):
+                return [_result_of(reply) for reply in self._replies]
+            if is_in_doubt(result):
+                return [result] * max(len(self._replies), 1)
+            is_refused = result.status in (errors.BadRequest.status, errors.PermissionDenied.status)
+            if not is_refused or len(self._jobs) == 1:
+                return [_with_remedy(result)]
+            del self._jobs[len(self._jobs) // 2 :]  # Any of them may be the cause, or only their total size.
+
+    def completed(self, _token: None, result: Result) -> bool:
+        """Receive a result from the host. Nothing needs flushing."""
+        self._events.put_nowait(result)
+        return False
+
+    async def _evaluate(self, found: dict[bytes, KeyState], deletes_expired: bool = False) -> Response:
+        """Run the programs in the worker. A failure is a refusal of the first job."""
+        host = self._host
+        while host.awaits_time() and host.now() < self._deadline:  # noqa: ASYNC110
+            await asyncio.sleep(TIME_POLL_S)
+        while host.now() < self._deadline:
+            states, now_ms = dict(found), host.wall_ms()
+            for key, state in found.items():
+                if deletes_expired and 0 < state.expires_at <= now_ms:
+                    states[key] = _ABSENT
+            programs = [job.program for job in self._jobs]
+            request = Request(states, programs, now_ms, host.value_bytes_max, host.knows_time())
+            timeout_s = self._deadline + _GRACE_S / 2 - host.now()
+            try:
+                response = await asyncio.wait_for(self._worker.evaluate(request), timeout_s)
+            except TimeoutError:
+                break
+            except WorkerFailed as error:
+                if len(self._jobs) == 1:
+                    return Response([error.refusal], {})
+                del self._jobs[1:]  # Any of them may be the cause.
+                continue
+            deletions = {key: Write(None) for key, state in found.items() if states[key] is not state}
+            return Response(response.replies, deletions | response.writes)
+        return Response([_TIMED_OUT], {})
+
+    # Without locks.
+
+    async def _commit_optimistically(self) -> list[Result]:
+        """Return results as `commit` does, or none if the batch must lock its key."""
+        key, conflicts = self._key, 0
+        current = await self._execute(Operation(GET, key), self._deadline) if key else Result(OK, None, 0)
+        if current.status >= ERROR_STATUS_MIN:
+            return [current] * len(self._jobs)
+        while conflicts < _CONFLICTS_BEFORE_LOCKING or not self._host.has_transactions:
+            value = current.value
+            assert not isinstance(value, int)
+            state = _ABSENT if value is None else KeyState(value, current.expires_at, current.version)
+            response = await self._evaluate({key: state})
+            results = [_result_of(reply) for reply in response.replies]
+            if not response.writes:
+                return results
+            # A failed condition returns the key's state, so the next round needs no read.
+            current = await self._execute(self._write(response.writes[key], current), self._deadline + _GRACE_S)
+            if current.status != CONDITION_FAILED:
+                return results if current.status < ERROR_STATUS_MIN else [current] * len(results)
+            conflicts += 1
+        return []
+
+    def _write(self, state: Write, read: Result) -> Operation:
+        if state.value is None:
+            return Operation(DELETE, self._key, condition=read.version)
+        return Operation(PUT, self._key, state.value, read.version, expiry=state.expires_at)
+
+    async def _execute(self, operation: Operation, deadline: float) -> Result:
+        if self._host.stopping:
+            return _STOPPING
+        operation.deadline = deadline
+        operation.reply = (self, None)
+        self._host.submit([operation], self._jobs[0].access, is_counted=False)
+        result = await self._events.get()
+        assert isinstance(result, Result)
+        return result
+
+    # With locks.
+
+    async def _transact(self) -> Result:
+        """Run the jobs as one transaction, and evaluate each of its attempts."""
+        jobs, keys = self._jobs, keys_of(self._jobs)
+        access, is_read_only = jobs[0].access, all([job.is_read_only for job in jobs])
+        needs = [] if jobs[0].puts else [Operation(GET, key) for key in keys]
+        # The worker refuses a program's writes to the other keys.
+        needs += [Operation(PUT, key) for key in keys if jobs[0].puts or access.may_write(key)]
+        transaction = layer.Transaction(
+            Operation(TRANSACTION, keys[0], None, None, self._deadline + _GRACE_S, (self, None)),
+            keys,
+            {key for job in jobs for key in job.reads},
+            self._request_evaluation,
+            is_read_only,
+            sum([job.size for job in jobs]),
+        )
+        self._replies = []
+        self._host.begin(transaction, needs, access)
+        while True:
+            event = await self._events.get()
+            if isinstance(event, Result):
+                return event
+            states, finish = event
+            finish(await self._evaluate_locked(states, is_read_only))
+
+    def _request_evaluation(self, states: LockedStates, finish: Finish) -> None:
+        if self._jobs[0].puts:
+            self._replies = [replies.OK for _ in self._jobs]
+            finish(layer.Outcome(OK, b"", {key: put for job in self._jobs for key, put in job.puts.items()}))
+        else:
+            self._events.put_nowait((states, finish))
+
+    async def _evaluate_locked(self, locked: LockedStates, is_read_only: bool) -> layer.Outcome:
+        states = {key: KeyState(each.value, each.expires_at, each.version) for key, each in locked.items()}
+        # A locked value does not expire (X1). Only its deletion makes it absent for nodes with slower clocks too.
+        response = await self._evaluate(states, deletes_expired=not is_read_only)
+        self._replies = response.replies
+        return layer.Outcome(OK, b"", response.writes)
+
+
+def _result_of(reply: bytes | Refusal | None) -> Result:
+    if isinstance(reply, Refusal):
+        return Result(reply.status, f"{reply.reason}; nothing was changed".encode(), 0)
+    return DEFERRED if reply is None else Result(OK, reply, 0)
+
+
+def _with_remedy(error: Result) -> Result:
+    """Replace the advice in the transaction layer's error for a size limit with that for Redis clients."""
+    if error.status != errors.BadRequest.status or not isinstance(error.value, bytes):
+        return error
+    reason, advice, _ = error.value.decode(errors="replace").partition("; nothing was changed, split")
+    return _result_of(Refusal(error.status, f"{reason}: {REMEDY}")) if advice else error

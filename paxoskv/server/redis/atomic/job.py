@@ -1,0 +1,45 @@
+"""The unit of atomic execution."""
+
+from typing import Final
+
+from paxoskv.core.guard_operations import Write
+from paxoskv.core.operations import CAS, CONDITION_FAILED, Operation
+from paxoskv.core.results import Result
+from paxoskv.server.auth.session import Session as Access
+from paxoskv.server.redis.atomic.messages import Program, Script
+
+DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
+"""The result of a job that would delete a key and may not yet. Compared by identity."""
+
+
+class Job(Operation):
+    """A program, which a pipeline orders like a conditional write. Its result's value is the encoded reply."""
+
+    __slots__ = ("access", "is_read_only", "program", "puts", "reads", "size", "submitted_at", "timeout_s")
+
+    def __init__(self, program: Program, size: int, access: Access) -> None:
+        super().__init__(CAS, program.keys[0] if program.keys else b"", condition=b"")
+        self.access = access
+        self.program = program
+        self.size = size
+        """Approximate bytes of the program."""
+        self.reads: list[bytes] = program.keys
+        """The keys whose values the program may need."""
+        self.is_read_only = False
+        self.puts: dict[bytes, Write] = {}
+        """The writes of an MSET, in place of steps. They need neither the worker nor the read right."""
+        self.submitted_at = 0.0
+        """When the executor first got the job."""
+        self.timeout_s = 0.0
+        """The time to its deadline when the executor last got it."""
+
+    @property
+    def name(self) -> str:
+        """The name under which the node counts the job."""
+        program = self.program
+        is_script = not program.is_transaction and bool(program.steps) and isinstance(program.steps[0], Script)
+        return "script" if is_script else "transaction"
+
+    def rights_of(self, access: Access) -> list[tuple[bool, bool]]:
+        """Return whether a client may now read and write each of the job's keys."""
+        return [(access.may_read(key), access.may_write(key)) for key in self.program.keys]
