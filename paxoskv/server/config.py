@@ -14,7 +14,7 @@ from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, conv
 from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
 
 if TYPE_CHECKING:
-    from paxoskv.server.redis.atomic.executor import Worker
+    from paxoskv.server.redis.atomic.process import Worker
 
 KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.

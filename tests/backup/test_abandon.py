@@ -119,10 +119,10 @@ def abandon_during_a_slow_block(mode, delayed):
         await begin(kv)
         node, is_held = stage.cluster.servers[2].node, []
         dispatcher = node.dispatcher
-        submit, execute = dispatcher.submit_now, dispatcher.execute
+        submit, execute = dispatcher.submit, dispatcher.execute
 
         def submit_late(puts, session):
-            dispatcher.submit_now = submit
+            dispatcher.submit = submit
             is_held.append(True)
             node.context.loop.call_later(2, submit, puts, session)
 
@@ -134,7 +134,7 @@ def abandon_during_a_slow_block(mode, delayed):
             return result
 
         if delayed == "puts":
-            dispatcher.submit_now = submit_late
+            dispatcher.submit = submit_late
         else:
             dispatcher.execute = execute_late
         block = asyncio.create_task(write(kv, b"late", node=3))

@@ -1,7 +1,6 @@
 """The Redis API on a real socket, with an in-memory engine whose results a test can delay or replace."""
 
 import asyncio
-import contextlib
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -14,6 +13,7 @@ from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.server.redis.session import Sessions
+from paxoskv.transactions.transaction import KeyState, Transaction
 from paxoskv.wire.net.output_backlog import OutputBacklog
 from paxoskv.wire.net.partial_requests import PartialRequests
 
@@ -41,6 +41,7 @@ class Host:
     stopping = False
     is_time_known = True
     knows_users = True
+    has_transactions = False
 
     def __init__(self) -> None:
         self.backlogs: set[OutputBacklog] = set()
@@ -50,6 +51,8 @@ class Host:
         self.cursors = Cursors(self.id, 1, 0, NoPeers())
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
+        self.transactions: list[Transaction] = []
+        self._held_transactions: list[Transaction] = []
         self.submitted = 0
         self.ahead_s = 0.0
         self.limits: list[int | None] = []
@@ -69,19 +72,44 @@ class Host:
     def awaits_time(self) -> bool:
         return False
 
-    def submit(self, operations: Sequence[Operation], session: Session) -> None:
+    def submit(self, operations: Sequence[Operation], session: Session, is_counted: bool = True) -> None:
         self.submitted += len(operations)
         held = [operation for operation in operations if operation.key in self.held_keys]
         self.held += held
         self.answer([operation for operation in operations if operation.key not in self.held_keys])
 
-    def submit_now(self, operations, session, is_counted):
-        self.submit(operations, session)
+    def begin(self, transaction, needs, session):
+        """Start a transaction. It takes no locks, and starts again if a key has changed during its evaluation."""
+        self.submitted += 1
+        self.transactions.append(transaction)
+        if self.held_keys.isdisjoint(transaction.keys):
+            self._attempt(transaction)
+        else:
+            self._held_transactions.append(transaction)
+
+    def _attempt(self, transaction):
+        def read():
+            states = {}
+            for key in transaction.keys:
+                value, version, expires_at = self.values.get(key, (None, 0, 0))
+                fetched = value if value is None or key in transaction.reads else b""
+                states[key] = KeyState(fetched, 0 if value is None else version, expires_at, version + 1)
+            return states
+
+        def finish(outcome):
+            if read() != states:
+                self._attempt(transaction)
+                return
+            for key, write in outcome.writes.items():
+                self.values[key] = write.value, states[key].next_version, write.expires_at
+            target, token = transaction.operation.reply
+            asyncio.get_running_loop().call_soon(target.completed, token, Result(outcome.status, outcome.value, 0))
+
+        states = read()
+        transaction.evaluate(states, finish)
 
     def count_request(self, name, status, seconds=None):
         pass
-
-    reserve = contextlib.nullcontext
 
     def answer(self, operations: Sequence[Operation]) -> None:
         """Deliver results in the next event-loop iteration."""
@@ -92,6 +120,8 @@ class Host:
         held, self.held = self.held, []
         self.held_keys.clear()
         self.answer(held)
+        while self._held_transactions:
+            self._attempt(self._held_transactions.pop(0))
 
     def _answer(self, operations: Sequence[Operation]) -> None:
         waiting = []

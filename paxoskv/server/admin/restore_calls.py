@@ -119,7 +119,7 @@ class RestoreCalls:
                 put.reply = (target, None)
             self._writing[target.answered] = None
             target.answered.add_done_callback(self._writing.pop)
-            self._dispatcher.submit_now(puts, caller)
+            self._dispatcher.submit(puts, caller)
             await target.done
         return len(request.entries) - len(puts)
 

@@ -201,7 +201,7 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"server.redis.atomic.executor:_Batch._write": write_unconditionally},
+        {"server.redis.atomic.batch:Batch._write": write_unconditionally},
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),
