@@ -12,7 +12,7 @@ from paxoskv.core.transaction import CHECK, Action, Answer, Request
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction, too_large
 
 BLIND_KINDS: Final = (operations.PUT, operations.DELETE, CHECK)
-"""Without a condition, these do not depend on the key's value. An expire does, because it writes the value back."""
+"""Without a condition, these do not need the key's value. An expire does, because it writes the value back."""
 _DIGEST_BYTES: Final = 12
 # Many small actions can each copy a large value. All copies may add up to this many times the size limit.
 _COPIES_MAX: Final = 64
@@ -69,9 +69,7 @@ def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, 
                 copied += len(done.value or b"")
             result = Result(done.status, done.result, version, expires_at)
         if result.status not in (OK, ABSENT):
-            # The effects of earlier actions are discarded, so the client gets the stored state.
-            stored = Result(result.status, before[key].value, before[key].version, before[key].expires_at)
-            return Outcome(result.status, transaction.encode(Answer([stored], position)))
+            return Outcome(result.status, transaction.encode(Answer([result], position)))
         if request.wants_results:
             results.append(result)
             returned += len(result.value) if type(result.value) is bytes else 0
