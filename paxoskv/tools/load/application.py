@@ -15,6 +15,7 @@ from paxoskv.tools.load.generator import OPEN_LOOP_IN_FLIGHT_MAX, OPEN_LOOP_TICK
 from paxoskv.tools.load.keys import Keys
 from paxoskv.tools.load.plan import Outcome, Plan
 from paxoskv.tools.load.timeline import Timeline
+from paxoskv.tools.load.transfers import AMOUNT_MAX, transfer
 
 # Prevents a busy loop when calls fail at once.
 _PAUSE_AFTER_ERROR_S: Final = 0.005
@@ -100,7 +101,7 @@ class Application:
         plan = self._plan
         while began < self._end:
             is_read = self._rng.random() < plan.read_ratio
-            is_increment = plan.op == "incr" and not is_read
+            is_increment = plan.op == "incr" and not (is_read or plan.transaction)
             try:
                 await (self._read(kv) if is_read else self._write(kv))
             except PaxosKVError as error:
@@ -120,10 +121,20 @@ class Application:
 
     def _write(self, kv: Client) -> Awaitable[object]:
         plan, keys = self._plan, self._keys
+        if plan.transaction:
+            return self._write_pair(kv, *keys.draw_pair())
         key = keys.names[keys.insert() if plan.distribution == "latest" or plan.op == "scan" else keys.draw()]
         if plan.op == "incr":
             return kv.incr(key)
         return self._read_and_swap(kv, key) if plan.op == "rmw" else kv.put(key, self._value)
+
+    def _write_pair(self, kv: Client, first: bytes, second: bytes) -> Awaitable[object]:
+        if self._plan.op == "put":
+            return kv.atomic().put(first, self._value).put(second, self._value).commit()
+        amount = self._rng.randint(1, AMOUNT_MAX)
+        if self._plan.op == "incr":
+            return kv.atomic().incr(first, -amount).incr(second, amount).commit()
+        return transfer(kv, first, second, amount)
 
     async def _scan(self, kv: Client, start: bytes) -> None:
         limit = self._rng.randint(1, self._plan.scan_length)

@@ -31,6 +31,11 @@ class Keys:
         self.names.append(self._prefix + b"%d" % next(self._inserts))
         return len(self.names) - 1
 
+    def draw_pair(self) -> tuple[bytes, bytes]:
+        """Draw two different keys."""
+        first, second = self.draw(), self.draw()
+        return self.names[first], self.names[second - 1 if second == first else second]
+
     def _new_sampler(self, plan: Plan, rng: random.Random) -> Callable[[], int]:
         names = self.names
         count = len(names)

@@ -40,6 +40,13 @@ class Plan:
     part: int = 0
     """Which of `parts` processes this is, so that sequential keys are divided over them."""
     parts: int = 1
+    transaction: bool = False
+    """Each write changes two keys atomically. The generator cannot do this."""
+
+    @property
+    def transfers(self) -> bool:
+        """Whether writes move amounts between keys, which start at 0 and must keep that total."""
+        return self.transaction and self.op != "put"
 
 
 @dataclass(slots=True)

@@ -136,7 +136,8 @@ class Sender:
 
     def preload(self, call: Call, key: bytes, avoid: Container[Link]) -> bool:
         """Send a key's initial value. Returns False if no node outside `avoid` is connected."""
-        return self._submit(call, PUT, key, b"0" if self.plan.op == "incr" else self._values[0], None, avoid)
+        is_number = self.plan.op == "incr" or self.plan.transfers
+        return self._submit(call, PUT, key, b"0" if is_number else self._values[0], None, avoid)
 
     def send(self, call: Call) -> bool:
         """Draw an operation and send it. Returns False if no node is connected."""
