@@ -1,5 +1,6 @@
 """`paxoskv bench`: a load generator."""
 
+import asyncio
 import contextlib
 import dataclasses
 import json
@@ -24,6 +25,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.tools.load.plan import Outcome, Plan
 from paxoskv.tools.load.processes import Show
 from paxoskv.tools.load.processes import run as run_load
+from paxoskv.tools.load.transfers import read_total
 
 
 @click.command(short_help="Measure throughput and latency.")
@@ -49,6 +51,12 @@ from paxoskv.tools.load.processes import run as run_load
     default=True,
     help="The Python client's retry_writes option. The generator never retries.  [default: retry-writes]",
 )
+@click.option(
+    "--transaction",
+    is_flag=True,
+    help="Change two keys atomically in each write. --op incr and --op rmw then transfer amounts between keys, and "
+    "their total is checked. Needs --driver client or client-each.",
+)
 @workload_options
 @click.option(
     "--timeline",
@@ -58,7 +66,14 @@ from paxoskv.tools.load.processes import run as run_load
 )
 @json_option("Print the result or error as JSON.")
 def bench(
-    endpoints: str, duration: float, driver: str, retry_writes: bool, timeline: bool, as_json: bool, **options: Any
+    endpoints: str,
+    duration: float,
+    driver: str,
+    retry_writes: bool,
+    transaction: bool,
+    timeline: bool,
+    as_json: bool,
+    **options: Any,
 ) -> None:
     """Measure the throughput, latency and errors of a running cluster. Ctrl-C stops early.
 
@@ -75,11 +90,14 @@ def bench(
                                                  # a hot key through all nodes
         paxoskv bench --op scan --distribution zipf --value-size 1000
                                                  # YCSB's workload E
+        paxoskv bench --driver client --transaction --op rmw
+                                                 # transfers between two keys
 
     Latency covers successful operations, including those still in flight at the end. The longest gap is the longest
     time without a success for one client, or for one process with --rate.
 
-    Exits with 3 if no operation succeeds, or if the final value of a one-key counter is wrong or unreadable.
+    Exits with 3 if no operation succeeds, or if the final value of a one-key counter or the total after transfers is
+    wrong or unreadable.
     """
     if driver != "generator" and options["route"]:
         raise click.UsageError("--route applies only to --driver generator; the client chooses its own nodes")
@@ -88,9 +106,12 @@ def bench(
         plan,
         driver=driver,
         retry_writes=retry_writes,
+        transaction=transaction,
         timeline=timeline,
         route=plan.route if driver == "generator" else "key",
     )
+    if transaction:
+        _check_transaction(plan)
     processes = plan.parts
     counted = plan.op == "incr" and plan.distribution == "one-key"
     if counted:
@@ -106,14 +127,27 @@ def bench(
     }
     if counted:
         result["counter"] = _count(plan, outcome)
+    if plan.transfers:
+        result["total"] = _total(plan)
     if as_json:
         click.echo(json.dumps(result))
     else:
         _print(plan, processes, result)
     if not outcome.operations:
         click.echo("no operation succeeded", err=True)
-    if not outcome.operations or (counted and not result["counter"]["correct"]):
+    if not outcome.operations or any(not result[name]["correct"] for name in ("counter", "total") if name in result):
         raise SystemExit(DEFINITE_ERROR)
+
+
+def _check_transaction(plan: Plan) -> None:
+    if plan.driver == "generator":
+        raise click.UsageError("--transaction needs the Python client; add --driver client")
+    if plan.op == "scan" or plan.distribution == "latest":
+        raise click.UsageError("--transaction changes existing keys; --op scan and --distribution latest insert keys")
+    if plan.keys < 2 or plan.distribution == "one-key":
+        raise click.UsageError("--transaction needs at least two keys; change --keys or --distribution")
+    if plan.transfers and not plan.load:
+        raise click.UsageError("--transaction checks the total of transfers, so keys must start at 0; omit --no-load")
 
 
 def _run(plan: Plan, processes: int) -> Outcome:
@@ -157,10 +191,20 @@ def _count(plan: Plan, outcome: Outcome) -> dict[str, Any]:
     return counter | {"final": final, "correct": least <= final <= most}
 
 
+def _total(plan: Plan) -> dict[str, Any]:
+    try:
+        final = asyncio.run(read_total(plan))
+    except PaxosKVError as error:  # Report the measurements anyway.
+        return {"final": None, "correct": None, "error": str(error)}
+    return {"final": final, "correct": final == 0}
+
+
 def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
     operations = result["operations"]
     who = f"{plan.rate:,.0f} a second" if plan.rate else f"{plan.clients:,} clients"
     written, read = ("inserts", "scans") if plan.op == "scan" else (f"{plan.op}s", "gets")
+    if plan.transaction:
+        written = f"two-key {written}"
     what = read if plan.read_ratio == 1 else written
     if 0 < plan.read_ratio < 1:
         what += f" and {100 * plan.read_ratio:g}% {read}"
@@ -178,9 +222,12 @@ def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
     table.add_row("errors", Text(errors, "red") if errors else Text("none"))
     for address, count in result["coordinators"].items():
         table.add_row(f"through {address}", f"{count:,} ({count / operations:.0%})")
+    verdicts = {True: Text("correct"), False: Text("WRONG", "red"), None: Text("could not be checked")}
+    if total := result.get("total"):
+        text = Text(f"{total.get('error') or format(total['final'], ',')}: ")
+        table.add_row("total of all keys", text + verdicts[total["correct"]])
     if counter := result.get("counter"):
         final = counter.get("error") or f"{counter['final']:,}"
         text = Text(f"{final}; {counter['acknowledged']:,} acknowledged, {counter['unknown']:,} unknown: ")
-        verdicts = {True: Text("correct"), False: Text("WRONG", "red"), None: Text("could not be checked")}
         table.add_row("final value", text + verdicts[counter["correct"]])
     make_console().print(table)

@@ -15,6 +15,7 @@ from harness.processes import started
 from paxoskv import BadRequest
 
 SHORT = ["bench", "--duration", "0.4", "--clients", "16", "--keys", "200"]
+TRANSACTIONS = [*SHORT, "--driver", "client", "--transaction", "--clients", "2", "--keys", "5"]
 DOCUMENTED_KEYS = {"ops_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "errors"}
 
 
@@ -243,6 +244,43 @@ def test_increments_through_the_public_client_add_up(paxoskv, options):
     found = json.loads(result.stdout)
     assert found["counter"]["final"] == found["counter"]["acknowledged"] >= found["operations"] > 0
     assert sum(found["timeline"]["ok"]) == found["operations"]
+
+
+@pytest.mark.parametrize(
+    ("op", "total"), [("put", None), ("incr", {"final": 0, "correct": True}), ("rmw", {"final": 0, "correct": True})]
+)
+@pytest.mark.extended
+def test_transfers_keep_the_total(paxoskv, op, total):
+    result = paxoskv(*TRANSACTIONS, "--op", op, "--prefix", f"two-key-{op}/", "--json")
+    assert result.exit_code == 0, result.output
+    assert json.loads(result.stdout).get("total") == total
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("value", "verdict"), [("7", "WRONG"), ("text", "could not be checked")])
+def test_a_changed_or_unreadable_total_exits_with_3(paxoskv, monkeypatch, value, verdict):
+    monkeypatch.setattr("paxoskv.tools.load.application.transfer", lambda kv, source, *_: kv.put(source, value))
+    result = paxoskv(*TRANSACTIONS, "--op", "rmw", "--prefix", f"broken-{value}/")
+    assert result.exit_code == 3
+    assert verdict in " ".join(result.stdout.replace("\N{BOX DRAWINGS LIGHT VERTICAL}", " ").split())
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        ("--driver", "generator"),
+        ("--op", "scan"),
+        ("--distribution", "latest"),
+        ("--distribution", "one-key"),
+        ("--keys", "1"),
+        ("--op", "rmw", "--no-load"),
+    ],
+)
+def test_transactions_refuse_options_that_do_not_fit(paxoskv, options):
+    result = paxoskv(*TRANSACTIONS, *options)
+    assert result.exit_code == 2
+    assert "Error: --transaction" in result.stderr
 
 
 def test_the_public_client_scans_up_to_the_scan_length(paxoskv):
