@@ -65,8 +65,9 @@ def compare(
 ) -> None:
     """Start clusters in both modes on this machine, measure them alternately, and report where each wins.
 
-    The scenarios cover throughput and latency by number of clients, a hot key, a killed and a paused node, three
-    regions, and 3, 6 and 9 nodes. A full run takes about ten minutes. Ctrl-C reports what has been measured.
+    The scenarios cover throughput and latency by number of clients, a hot key, transfers between two keys, a killed and
+    a paused node, three regions, and 3, 6 and 9 nodes. A full run takes about 13 minutes. Ctrl-C reports what has been
+    measured.
 
     The workload options of `paxoskv bench` apply to the scenarios clients, throughput and more-nodes, which also vary
     the number of clients.

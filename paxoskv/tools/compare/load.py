@@ -49,6 +49,8 @@ class Load:
     retry_writes: bool = True
     seed: int = 0
     processes: int = 1
+    transaction: bool = False
+    """Only for systems that do not lack it."""
 
     @classmethod
     def of(cls, plan: Plan) -> "Load":
@@ -86,6 +88,8 @@ class Load:
             found += ["--scan-length", str(self.scan_length)]
         if self.rate:
             found += ["--rate", str(self.rate)]
+        if self.transaction:
+            found.append("--transaction")
         if not self.fill:
             found.append("--no-load")
         # --timeline also makes the process announce its start.

@@ -63,7 +63,7 @@ class System(ABC):
     syncs: ClassVar[bool] = True
     """Whether writes wait for the disk."""
     lacks: ClassVar[frozenset[str]] = frozenset()
-    """Unsupported loads: open-loop, client-each, insert, scan, rmw (conditional) or incr (atomic)."""
+    """Unsupported loads: open-loop, client-each, insert, scan, rmw (conditional), incr (atomic) or transaction."""
 
     def __init__(self) -> None:
         self.nodes: dict[int, Child] = {}
