@@ -72,7 +72,7 @@ class Names(click.ParamType[tuple[str, ...]]):
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
     help="File for the raw results.  [default: comparison/results/results.json; "
-    "comparison/.build/report/results.json with --scenario workloads]",
+    "comparison/.build/report/results.json with --scenario workloads or transfer]",
 )
 @click.option("--render", is_flag=True, help="Only regenerate the report from --out.")
 @click.option("--predict", is_flag=True, help="Like --render, and add an extrapolation to larger clusters.")
@@ -100,6 +100,7 @@ def main(
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
         python -m comparison --only leaderless,raft,etcd --scenario workloads
+        python -m comparison --only leaderless,raft,etcd --scenario transfer
         python -m comparison --minutes 30 --resume            # continue for half an hour
 
     Ctrl-C stops the nodes and keeps the results so far. Exits with 1 if some trials failed or were skipped, 3 if

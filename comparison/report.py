@@ -13,6 +13,7 @@ from paxoskv.tools.compare.tables import format_number
 _COMMANDS: Final = """\
     make compare                                                # everything, in about an hour
     .venv/bin/python -m comparison --only leaderless,etcd --scenario failure
+    .venv/bin/python -m comparison --only leaderless,raft,etcd --scenario transfer   # in a separate report
     .venv/bin/python -m comparison --resume --minutes 30        # continue a run
     .venv/bin/python -m comparison --render                     # regenerate this page
 
@@ -27,7 +28,7 @@ _LIMITS: Final = """\
 - Real networks, slow disks, and runs that last days. The relays add delay, but no loss or bandwidth limit.
 - Other versions, and tuning beyond `configuration` in the raw results. Across regions, etcd and PySyncObj get a
   heartbeat of one round trip and an election timeout of ten.
-- Multi-key transactions, consistent range reads and key history, which etcd pays for and paxoskv lacks."""
+- Range reads from one snapshot and key history, which etcd pays for and paxoskv lacks."""
 
 
 def write(results: Results, source: Path, folder: Path) -> list[Path]:

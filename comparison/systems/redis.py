@@ -38,7 +38,7 @@ class Redis(System):
     client = "redigo (Go), whose pool always has a connection per task"
     nodes_max = 1
     scenarios = frozenset({"clients", "hot-key"})
-    lacks = frozenset({"scan"})
+    lacks = frozenset({"scan", "transaction"})
 
     def install(self) -> dict[str, str]:
         return {"redis": version(), "go": go_driver()}

@@ -31,7 +31,7 @@ class ZooKeeper(System):
     election_s = (10.0, 10.0)  # syncLimit times tickTime, as in the sample configuration.
     warmup_s = 45.0  # For the JIT compiler.
     scenarios = frozenset({"clients", "throughput", "hot-key", "failure", "offered-load"})
-    lacks = frozenset({"incr", "scan"})
+    lacks = frozenset({"incr", "scan", "transaction"})
 
     def install(self) -> dict[str, str]:
         apt(_JAR, "zookeeper", "default-jre-headless")

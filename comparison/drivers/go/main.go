@@ -116,6 +116,9 @@ func main() {
 	}
 	rand.Seed(time.Now().UnixNano()) // The ZooKeeper client picks its server with this generator.
 	this := &load{nodes: dial(), value: strings.Repeat("v", *valueSize)}
+	if transfers() {
+		this.value = "0"
+	}
 	if !*noLoad && *distribution != "one-key" {
 		this.fill()
 	}
@@ -148,6 +151,9 @@ func main() {
 
 // refuse says why what is asked for cannot be done, and nothing if it can.
 func refuse() string {
+	if *transaction && (*system != "etcd" || *noLoad || *keys < 2 || *distribution == "one-key" || (*operation != "put" && *operation != "rmw")) {
+		return "--transaction takes etcd, --op put or rmw, and two or more preloaded keys"
+	}
 	if *operation != "scan" {
 		return ""
 	}
@@ -319,6 +325,8 @@ func (this *load) perform(on store, random *rand.Rand) error {
 			return this.scan(ctx, on.(scanner), random)
 		}
 		return on.get(ctx, this.draw.existing(random))
+	case *transaction:
+		return this.transact(ctx, on.(etcd), random)
 	case *distribution == "latest" || *operation == "scan":
 		return on.put(ctx, this.draw.fresh(), this.value)
 	case *operation == "incr":
@@ -453,6 +461,9 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 			"final": final, "acknowledged": done, "unknown": unknown,
 			"correct": err == nil && int64(final) >= done && int64(final) <= done+unknown,
 		}
+	}
+	if transfers() {
+		result["total"] = this.store(0, 0).(etcd).total()
 	}
 	text, _ := json.Marshal(result)
 	fmt.Println(string(text))

@@ -1,0 +1,53 @@
+"""The scenario that compares two-key transactions."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from comparison.__main__ import default_out, new_defaults
+from comparison.systems import ALL
+from paxoskv.tools.compare.load import LoadFailed
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Pace
+from paxoskv.tools.compare.scenarios.transfer import Transfer
+
+
+def trial_on(system, total):
+    return Mock(pace=Pace(), system=Mock(lacks=ALL[system].lacks, drive=Mock(return_value={"total": total})))
+
+
+def test_it_runs_only_on_request_and_leaves_the_published_report_alone():
+    assert Transfer.name not in new_defaults(quick=False).scenarios
+    assert ".build" in default_out([Transfer.name]).parts
+
+
+def test_systems_without_transactions_are_left_out():
+    assert {name for name in ALL if Transfer().why_unfit(ALL[name])} == {"zookeeper", "gryadka", "pysyncobj", "redis"}
+
+
+def test_etcd_gets_the_same_loads_except_increments():
+    loads = {}
+    for system in ("raft", "etcd"):
+        Transfer().run(trial := trial_on(system, {"correct": True}))
+        loads[system] = [call.args[0] for call in trial.system.drive.call_args_list]
+    assert loads["etcd"] == [load for load in loads["raft"] if load.op != "incr"]
+    assert ["--transaction" in load.options() for load in loads["etcd"]] == [True] * 4
+
+
+@pytest.mark.parametrize("correct", [False, None])
+def test_a_changed_or_unreadable_total_fails_the_trial_and_records_nothing(correct):
+    trial = trial_on("raft", {"correct": correct})
+    with pytest.raises(LoadFailed, match="total of all balances"):
+        Transfer().run(trial)
+    trial.record.assert_not_called()
+
+
+def test_the_notes_name_the_fastest_system_and_those_left_out():
+    records = [
+        {"scenario": "transfer", "system": name, "point": {"op": "rmw", "accounts": 10}, "data": {"ops_per_s": rate}}
+        for name, rate in {"leaderless": 100, "raft": 200, "etcd": 300}.items()
+    ]
+    about = {"systems": {name: {"title": kind.title} for name, kind in ALL.items()}}
+    notes = Transfer().notes(Results(about, records, unfit={"transfer": {"gryadka": "a reason"}}))
+    assert notes[0] == "Highest median throughput on 10 accounts: etcd for 'read and write' (1.50 times Raft mode)."
+    assert notes[-1] == "Gryadka is left out: a reason."
