@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import locks, redis_door
+from bench import locks, multi_key, redis_door
 
 REPOSITORY = Path(__file__).parents[2]
 BATCHES = ["1", "16", "64", "256", "1000"]
@@ -227,6 +227,27 @@ def test_the_memory_benchmark_reports_the_peak_and_the_rule_for_each_mode(tmp_pa
     run("bench.memory", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert [list(row) for row in figures.values()] == [["peak", "rule"]] * 2
+
+
+@pytest.mark.slow
+def test_transactions_are_measured_relative_to_puts(tmp_path: Path) -> None:
+    parts = ("--part", "throughput", "--part", "latency")
+    run("bench.multi_key", "--quick", "--mode", "raft", *parts, "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert list(figures) == ["throughput", "latency"]
+    for part, rows in figures.items():
+        assert list(rows) == [f"raft, {name}" for name in multi_key.WORKLOADS]
+        assert all(row["over put"][part] > 0 for row in rows.values())
+
+
+@pytest.mark.slow
+def test_every_kind_of_call_is_measured_after_each_fault_of_the_coordinator(tmp_path: Path) -> None:
+    run("bench.multi_key", "--quick", "--mode", "paxos", "--part", "faults", "--json", str(tmp_path / "figures.json"))
+    rows = json.loads((tmp_path / "figures.json").read_text())["faults"]
+    assert list(rows) == ["paxos, no fault", "paxos, paused", "paxos, killed"]
+    for row in rows.values():
+        assert list(row) == ["get", "put", "snapshot", "transaction", "put, other key"]
+        assert all(cell["slowest ms"] > 0 for cell in row.values())
 
 
 def test_a_waiter_that_retakes_a_lock_overtakes_the_others_and_hands_nothing_over() -> None:
