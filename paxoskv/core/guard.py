@@ -109,6 +109,18 @@ def encode(lock: Lock | None, queue: tuple[Place, ...]) -> bytes:
     return _encode((lock, queue)) if queue or lock is not None else b""
 
 
+def check(encoded: bytes) -> None:
+    """Raise ValueError unless untrusted bytes are a guard that `encode` could have returned, and not the empty one."""
+    try:
+        guard = _GUARDS.decode(encoded)
+        if guard.lock is not None:
+            guard_operations.check_decision(guard.lock.decision)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"not a guard: {error}") from None
+    if encode(guard.lock, guard.queue) != encoded:  # `is_locked` relies on the exact encoding.
+        raise ValueError("not a guard")
+
+
 def is_locked(encoded: bytes) -> bool:
     """Whether an encoded guard has a lock. A locked value does not expire (X1)."""
     return bool(encoded) and encoded[1] != _MSGPACK_NIL

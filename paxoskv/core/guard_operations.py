@@ -9,7 +9,9 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-Version = Annotated[int, Meta(ge=0)]
+from paxoskv.core.message import Key
+
+Version = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 NodeId = Annotated[int, Meta(gt=0, lt=256)]
 
 
@@ -74,6 +76,7 @@ GuardOperation = Acquire | Commit | Release | Evict | Retry
 
 encode: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final[msgspec.msgpack.Decoder[GuardOperation]] = msgspec.msgpack.Decoder(GuardOperation)
+_DECISIONS: Final = msgspec.msgpack.Decoder(dict[Key, tuple[Version, Write]])
 
 
 def decode(argument: bytes) -> GuardOperation:
@@ -84,6 +87,15 @@ def decode(argument: bytes) -> GuardOperation:
 def try_decode(argument: object) -> GuardOperation | None:
     """Decode an untrusted argument, or return None if it is malformed."""
     try:
-        return _DECODER.decode(argument) if type(argument) is bytes else None
-    except msgspec.DecodeError:
+        request = _DECODER.decode(argument) if type(argument) is bytes else None
+        if type(request) is Commit:
+            check_decision(request.decision)
+    except (msgspec.DecodeError, RecursionError):
         return None
+    return request
+
+
+def check_decision(encoded: bytes) -> None:
+    """Raise msgspec.DecodeError or RecursionError if an untrusted decision is malformed."""
+    if encoded:
+        _DECISIONS.decode(encoded)

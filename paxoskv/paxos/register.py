@@ -22,6 +22,7 @@ from functools import lru_cache
 from struct import Struct
 from typing import Final
 
+from paxoskv.core import guard as guards
 from paxoskv.core.result_table import ResultTable, starting_at
 
 _HEAD: Final = Struct(">BBQQQ")
@@ -251,7 +252,7 @@ def is_tombstone(encoded: bytes) -> bool:
 
 
 def check(column: Iterable[bytes]) -> None:
-    """Raise ValueError unless every register is well formed and non-empty. Tables and guards are not decoded."""
+    """Raise ValueError unless every register is well formed and non-empty. Result tables are not decoded."""
     for encoded in column:
         size = len(encoded)
         if size >= HEAD_BYTES:
@@ -264,7 +265,8 @@ def check(column: Iterable[bytes]) -> None:
                 flags -= _HAD_GUARD
                 if flags & HAS_GUARD:
                     flags -= HAS_GUARD
-                    end = _end_of_guard(encoded, end)
+                    start, end = end + _GUARD_LENGTH_BYTES, _end_of_guard(encoded, end)
+                    guards.check(encoded[start:end])
             if size >= end if flags in _WITH_VALUE else flags == _ABSENT and size == end:
                 continue
         raise ValueError("not a register")

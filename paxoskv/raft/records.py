@@ -111,6 +111,16 @@ def parse(blob: bytes) -> tuple[bytes | None, int, int, Guarded | None]:
     return None, version, 0, None
 
 
+def check(blob: bytes) -> None:
+    """Raise ValueError unless an untrusted blob is a whole record."""
+    guarded = parse(blob)[3]
+    if guarded is not None:
+        if len(guarded.guard) != _GUARDED_HEAD.unpack_from(blob, VERSION_BYTES + 1)[2]:
+            raise ValueError("a truncated guard")
+        if guarded.guard:
+            guards.check(guarded.guard)
+
+
 def is_locked(record: Record | None) -> bool:
     """Whether a transaction has locked the record's key."""
     return record is not None and record.guarded is not None and guards.is_locked(record.guarded.guard)

@@ -11,7 +11,7 @@ from paxoskv.raft.configuration import INDEX_MAX, decode_configuration
 from paxoskv.raft.entry import INCARNATION_MAX, NODE_MAX
 from paxoskv.raft.machine import Base
 from paxoskv.raft.messages import Count, Index, Term
-from paxoskv.raft.records import parse
+from paxoskv.raft.records import check
 from paxoskv.raft.retries import decode_retries
 from paxoskv.wire.peer import Codec
 from paxoskv.wire.tagged import make_codec
@@ -102,7 +102,7 @@ def _chunk(message: messages.Chunk) -> messages.Chunk:
     if len(message.keys) != len(message.records):
         raise ValueError("a chunk must have one record per key")
     for record in message.records:
-        parse(record)
+        check(record)
     return message
 
 
