@@ -12,9 +12,12 @@ import msgspec
 from paxoskv.check import Unreadable, check, read, write
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import FIELDS
+from paxoskv.core import describe, guard, guard_operations, operations
 from paxoskv.core.errors import ProtocolError, StorageError
+from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Retry, Write
 from paxoskv.server.redis.parser import Parser, RespError
 from paxoskv.tools.backup import file as backup
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import client, framing, paxos, peer, raft
 
 CHECK_TESTS = Path(__file__).parents[1] / "check"
@@ -104,6 +107,19 @@ def _parse_frames(pieces: list[bytes]) -> list[bytes] | None:
         return None
 
 
+def fuzz_guard(data: bytes) -> None:
+    """Each line is a guard operation. Those that a codec accepts apply to a key and leave a guard that it accepts."""
+    cell = guard.Cell(b"1", 1, 0, b"")
+    for version, argument in enumerate(data.split(b"\n"), 2):
+        if operations.is_well_formed(operations.GUARD, argument, None):
+            result = guard.apply(cell, operations.Operation(operations.GUARD, b"k", argument), 1, version, 64)
+            assert operations.is_answer(operations.GUARD, result)
+            assert 0 <= result.version < 2**63
+            describe.operation(operations.GUARD, argument)
+            if cell.guard:
+                guard.check(cell.guard)
+
+
 def fuzz_backup(data: bytes) -> None:
     """A backup is either refused or survives a rewrite. Each line is also tried as a frame with a valid checksum."""
     sealed = checked = backup.MAGIC + bytes([backup.FORMAT])
@@ -153,7 +169,13 @@ _CLOJURE_FORMS = (
 _FRAMES = [
     client.pack_hello(),
     client.pack_requests([client.Request(1, 1, b"key", b"value", None, 1000)]),
+    framing.encode(Notes(1.0, [(b"k", 7)], [(b"k", 7, True)], 0.5, [b"k"])),
     *[framing.encode((tag, *[field] * count)) for tag in range(32) for field in (1, []) for count in range(1, 6)],
+]
+_ACQUIRE = Acquire(b"", 0, 0, True, True)
+_GUARD_STEPS = [
+    [_ACQUIRE, Commit(2, Write(b"2"), guard.encode_decision({b"l": (3, Write(None))}), b""), Release(2, None, True)],
+    [_ACQUIRE, _ACQUIRE, Release(2, Write(b"2", 5)), Retry(3, False, operations.INCR, 1), Evict(3)],
 ]
 _BACKUP = (
     backup.Header("c", "raft", 1, True, ((0, 5),)),
@@ -163,6 +185,7 @@ _BACKUP = (
 _BACKUP_LINES = b"H%b\nB%b\nT%b" % tuple(map(msgspec.msgpack.encode, _BACKUP))
 TARGETS = {
     "backup": Target(fuzz_backup, [_write_backup(*_BACKUP), _BACKUP_LINES]),
+    "guard": Target(fuzz_guard, [b"\n".join(map(guard_operations.encode, steps)) for steps in _GUARD_STEPS]),
     "histories": Target(fuzz_history, _file_heads("*")),
     "edn": Target(fuzz_edn, [_CLOJURE_FORMS, *_file_heads("*.edn")]),
     "resp": Target(fuzz_resp, [b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n" * 2, b"SET k \"a\\x41\" 'b'\r\nPING\n"]),

@@ -1,5 +1,6 @@
 """Register encoding."""
 
+from harness.guards import guards
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,6 +22,8 @@ def any_register(draw: st.DrawFn) -> Register:
     found.modified, found.horizon = draw(u64), draw(u64)
     found.expires_at = 0 if found.value is None else draw(u64)
     found.lineage = draw(st.dictionaries(st.integers(1, 255), st.tuples(u64, u64), max_size=9))
+    found.had_guard = draw(st.booleans())
+    found.guard = draw(guards) if found.had_guard else b""
     return found
 
 
@@ -38,10 +41,19 @@ def test_encoding_round_trips(given_register: Register) -> None:
     )
 
 
+@given(any_register())
+def test_the_header_alone_shows_the_version_expiry_and_guard(whole: Register) -> None:
+    head = register.encode(whole)[: register.HEAD_BYTES]
+    assert register.user_view(head) == (None if whole.value is None else b"", whole.version, whole.expires_at)
+    assert register.has_guard(head) == bool(whole.guard)
+    assert register.is_tombstone(head) == (whole.value is None and not whole.guard)
+
+
 @st.composite
 def plain(draw: st.DrawFn) -> Register:
     """Generate mostly simple registers with few coordinators."""
     found = draw(any_register())
+    found.guard = b""
     if draw(st.booleans()):
         found.horizon, found.expires_at = draw(st.sampled_from((0, 2**28 + 1))), 0
     if draw(st.booleans()):
@@ -85,7 +97,7 @@ def test_any_bytes_are_a_register_or_a_value_error(data: bytes) -> None:
     except ValueError:
         return
     decoded = register.decode(data)
-    meaningless = bool(data) and (data[0] == 3) != any(data[10:18])
+    meaningless = bool(data) and (data[0] & register.KIND_MASK == register.EXPIRING) != any(data[10:18])
     assert register.encode(decoded) == data or not data or meaningless or _repeats_an_origin(data)
     assert register.user_view(data) == (decoded.value, decoded.version, decoded.expires_at)
 

@@ -89,8 +89,8 @@ def test_concurrent_copies_are_forwarded_with_their_id():
     assert [cluster.finish(operation).value for operation in sent] == [1, 1, 1]
 
 
-@catches("R1", COPIES + "resend", r'b"\1"', r'b"\0"')
-@catches("R1", COPIES + "resend", "self._first[:ID_BYTES]", r"self._first[:5] + b'\xff' + self._first[6:ID_BYTES]")
+@catches("R1", "core.retry:as_resend", r'b"\1"', r'b"\0"')
+@catches("R1", "core.retry:as_resend", "retry[:ID_BYTES]", r"retry[:5] + b'\xff' + retry[6:ID_BYTES]")
 @catches("R4", TABLE + "check", "self.evicted if retry", "_ZERO if retry")
 @catches("R7", TABLE + "evict", "self.evicted = timestamp", "pass")
 @catches("R9", COPIES + "_verdict", "self._failed == self.sent", "self._failed")

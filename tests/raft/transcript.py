@@ -165,7 +165,7 @@ class Transcript(Player):
             found = [(key.decode(), *parse(blob)) for key, blob in sorted(node.disk.records.items()) if key]
             words = [
                 f"{key} {'deleted' if value is None else value.decode()} by entry {version >> POSITION_BITS}"
-                for key, value, version, _ in found
+                for key, value, version, *_ in found
             ]
             self.lines.append(f"{number} {', '.join(words) or '-'}")
 

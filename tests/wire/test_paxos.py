@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import msgpack
 import pytest
+from harness.guards import MALFORMED_ARGUMENTS, MALFORMED_GUARDS, VALID_ARGUMENT, VALID_GUARD, guard_arguments, guards
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -30,6 +31,14 @@ def registers(draw: st.DrawFn) -> bytes:
     made.expires_at = draw(st.integers(0, 2**60)) if made.value is not None else 0
     made.horizon = draw(st.integers(0, 2**60))
     made.lineage = draw(st.dictionaries(st.integers(1, 255), st.tuples(versions, versions), max_size=4))
+    made.had_guard = draw(st.booleans())
+    made.guard = draw(guards) if made.had_guard else b""
+    return register.encode(made)
+
+
+def guarded(guard: bytes) -> bytes:
+    made = register.Register()
+    made.guard, made.had_guard = guard, True
     return register.encode(made)
 
 
@@ -55,13 +64,15 @@ def promises(draw: st.DrawFn) -> Message:
 
 @st.composite
 def relayed(draw: st.DrawFn) -> messages.ForwardedOperation:
-    kind = draw(st.integers(1, len(operations.KIND_NAMES) - 1))
+    if draw(st.booleans()):
+        return messages.ForwardedOperation(draw(numbers), draw(ballots), operations.GUARD, draw(guard_arguments), None)
+    kind = draw(st.integers(1, operations.TRANSACTION - 1))
     parts = st.tuples(arguments, arguments, st.none() | st.integers(-1, 2**63 - 1))
     drawn = draw(parts.filter(lambda drawn: operations.is_well_formed(kind, *drawn)))
     return messages.ForwardedOperation(draw(numbers), draw(ballots), kind, *drawn)
 
 
-statuses = st.sampled_from([operations.OK, operations.ABSENT, *errors.BY_STATUS])
+statuses = st.sampled_from([*range(operations.UNCHANGED + 1), *errors.BY_STATUS])
 any_message: st.SearchStrategy[Message] = st.one_of(
     proposals(),
     promises(),
@@ -174,10 +185,40 @@ GAPS: dict[str, tuple[Callable[[object], object], object, list[object]]] = {
         [(1, 1, operations.PUT, b"v", None)],
         [[], [(1, 1, operations.GET, None, None)], [(1, 1, operations.PUT, 1, None)], [(1, 1, 99, None, None)]],
     ),
+    "a relayed transaction": (
+        lambda x: (8, [(1, b"k", 1, [(1, 1, x, VALID_ARGUMENT, None)])]),
+        operations.GUARD,
+        [operations.TRANSACTION, operations.GUARD + 1],
+    ),
+    "a guard operation": (
+        lambda x: (8, [(1, b"k", 1, [(1, 1, operations.GUARD, x, None)])]),
+        VALID_ARGUMENT,
+        [*MALFORMED_ARGUMENTS.values()],
+    ),
+    "a guard operation's condition": (
+        lambda x: (8, [(1, b"k", 1, [(1, 1, operations.GUARD, VALID_ARGUMENT, x)])]),
+        None,
+        [1, b"v"],
+    ),
+    "a guard": (
+        lambda x: (0, 1, [], [], [], [b"k"], [1], [x]),
+        guarded(VALID_GUARD),
+        [
+            *map(guarded, MALFORMED_GUARDS.values()),
+            *[guarded(VALID_GUARD)[:size] for size in range(len(guarded(VALID_GUARD)))],
+            guarded(VALID_GUARD)[: register.HEAD_BYTES] + bytes(4),
+        ],
+    ),
     "a result": (
         lambda x: (9, [(1, 0, 0, [x])]),
         (0, None, 1, 0),
-        [(99, None, 1, 0), (0, "v", 1, 0), (0, None, -1, 0), (0, None, 1, 2**63)],
+        [
+            (99, None, 1, 0),
+            (operations.UNCHANGED + 1, None, 1, 0),
+            (0, "v", 1, 0),
+            (0, None, -1, 0),
+            (0, None, 1, 2**63),
+        ],
     ),
     "a page's limit": (lambda x: (10, 1, b"", None, x), 1, [0]),
     "a page's versions": (lambda x: (11, 1, b"", [b"k"], x, None), [0], [[]]),

@@ -5,6 +5,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from harness.guards import MALFORMED_ARGUMENTS, MALFORMED_GUARDS, VALID_ARGUMENT, VALID_GUARD, guard_arguments, guards
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from paxoskv.raft import messages
 from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.machine import Base
 from paxoskv.raft.messages import Message
+from paxoskv.raft.records import Guarded, Record
 from paxoskv.wire import raft
 
 terms = st.integers(1, 2**40)
@@ -25,12 +27,15 @@ arguments = st.none() | st.binary(max_size=8) | st.integers(-(2**63), 2**63 - 1)
 
 @st.composite
 def batches(draw: st.DrawFn) -> Batch:
-    kinds = draw(st.binary(min_size=1, max_size=4).map(lambda drawn: bytes(kind % 12 for kind in drawn)))
+    kinds = bytes(
+        draw(st.lists(st.integers(0, operations.TRANSACTION - 1) | st.just(operations.GUARD), min_size=1, max_size=4))
+    )
     parts = st.tuples(arguments, arguments, st.none() | st.integers(-1, 2**62))
+    special = {operations.INCRFLOAT: st.just(b"1.5"), operations.GUARD: guard_arguments}
     drawn = [
         draw(parts.filter(lambda part, kind=kind: operations.is_well_formed(kind, *part)))  # type: ignore[misc]
-        if kind != operations.INCRFLOAT
-        else (b"1.5", None, None)
+        if kind not in special
+        else (draw(special[kind]), None, None)
         for kind in kinds
     ]
     columns = [[part[column] for part in drawn] for column in range(3)]
@@ -53,7 +58,8 @@ def appends(draw: st.DrawFn) -> Message:
 @st.composite
 def chunks(draw: st.DrawFn) -> Message:
     found = draw(st.lists(keys, max_size=4))
-    records = tuple(draw(st.binary(min_size=8, max_size=8)) + b"\1" + draw(st.binary(max_size=5)) for _ in found)
+    parts = st.none() | st.builds(Guarded, st.integers(1, 2**60), guards)
+    records = tuple(Record(key, draw(st.binary(max_size=5)), draw(numbers), 0, draw(parts)).to_blob() for key in found)
     return messages.Chunk(draw(terms), draw(numbers), draw(numbers), draw(indexes), tuple(found), records)
 
 
@@ -118,7 +124,21 @@ def test_arbitrary_bytes_raise_protocol_errors_and_nothing_else(data: bytes) -> 
 ENTRY = msgpack.packb((3, 1024, 0))
 BATCH = msgpack.packb((1, 1, 1, b"\1", [b"k"], [b"v"], [], []))
 
+
+def forward_of(kind: int, argument: object) -> tuple[Any, ...]:
+    return (6, 1, [msgpack.packb((1, 1, 1, bytes([kind]), [b"k"], [argument], [], []))])
+
+
+def chunk_of(guard: bytes, end: int | None = None) -> tuple[Any, ...]:
+    return (10, 1, 1, 1, 1, [b"k"], [Record(b"k", None, 7, 0, Guarded(0, guard)).to_blob()[:end]])
+
+
 MALFORMED = {
+    "a batch with a transaction": forward_of(operations.TRANSACTION, VALID_ARGUMENT),
+    **{f"a guard operation: {name}": forward_of(operations.GUARD, each) for name, each in MALFORMED_ARGUMENTS.items()},
+    **{f"a guard: {name}": chunk_of(each) for name, each in MALFORMED_GUARDS.items()},
+    "a record that ends before its guard": chunk_of(VALID_GUARD, -len(VALID_GUARD)),
+    "a record that ends within its guard": chunk_of(VALID_GUARD, -1),
     "an unknown kind": (99, 1),
     "a negative kind": (-1, 1),
     "a kind that is no number": (True, 1),
@@ -161,6 +181,8 @@ def test_nesting_too_deep_for_repr_is_refused() -> None:
 
 def test_the_invalid_examples_derive_from_valid_messages() -> None:
     for body in ((1, 1, 1, 1), (0, 9, 1, 1, 0, 0, [ENTRY]), (6, 1, [BATCH]), (10, 1, 1, 1, 1, [b"k"], [bytes(9)])):
+        raft.CODEC.decode(msgpack.packb(body))
+    for body in (forward_of(operations.GUARD, VALID_ARGUMENT), chunk_of(VALID_GUARD), chunk_of(b"")):
         raft.CODEC.decode(msgpack.packb(body))
 
 
