@@ -12,17 +12,20 @@ from harness.members import close_server, edit_members, until
 from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
-from paxoskv.core import errors, operations
+from paxoskv.core import errors, features, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.server.config import Options
 from paxoskv.server.membership import move_plan
+from paxoskv.server.membership.cluster_state import enable_founding_features
 from paxoskv.server.membership.map_exchange import MapExchange
 from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
+from paxoskv.server.peers.link import PeerLink
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import free_base_port, prepare
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing, peer
 
@@ -269,3 +272,57 @@ async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(clust
     with pytest.raises(move_plan.Busy, match="node 3 has not joined"):
         one.members.preview(lambda current: move_plan.with_version_floor(current, 1))
     assert one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
+
+
+async def test_a_founder_stores_the_common_features_before_it_votes(cluster, monkeypatch):
+    stored, remember = [], SqliteStorage.remember
+
+    async def record(storage, change):
+        if storage.membership.joining and not change(storage.membership).joining:
+            stored.append(storage.metadata.get("features"))
+        await remember(storage, change)
+
+    monkeypatch.setattr(SqliteStorage, "remember", record)
+    await asyncio.gather(cluster.start(1, "a", "b"), cluster.start(2, "a", "b"), cluster.start(3, "a"))
+    await until(lambda: len(stored) == 3)
+    assert stored == ["a"] * 3
+
+
+async def test_an_empty_directory_assumes_only_the_features_of_the_oldest_peer(cluster):
+    storage = await cluster.open_storage(1)
+    await enable_founding_features(storage)
+    await storage.close()
+    node = await cluster.start(1, *features.ALL)
+    assert node.cluster.features == features.BASELINE
+    assert node.dispatcher.policy.check_transactions() is not None
+
+
+@pytest.mark.extended
+async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_removed(cluster):
+    nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
+    await until(lambda: all(node.cluster.has_stored_id and not node.peers.missing_voters() for node in nodes))
+    await cluster.stop(3)
+    await until(lambda: not nodes[0].peers.links[3].up)
+    seen = nodes[0].peers.heartbeats[2]
+    await until(lambda: nodes[0].peers.heartbeats[2] is not seen)
+    await nodes[0].cluster.store()
+    assert nodes[0].cluster.features == ("a",)
+    await nodes[0].members.begin(lambda current: move_plan.without_nodes(current, [3]))
+    await until(lambda: all(node.cluster.features == ("a", "b") for node in nodes[:2]))
+    removed = await cluster.start(3, "a")
+    await until(removed.peers.refusal)
+    assert "it was removed from the cluster, so stop node 3" in removed.peers.refusal()
+
+
+@pytest.mark.interpreted
+async def test_a_peer_without_transactions_is_sent_no_notes(cluster, monkeypatch):
+    one, *_ = await asyncio.gather(
+        cluster.start(1, *features.ALL), cluster.start(2, *features.ALL), cluster.start(3, *features.BASELINE)
+    )
+    await until(lambda: len(one.peers.reachable()) == 3)
+    sent = []
+    with monkeypatch.context() as patch:
+        patch.setattr(PeerLink, "send_if_writable", lambda link, frame: sent.append(link.target.id))
+        for node in (2, 3):
+            one.send_notes(node, Notes(0.0))
+    assert sent == [2]

@@ -24,6 +24,7 @@ import paxoskv
 from paxoskv import check
 from paxoskv.client import members
 from paxoskv.client.calls import call
+from paxoskv.core import features
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.membership.standby import StandbyProtocol
@@ -61,7 +62,7 @@ async def admit_without_starting(kv, cluster, number):
     """Leave a data directory as if its node had crashed just before it received its admission."""
     first = cluster.config.node(1)
     client, peer = (address._replace(port=address.port + number - 1) for address in (first.client, first.peer))
-    candidate = Candidate(str(client), str(peer), "", str(uuid.uuid4()))
+    candidate = Candidate(str(client), str(peer), "", str(uuid.uuid4()), 0, features.ALL)
     data = first.data.with_name(f"node-{number}")
     data.mkdir()
     node_files.write(data / node_files.TICKET, node_files.Ticket(candidate.disk))

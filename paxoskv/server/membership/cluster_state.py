@@ -2,23 +2,24 @@
 
 Both spread through heartbeats and never revert. The id needs a majority (`core.cluster.id_agreement`). A feature is
 enabled once a node is connected to all members and all support it. From then on, a release without that feature is
-refused by its peers and does not start on this data directory.
+refused by its peers, is not admitted, and does not start on this data directory.
 """
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import msgspec
 
 from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
-from paxoskv.core.errors import ProtocolError, StorageError
-from paxoskv.core.features import LOGIN
+from paxoskv.core.errors import BadRequest, ProtocolError, StorageError
+from paxoskv.core.features import BASELINE, LOGIN
 from paxoskv.server.context import NodeContext
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import peer
+from paxoskv.wire.members import Candidate
 
 # Names in the storage metadata.
 _ID: Final = "cluster_id"
@@ -31,9 +32,12 @@ _RETRY_S_MAX: Final = 8.0
 
 
 async def enable_founding_features(storage: Storage) -> None:
-    """Enable all features on a founder of a new cluster, which has no older members to wait for."""
+    """Enable the features that every possible peer supports, on a node that may be founding a cluster.
+
+    The others must wait for its peers: they may run an earlier release, or be a half-upgraded cluster.
+    """
     if storage.membership.joining and storage.membership.file_epoch == 1 and _FEATURES not in storage.metadata:
-        await storage.save_metadata({_FEATURES: " ".join(sorted(peer.CAPABILITIES))})
+        await storage.save_metadata({_FEATURES: " ".join(sorted(BASELINE))})
 
 
 async def store_cluster_state(storage: Storage, cluster_id: str, features: Collection[str]) -> None:
@@ -55,7 +59,8 @@ class ClusterState:
         self._agreed_features = set(self.features)
         self._peer_features: dict[int, Collection[str]] = {}
         self._wakeup = asyncio.Event()
-        if unsupported := self._agreed_features.difference(self.capabilities, [LOGIN]):
+        self._storing = asyncio.Lock()
+        if unsupported := self._unsupported_by(self.capabilities):
             raise StorageError(
                 f"{context.data_path} belongs to a cluster that uses features which this release does not support "
                 f"({', '.join(sorted(unsupported))}); upgrade paxoskv on this node"
@@ -91,11 +96,26 @@ class ClusterState:
                 "different clusters; check the addresses and data directories in cluster.toml"
             )
         for node, capabilities in ((hello.node, hello.capabilities), (own, self.capabilities)):
-            if missing := self._agreed_features.union(features).difference(capabilities, [LOGIN]):
+            if missing := self._unsupported_by(capabilities, features):
+                current = self._context.cluster_map
+                # Its handshake ends here, so a removed node would never learn of its removal.
+                is_removed = current.epoch and node <= current.last_id and node not in current.ids
+                remedy = "it was removed from the cluster, so stop" if is_removed else "upgrade paxoskv on"
                 raise ProtocolError(
                     f"the cluster uses the feature {min(missing)}, which node {node} does not support; "
-                    f"upgrade paxoskv on node {node}"
+                    f"{remedy} node {node}"
                 )
+
+    def check_candidate(self, candidate: Candidate) -> None:
+        """Raise BadRequest if a node could not start as a member. Once admitted, it would count in quorums."""
+        if missing := self._unsupported_by(candidate.capabilities):
+            raise BadRequest(
+                f"the cluster uses the feature {min(missing)}, which the node at {candidate.peer} does not support; "
+                "upgrade paxoskv on that node"
+            )
+
+    def _unsupported_by(self, capabilities: Collection[str], reported: Collection[str] = ()) -> set[str]:
+        return self._agreed_features.union(reported).difference(capabilities, [LOGIN])
 
     def record_heartbeat(self, hello: peer.PeerHello, heartbeat: peer.Heartbeat) -> None:
         """Learn from a peer. Unlike a handshake, a heartbeat proves that the peer has accepted this node."""
@@ -107,10 +127,9 @@ class ClusterState:
         self.wake()
 
     def enable_common_features(self, peer_capabilities: Sequence[Collection[str]]) -> None:
-        """Enable what all members support, given the capabilities of each connected peer."""
-        if len(peer_capabilities) == len(self._context.cluster_map.members) - 1:
-            self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities))
-            self.wake()
+        """Start enabling what this node and these peers support. They must include all other members."""
+        self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities))
+        self.wake()
 
     def enable(self, feature: str) -> None:
         """Start enabling a feature that all members are known to support."""
@@ -131,15 +150,17 @@ class ClusterState:
         await self._agree_on_id()
         while True:
             self._wakeup.clear()
-            state = {_ID: self.id, _FEATURES: " ".join(sorted(self._agreed_features))}
-            await self._store_if_changed(state)
+            await self.store()
             await self._wakeup.wait()
 
-    async def _store_if_changed(self, state: Mapping[str, str]) -> None:
-        if any(self._storage.metadata.get(name) != value for name, value in state.items()):
-            await self._storage.save_metadata(state)
-            self._context.log.info("cluster state stored", **state)
-            self._on_change()
+    async def store(self) -> None:
+        """Make the features durable, and the id if it is known."""
+        async with self._storing:
+            state = ({_ID: self.id} if self.id else {}) | {_FEATURES: " ".join(sorted(self._agreed_features))}
+            if any(self._storage.metadata.get(name) != value for name, value in state.items()):
+                await self._storage.save_metadata(state)
+                self._context.log.info("cluster state stored", **state)
+                self._on_change()
 
     async def _agree_on_id(self) -> None:
         context, agreement = self._context, self._agreement

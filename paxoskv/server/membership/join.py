@@ -27,6 +27,7 @@ from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership.cluster_state import store_cluster_state
 from paxoskv.server.membership.standby import StandbyProtocol
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.wire import peer
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.security.tls import CA_FILE
@@ -54,7 +55,8 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
     with directory.locked():
         if not startup.must_join(is_locked=True):
             return  # Another process finished the join before this one had the lock.
-        candidate = Candidate(str(own.client), str(own.peer), own.zone, issue_ticket(directory).disk, own.id)
+        disk = issue_ticket(directory).disk
+        candidate = Candidate(str(own.client), str(own.peer), own.zone, disk, own.id, peer.CAPABILITIES)
         cluster = startup.file.cluster if startup.file else ""
         request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster)
         listed = startup.file.nodes.values() if startup.file else ()

@@ -136,6 +136,7 @@ class Peers:
             for node in self._links.close_departed():
                 self.listener.disconnect(node)
                 self.heartbeats.pop(node, None)
+            self._enable_features()  # A node that is left alone gets no heartbeats.
 
     def close(self) -> None:
         """Close all connections."""
@@ -169,7 +170,9 @@ class Peers:
             link.send_if_writable(framing.pack(heartbeat))
 
     def _enable_features(self) -> None:
-        self._cluster.enable_common_features([link.capabilities for link in self.member_links().values() if link.up])
+        """Enable what all members support. A removed node counts until it stops, so that it can finish its requests."""
+        if set(self.reachable()).issuperset(self._context.cluster_map.ids):
+            self._cluster.enable_common_features([link.capabilities for link in self.links.values() if link.up])
 
     # Reachability.
 
@@ -226,6 +229,10 @@ class Peers:
     async def _join(self) -> None:
         founding = self.registry.is_new_cluster
         first = self.maps.first_map.encode()
+        if founding:
+            self._cluster.enable_common_features([link.capabilities for link in self.member_links().values()])
+        # A new cluster has its features from its first write on.
+        await self._cluster.store()
         await self._storage.remember(lambda membership: membership.joined(founding).pin(first))
         self._driver.engine.joined(founding, self._context.now())
         self._driver.wake()
