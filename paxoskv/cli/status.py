@@ -4,7 +4,7 @@ import asyncio
 import json
 import textwrap
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import click
@@ -15,6 +15,7 @@ from rich.text import Text
 from paxoskv.cli import DEFINITE_ERROR, json_option, make_console
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.client.client import connect
+from paxoskv.core.cluster.membership import named
 from paxoskv.server.monitoring.findings import Finding, printable
 from paxoskv.server.monitoring.survey import STATE_BY_CAUSE, Status, ask_other_members, assess
 
@@ -134,8 +135,8 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
         console = make_console()
         for part in _split_by_width(nodes, console.width):
             console.print(_table(part))
-        if features := sorted({name for node in nodes for name in node.get("features", ())}):
-            console.print(Text(f"features: {' '.join(features)}"))
+        for line in describe_features(nodes):
+            console.print(Text(line))
         print_findings(nodes, health.findings)
         click.echo(health.summary)
     if not any(node["up"] for node in nodes):
@@ -154,6 +155,17 @@ async def survey(endpoints: str, timeout: float) -> tuple[list[Status], list[Sta
 
     given = await ask(endpoints)
     return given, await ask_other_members(given, ask)
+
+
+def describe_features(nodes: Sequence[Status]) -> Iterator[str]:
+    """Yield a line with the enabled features, and one for each feature that a node supports but is still off."""
+    enabled = {name for node in nodes for name in node.get("features", ())}
+    if enabled:
+        yield f"features: {' '.join(sorted(enabled))}"
+    for name in sorted({name for node in nodes for name in node.get("capabilities", ())} - enabled):
+        older = sorted({node["node"] for node in nodes if node["up"] and name not in node.get("capabilities", ())})
+        awaited = f"upgraded (not yet: {named(older)})" if older else "upgraded and up"
+        yield f"{name}: off until all members are {awaited}"
 
 
 def print_findings(nodes: Sequence[Status], findings: Sequence[Finding]) -> None:

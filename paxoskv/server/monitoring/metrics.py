@@ -31,6 +31,17 @@ SCALARS: Final = (
     ("unknown_outcomes_total", "engine.unknown_outcomes", "Writes whose outcome the engine could not determine."),
     ("overloaded_total", "engine.overloaded", "Operations rejected for lack of capacity."),
     ("repaired_keys_total", "engine.repaired", "Keys sent to replicas that had missed a write."),
+    ("transactions_in_flight", "transactions.in_flight", "Transactions that this node is coordinating."),
+    ("transaction_commits_total", "transactions.commits", "Attempts that committed, with or without writes."),
+    ("transaction_aborts_total", "transactions.aborts", "Attempts that ended without a commit."),
+    ("transaction_snapshots_total", "transactions.snapshots", "Read-only transactions that needed no locks."),
+    ("transaction_holds_total", "transactions.holds", "Times that keys were kept locked for a client's function."),
+    ("transaction_conflicts_total", "transactions.conflicts", "Times that an attempt found a key taken."),
+    ("transaction_recoveries_total", "transactions.recoveries", "Recoveries of stalled attempts that this node began."),
+    ("transaction_queue_evictions_total", "transactions.evictions", "Stalled nodes removed from a key's queue."),
+    ("transaction_delayed_writes_total", "transactions.refused_writes", "Single-key writes that a lock refused."),
+    ("transaction_delayed_reads_total", "transactions.locked_reads", "Gets and scan pages that met a lock or a queue."),
+    ("transaction_waiting_writes", "transactions.waiting_writes", "Single-key writes that wait for a transaction."),
     ("cache_keys", "cached_keys", "Records in the cache."),
     ("cache_bytes", "cached_bytes", "Size of the records in the cache."),
     ("cache_dirty_keys", "dirty_keys", "Records that await a checkpoint."),
@@ -108,6 +119,8 @@ class Scrape(Collector):
         text = "Further node failures that every slot survives. Negative without a quorum."
         yield _scalar("tolerated_failures", text, self.health.tolerated_failures)
         yield _scalar("members", "Members of the cluster.", len(self.health.members))
+        enabled = {(name,): name in self.status["features"] for name in self.status["capabilities"]}
+        yield _labelled("feature_enabled", "Whether the cluster has enabled this feature.", ("feature",), enabled)
         peers = self.status["peers"].items()
         up = {(node,): peer["state"] == "up" for node, peer in peers}
         yield _labelled("peer_up", "Whether the peer is connected and responds.", ("peer",), up)
