@@ -7,6 +7,7 @@ import sys
 
 import pytest
 from harness.backups import read_backup, run, write_backup
+from harness.native import wait_until
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
@@ -159,16 +160,53 @@ def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [LATEST])
-def test_the_latest_release_starts_on_current_data_directories(release, mode, tmp_path):
-    with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
+def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
+    with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
+        for node in (1, 2):
+            cluster.stop(node)
+            cluster.start(node)
+            cluster.wait_ready(node)
         run(cluster, "restore", write_backup(tmp_path / "backup", [(b"restored", b"value", 1, 0)]))
         write_keys(cluster)
         run(cluster, "put", "journaled", "value", "--ttl", "1h")
         expected = contents(cluster)
+        for node in (1, 2):
+            assert cluster.stop(node) == 0
+            release.start_node(cluster, node)
+            cluster.wait_ready(node)
+        cluster.stop(3)  # The answers must come from the directories that went back.
+        assert contents(cluster) == expected
+        assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", [LATEST])
+def test_a_backup_is_the_only_way_back_once_transactions_are_on(release, tmp_path):
+    def assert_refused():
+        assert cluster.stop(1) == 0
+        release.start_node(cluster, 1)
+        assert cluster.nodes[1].process.wait(120) == 3
+        assert "uses features which this release does not support (transactions)" in cluster.nodes[1].log_tail
+        cluster.kill(1)
+        upgrade(cluster)
+
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
+        run(cluster, "put", "before", "value")
         stop_cleanly(cluster)
-        with release.running(cluster):
-            assert contents(cluster) == expected
-            assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
+        upgrade(cluster)
+        wait_until(lambda: "transactions users" in run(cluster, "status").stdout)
+        assert_refused()
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            kv.atomic().put("a", "1").put("b", "2").delete("before").commit()
+        expected = contents(cluster)
+        assert_refused()
+        assert contents(cluster) == expected
+        run(cluster, "backup", tmp_path / "backup")
+    with release.running(new_cluster(tmp_path / "older", nodes=1)) as cluster:
+        assert run_on_release(release, cluster, "restore", tmp_path / "backup").returncode == 0
+        restored = contents(cluster)
+    assert {key: value for key, (value, _) in restored.items()} == {b"a": b"1", b"b": b"2"}
+    assert all(restored[key][1] > version for key, (_, version) in expected.items())
 
 
 @pytest.mark.slow

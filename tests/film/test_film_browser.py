@@ -92,6 +92,33 @@ def test_scenario_has_title_description_and_captions(page: Page, show: Show, nam
         assert "NaN" not in text
 
 
+def test_a_transaction_shows_its_steps_and_locks(page: Page, show: Show) -> None:
+    guard = "locked by node 1 as anchor"
+    call = {"e": "call", "node": 1, "key": "a", "condition": None}
+    accept = {"kind": "Accept", "batch": 1, "key": "a", "ballot": "1.1/1", "value": None, "guard": guard}
+    events = [
+        {"e": "begin", "version": 1, "source": "live", "mode": "paxos", "nodes": [1, 2, 3]},
+        call | {"call": 1, "client": 1, "kind": "transaction", "argument": "a b", "keys": ["a", "b"]},
+        {"e": "send", "frame": 1, "source": 1, "target": 2, "messages": [accept]},
+        {"e": "state", "node": 1, "key": "a", "promised": "1.1", "accepted": "1.1/1", "value": None, "guard": guard},
+        call | {"call": 2, "client": 2, "kind": "commit", "argument": "= x, b deleted", "internal": True},
+        {"e": "return", "call": 2, "outcome": "ok", "status": 10},
+        {"e": "return", "call": 1, "outcome": "ok", "status": 0},
+    ]
+    show(make_reel([event | {"t": number / 1000} for number, event in enumerate(events)]))
+    assert page.run("film.reels[0].events.map((_, at) => caption(film.reels[0], at, at + 1).text)") == [
+        "Client 1 asks node 1: transaction on a b",
+        f"Node 1 asks node 2 to accept “absent” ({guard}) for key a under ballot 1.1",
+        "Node 1 updates its state for key a",
+        "The transaction layer asks node 1: commit a = x, b deleted",
+        "The transaction layer receives: committed (commit a = x, b deleted)",
+        "Client 1 receives: ok (transaction on a b)",
+    ]
+    assert page.run("film.reels[0].calls.items.map(isRefused)") == [False, False]
+    assert page.run("film.reels[0].stateHistory(1, 'a').at(6).guard") == guard
+    at_step(page, page.run("film.clock.steps") - 1)
+
+
 def test_stepping_forward_and_backward_shows_the_same_states(page: Page, show: Show) -> None:
     show(scenario("takeover"))
     steps = page.run("film.clock.steps")

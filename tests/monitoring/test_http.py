@@ -92,6 +92,22 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
 
 
 @pytest.mark.extended
+def test_a_native_transaction_is_one_request_and_one_commit(cluster):
+    def totals():
+        names = [("requests_total", {"operation": name}) for name in ("transaction", "put", "guard")]
+        names += [("request_duration_seconds_count", {"operation": "transaction"}), ("transaction_commits_total", {})]
+        return [sum(metric(cluster, name, node, **labels) for node in (1, 2, 3)) for name, labels in names]
+
+    before = totals()
+    with paxoskv.sync.connect(cluster.endpoints, timeout=60, retry_writes=False) as kv:
+        kv.atomic().put("first", "1").put("second", "2").commit()
+        [counters] = {frozenset(node["transactions"]) for node in kv.status()}
+    assert [new - old for old, new in zip(before, totals(), strict=True)] == [1, 0, 0, 1, 1]
+    assert {f"transactions.{name}" for name in counters} <= {path for _, path, _ in SCALARS}
+    assert metric(cluster, "feature_enabled", feature="transactions") == 1
+
+
+@pytest.mark.extended
 def test_metrics_report_every_members_clock(cluster):
     offset = re.compile(r"^paxoskv_(?:peer_)?clock_offset_seconds", re.MULTILINE)
     wait_until(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)

@@ -1,5 +1,6 @@
 """`serve --trace`: contents, size limits and failures."""
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import pytest
 import redis
 from harness.processes import running_cluster
 
+import paxoskv
 from paxoskv import sync
 from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.monitoring.tracing import TraceFile, TraceRecorder
@@ -84,9 +86,46 @@ def test_redis_commands_are_traced(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_injected_faults_are_traced(tmp_path: Path) -> None:
-    import asyncio
+@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+async def test_transactions_are_traced_as_clients_see_them_and_step_by_step(tmp_path: Path, mode: str) -> None:
+    (traces := tmp_path / "traces").mkdir()
+    with running_cluster(tmp_path / "cluster", 2, "--trace", str(traces), mode=mode) as cluster:
+        first, second = (paxoskv.connect(each, discover=False, timeout=60) for each in cluster.endpoints)
+        async with first, second, asyncio.timeout(120):
+            met = {}
+            while not (met.get("refused_writes") and met.get("locked_reads")):
+                commits = [first.atomic().put("a", "x").put("b", "y").commit() for _ in range(3)]
+                committing = asyncio.gather(*commits)
+                while not committing.done():
+                    await asyncio.gather(second.put("b", "plain"), second.get("a"))
+                await committing
+                met = (await second.status())[0]["transactions"]
+            await second.get("a")
+    merged = merging.merge([reading.read(path) for path in sorted(traces.iterdir())])
+    returns = {event["call"]: event for event in merged if event["e"] == "return" and event["outcome"] == "ok"}
+    seen = {False: set(), True: set()}
+    for call in merged:
+        if call["e"] == "call" and call["key"] in ("a", "b") and (end := returns.get(call["call"])):
+            seen[call.get("internal", False)].add((call["kind"], call["argument"], end["status"], end["value"]))
+    assert seen[False] - {("get", None, 0, None)} == {
+        ("transaction", "a b", 0, None),
+        ("put", "plain", 0, None),
+        ("get", None, 0, "x"),
+    }
+    assert {each[:3] for each in seen[True]} >= {
+        ("acquire", "as anchor", 0),
+        ("acquire", "under anchor a", 0),
+        ("commit", "= x, b = y", 10),
+        ("release", "= y", 0),
+        ("retry", "put plain", 0),
+    }
+    assert {each[3] for each in seen[True]} <= {None, "", "x", "y", "plain"}
+    guards = {event[7].partition(";")[0] for event in make_reel(merged).events if event[0] == "state" and event[7:]}
+    assert guards >= {"locked by node 1 as anchor, committed", "locked by node 1 under anchor a"}
 
+
+@pytest.mark.extended
+def test_injected_faults_are_traced(tmp_path: Path) -> None:
     from paxoskv.client.connection import Connection
 
     with running_cluster(tmp_path / "cluster", 1, "--fault-injection", "--trace", str(tmp_path)) as cluster:
