@@ -1,12 +1,15 @@
 """A node starts from its saved key filter, unless a release that has none used the directory in between."""
 
+from unittest import mock
+
 import pytest
 from harness import backups
 from harness.native import wait_until
 
 import paxoskv.sync
-from compat.release import LATEST, MODES
+from compat.release import LATEST, MODES, command
 from paxoskv.storage import datafile
+from paxoskv.tools.local import launcher
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 KEYS = 50
@@ -22,6 +25,11 @@ def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release,
     def listings():
         return (tmp_path / "node-1.log").read_text().count("keys listed")
 
+    def start_current():
+        """Run as in a half-upgraded cluster, but without peers whose copies could hide a lost key."""
+        with mock.patch.object(launcher, "own_python", return_value=command("without_transactions")):
+            cluster.start(1)
+
     def run(start, stored, new, expected_listings):
         """Start the node, increment the stored and the new counters (by prefix), take a checkpoint and kill it."""
         start()
@@ -35,11 +43,11 @@ def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release,
         assert listings() == expected_listings
 
     try:
-        run(lambda: cluster.start(1), "", "a", 0)
+        run(start_current, "", "a", 0)
         assert (cluster.config.node(1).data / datafile.KEY_FILTER).exists()
-        run(lambda: cluster.start(1), "a", "b", 0)
+        run(start_current, "a", "b", 0)
         run(lambda: release.start_node(cluster, 1), "b", "c", 0)
-        run(lambda: cluster.start(1), "c", "d", 1)
-        run(lambda: cluster.start(1), "abcd", "e", 1)
+        run(start_current, "c", "d", 1)
+        run(start_current, "abcd", "e", 1)
     finally:
         cluster.stop_all()
