@@ -1,6 +1,6 @@
 """Register encoding."""
 
-from harness.guards import guards
+from harness.guard_encodings import guards
 from hypothesis import given
 from hypothesis import strategies as st
 

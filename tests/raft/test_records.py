@@ -1,6 +1,6 @@
 """The encoding of Raft records."""
 
-from harness.guards import guards
+from harness.guard_encodings import guards
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -5,7 +5,14 @@ from typing import Any
 
 import msgpack
 import pytest
-from harness.guards import MALFORMED_ARGUMENTS, MALFORMED_GUARDS, VALID_ARGUMENT, VALID_GUARD, guard_arguments, guards
+from harness.guard_encodings import (
+    MALFORMED_ARGUMENTS,
+    MALFORMED_GUARDS,
+    VALID_ARGUMENT,
+    VALID_GUARD,
+    guard_arguments,
+    guards,
+)
 from hypothesis import given
 from hypothesis import strategies as st
 
