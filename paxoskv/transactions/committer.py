@@ -56,7 +56,7 @@ class Committer:
         resends = 0
         while True:
             if len(outcome.writes) > 1:
-                services.reports.record(list(outcome.writes))
+                services.reports.record(outcome.writes, attempt.states)
             retry = as_resend(self._retry) if resends else self._retry
             result = yield from attempt.commit(request, retry, self._transaction.operation.deadline)
             if result.status in (COMMITTED, UNCHANGED, VALUE_UNAVAILABLE):
