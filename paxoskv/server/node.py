@@ -18,6 +18,7 @@ from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.server.admin.backup_calls import BackupCalls
 from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.admin.restore_calls import RestoreCalls
 from paxoskv.server.admin.restore_state import RestoreState
@@ -77,7 +78,8 @@ class Node:
         self.restore = RestoreState(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
-        StorageCalls(context, storage, self.driver.checkpointer, self.dispatcher, self.restore).register()
+        StorageCalls(context, storage, self.driver.checkpointer).register(self.dispatcher.calls)
+        BackupCalls(context, storage, self.driver, self.dispatcher, self.cluster, self.peers, self.restore).register()
         RestoreCalls(self.dispatcher, self.restore, self.members.raise_version_floor).register()
         context.clocks.on_heartbeat_due = self._schedule_heartbeats
         context.clocks.on_step = self.clients.announce_time

@@ -26,8 +26,8 @@ from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import RequestPolicy
 from paxoskv.server.config import VALUE_LIMIT_MIN
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.wire import backup, users
 from paxoskv.wire import client as wire
-from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 from paxoskv.wire.users import UserChange
 
@@ -56,6 +56,12 @@ NON_ADMIN_CALLS = {
     "backup.source",
     "backup.versions",
     "backup.floor",
+    "backup.has-transactions",
+    "backup.open-report",
+    "backup.take-report",
+    "backup.close-report",
+    "backup.read-page",
+    "backup.read-keys",
     "watch",
 }
 
@@ -118,7 +124,16 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
     for name in calls.keys() - NON_ADMIN_CALLS:
         assert user.try_call(name).status == DENIED, name
     assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
-    assert user.try_call("backup.floor").status == DENIED
+    for name, request in (
+        (backup.FLOOR, None),
+        (backup.HAS_TRANSACTIONS, None),
+        (backup.OPEN_REPORT, None),
+        (backup.TAKE_REPORT, backup.TakeReport(1, 1, False)),
+        (backup.CLOSE_REPORT, 1),
+        (backup.READ_PAGE, backup.ReadPage(b"", 1000)),
+        (backup.READ_KEYS, backup.ReadKeys([b"a/k"], 1000)),
+    ):
+        assert user.try_call(name, request).status == DENIED, name
     assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True)).status == DENIED
 
 

@@ -62,6 +62,8 @@ class Peers:
         self.newest_file_epoch = config.epoch
         """The highest file epoch of this node or a peer."""
         self.is_waiting_to_join = storage.membership.joining
+        self.removed_handshakes = 0
+        """Handshakes with removed nodes, which may still commit transactions that no backup hears of (X18)."""
         self._hello = peer.PeerHello(
             mode=config.mode,
             cluster=config.cluster,
@@ -257,6 +259,8 @@ class Peers:
             self.follow_map()
         self.registry.own = self.hello()
         self.registry.check(hello, expected)
+        if hello.node not in self._context.cluster_map.ids:
+            self.removed_handshakes += 1
         self._links.open(hello.node, hello.address, overrides_file=bool(hello.ticket))
         if hello.node not in self.links:
             raise ProtocolError(f"node {hello.node} advertises no valid peer address")
