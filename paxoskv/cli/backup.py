@@ -11,14 +11,14 @@ import msgspec
 
 from paxoskv import Client, connect
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
-from paxoskv.cli.data import endpoints_option, timeout_option
+from paxoskv.cli.data import endpoints_option, escaped, timeout_option
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.salvage_report import damage_fields, describe_slots, print_damage
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
+from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied, StorageError, Unavailable
 from paxoskv.tools.backup.abandon import abandon_restore
 from paxoskv.tools.backup.export import export
 from paxoskv.tools.backup.file import Header, keep_previous, may_have_keys
@@ -28,6 +28,7 @@ from paxoskv.wire import backup as wire
 
 _PROGRESS_INTERVAL_S: Final = 2.0
 _COMPACT_TIMEOUT_S: Final = 3600.0
+_NOT_ATOMIC: Final = "the backup is consistent per key only, and may hold part of a transaction"
 _FILE: Final = click.Path(dir_okay=False, path_type=Path)
 _json_option: Final = json_option("Print the result or error as JSON.")
 
@@ -60,9 +61,18 @@ def _count_keys(count: int) -> str:
     return "1 key" if count == 1 else f"{count:,} keys"
 
 
-def _print_saved(path: Path, keys: int, as_json: bool, **details: object) -> None:
-    fields = {"file": str(path), "keys": keys, "bytes": path.stat().st_size, **details}
-    click.echo(json.dumps(fields) if as_json else f"saved {_count_keys(keys)} to {click.format_filename(path)}")
+def _print_saved(path: Path, keys: int, doubt: str, as_json: bool, remark: str = "", **details: object) -> None:
+    """`doubt` says why the file may hold part of a transaction."""
+    fields = {"file": str(path), "keys": keys, "bytes": path.stat().st_size}
+    fields |= {"atomic": not doubt, "not_atomic_reason": doubt, **details}
+    click.echo(json.dumps(fields) if as_json else f"saved {_count_keys(keys)} to {click.format_filename(path)}{remark}")
+
+
+def _describe_doubt(header: Header) -> str:
+    """Say why a file may hold part of a transaction, or return nothing."""
+    if header.atomic is None:
+        return "an older release wrote the backup; if its cluster ran transactions, it may hold parts of them"
+    return "" if header.atomic else f"{_NOT_ATOMIC}: {escaped(header.not_atomic_reason.encode())}"
 
 
 def _warn_if_salvaged(header: Header) -> None:
@@ -75,14 +85,20 @@ def _warn_if_salvaged(header: Header) -> None:
 @click.command(short_help="Save every key to a file.")
 @click.argument("file", type=_FILE, callback=_output_file)
 @click.option("-y", "--yes", is_flag=True, help="Replace a FILE that has keys even if the cluster has none.")
+@click.option(
+    "--require-atomic", is_flag=True, help="Fail rather than save a file that may hold part of a transaction."
+)
 @endpoints_option
 @timeout_option
 @_json_option
-def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool) -> None:
+def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout: float, as_json: bool) -> None:
     """Save every key, with its value, expiry and version, to FILE. The cluster keeps serving.
 
-    The backup is consistent per key; it is not a snapshot. Users and their rights are not included. You need the read
-    right for all keys. An existing FILE is replaced only once the new backup is complete.
+    The backup holds each transaction wholly or not at all, but is not a snapshot of other writes. If that cannot be
+    ensured, for example because a node is down, the command warns and marks FILE as consistent per key only.
+
+    Users and their rights are not included. You need the read right for all keys. An existing FILE is replaced only
+    once the new backup is complete.
 
     If the cluster is empty and FILE has keys, the command asks first on a terminal. Otherwise, and with --json, it
     warns and keeps the old file as FILE.previous.
@@ -90,7 +106,16 @@ def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool)
     \b
     Examples:
         paxoskv backup monday.backup
+        paxoskv backup monday.backup --require-atomic
     """
+    doubt = ""
+
+    def record_doubt(reason: str) -> None:
+        nonlocal doubt
+        if require_atomic:
+            raise Unavailable(f"the backup could hold part of a transaction, because {reason}; nothing was saved")
+        doubt = reason
+        warn(f"{_NOT_ATOMIC}: {reason}")
 
     def protect_previous() -> None:
         if yes or not may_have_keys(file):
@@ -104,9 +129,10 @@ def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool)
 
     async def run() -> int:
         async with connect(endpoints, timeout=timeout) as kv:
-            return await export(kv, file, _Progress(), protect_previous)
+            return await export(kv, file, _Progress(), protect_previous, record_doubt)
 
-    _print_saved(file, run_until_sigterm(run()), as_json)
+    keys = run_until_sigterm(run())
+    _print_saved(file, keys, doubt, as_json, " (consistent per key only)" if doubt else "")
 
 
 @click.command(short_help="Load a backup into an empty cluster.")
@@ -115,6 +141,7 @@ def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool)
 )
 @click.option("--abandon", is_flag=True, help="End an unfinished restore, and keep its keys. Takes no FILE.")
 @click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
+@click.option("--require-atomic", is_flag=True, help="Refuse a FILE that may hold part of a transaction.")
 @click.option(
     "--version-floor",
     type=click.IntRange(0, wire.VERSION_FLOOR_MAX),
@@ -126,7 +153,14 @@ def backup(file: Path, yes: bool, endpoints: str, timeout: float, as_json: bool)
 @timeout_option
 @_json_option
 def restore(
-    file: Path | None, abandon: bool, dry_run: bool, version_floor: int, endpoints: str, timeout: float, as_json: bool
+    file: Path | None,
+    abandon: bool,
+    dry_run: bool,
+    require_atomic: bool,
+    version_floor: int,
+    endpoints: str,
+    timeout: float,
+    as_json: bool,
 ) -> None:
     """Load the backup FILE into a running, empty cluster of any mode and size. You need the admin right.
 
@@ -141,8 +175,8 @@ def restore(
         paxoskv restore --abandon
     """
     if abandon:
-        if file is not None or dry_run or is_given("version_floor"):
-            raise click.UsageError("--abandon takes no FILE, --dry-run or --version-floor")
+        if file is not None or dry_run or require_atomic or is_given("version_floor"):
+            raise click.UsageError("--abandon takes no FILE, --dry-run, --require-atomic or --version-floor")
         _abandon_restore(endpoints, timeout, as_json)
         return
     if file is None:
@@ -156,6 +190,10 @@ def restore(
     with file.open("rb") as stream, interrupt_on_sigterm():
         verified = Restore(stream, name, _Progress())
         header, trailer = verified.contents.header, verified.contents.trailer
+        if doubt := _describe_doubt(header):
+            if require_atomic:
+                raise StorageError(f"{doubt}; omit --require-atomic to accept {name}")
+            warn(doubt)
         _warn_if_salvaged(header)
         if header.damaged:
             warn("the salvage skipped damaged data; its report says which keys may be stale or lost")
@@ -171,9 +209,8 @@ def restore(
     if result.version_floor >= EXACT_DOUBLE_MAX:
         warn("versions now exceed 2^53; do not store them as floating-point numbers")
     skipped = f"; skipped {result.expired:,} that had expired" if result.expired else ""
-    click.echo(
-        json.dumps(result._asdict()) if as_json else f"restored {_count_keys(result.keys - result.expired)}{skipped}"
-    )
+    fields = result._asdict() | {"atomic": header.atomic, "not_atomic_reason": header.not_atomic_reason}
+    click.echo(json.dumps(fields) if as_json else f"restored {_count_keys(result.keys - result.expired)}{skipped}")
 
 
 def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
@@ -217,9 +254,9 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
 def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_json: bool) -> None:
     """Make a backup from the data directories of stopped nodes, when the quorum is lost for good.
 
-    Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes.
-    Load it into a new cluster with `paxoskv restore`. Exits with 3 if a directory is damaged, unless you add
-    --skip-damaged.
+    Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes,
+    and so may hold part of a transaction. Load it into a new cluster with `paxoskv restore`. Exits with 3 if a
+    directory is damaged, unless you add --skip-damaged.
 
     \b
     Examples:
@@ -251,11 +288,14 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
             "it is unknown whether a restore into this cluster was unfinished, because the record of restores is "
             "damaged or lost; if one was, keys are missing, so prefer the original backup"
         )
+    warn(_describe_doubt(result.header))
     _warn_if_salvaged(result.header)
     _print_saved(
         out,
         result.keys,
+        result.header.not_atomic_reason,
         as_json,
+        remark="",
         nodes=result.nodes,
         missing_nodes=result.missing_nodes,
         unfinished_restore=is_unfinished,

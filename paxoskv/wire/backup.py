@@ -4,9 +4,17 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
+from paxoskv.wire.client import TIMEOUT_MS_MAX
+
 SOURCE: Final = "backup.source"
 VERSIONS: Final = "backup.versions"
 FLOOR: Final = "backup.floor"
+HAS_TRANSACTIONS: Final = "backup.has-transactions"
+OPEN_REPORT: Final = "backup.open-report"
+TAKE_REPORT: Final = "backup.take-report"
+CLOSE_REPORT: Final = "backup.close-report"
+READ_PAGE: Final = "backup.read-page"
+READ_KEYS: Final = "backup.read-keys"
 BEGIN_RESTORE: Final = "restore.begin"
 RESTORE_BLOCK: Final = "restore.block"
 SAVE_PROGRESS: Final = "restore.progress"
@@ -19,6 +27,9 @@ DELETE_ALL_KEYS: Final = "paxoskv delete --prefix '' --all-keys"
 STEP_S_MAX: Final = 10.0
 """How long a node works on one read or write of a restore."""
 BLOCK_KEYS_MAX: Final = 1024
+READ_KEYS_MAX: Final = 256
+READ_BYTES_MAX: Final = 1024 * 1024
+"""A reply to READ_KEYS ends with the value that reaches this size."""
 VERSION_FLOOR_MAX: Final = 2**63 - 2**58
 """Leaves a restored cluster a billion Paxos rounds."""
 
@@ -30,6 +41,9 @@ node runs that release."""
 Entry = tuple[Annotated[bytes, Meta(min_length=1)], bytes, Natural, Natural]
 """Key, value, version, and expiry in Unix milliseconds (0 for none)."""
 Block = Annotated[list[Entry], Meta(min_length=1, max_length=BLOCK_KEYS_MAX)]
+KeyValue = tuple[bytes, bytes | None, Natural, Natural]
+"""An `Entry`, or an absent key with the value None."""
+_TimeoutMs = Annotated[int, Meta(gt=0, le=TIMEOUT_MS_MAX)]
 
 
 class Source(Struct, frozen=True):
@@ -44,6 +58,69 @@ class Versions(Struct, frozen=True):
 
     highest: Natural
     next_key: bytes | None
+
+
+class PeerView(Struct, frozen=True):
+    """The nodes that can commit transactions through one member. A backup needs it to stay the same."""
+
+    epoch: Natural
+    members: tuple[int, ...]
+    removed: tuple[int, ...]
+    """Former members to which it still has a link."""
+    removed_handshakes: Natural
+
+
+class OpenedReport(Struct, frozen=True):
+    """A member has begun to record the keys of its transactions."""
+
+    report: Natural
+    peers: PeerView
+
+
+class TakeReport(Struct, frozen=True):
+    """Asks for a part of a report. See `transactions.reports`."""
+
+    report: Natural
+    part: Natural
+    delays: bool
+
+
+class ReportPart(Struct, frozen=True):
+    """Keys that transactions may have written since the previous part."""
+
+    keys: list[bytes]
+    has_more: bool
+    highest_version: Natural
+    peers: PeerView
+
+
+class Taken(Struct, frozen=True):
+    """The answer to `TakeReport`."""
+
+    part: ReportPart | None
+    """None if the report is lost."""
+
+
+class ReadPage(Struct, frozen=True):
+    """Asks for a page of a scan of all keys, once the transactions that have locked them are decided."""
+
+    start: bytes
+    timeout_ms: _TimeoutMs
+
+
+class Page(Struct, frozen=True):
+    """The answer to `ReadPage`. See `core.scan.ScanOperation`."""
+
+    entries: list[Entry]
+    following: bytes | None
+    version_bound: Natural
+
+
+class ReadKeys(Struct, frozen=True):
+    """Asks for the `KeyValue` of each key, once any transaction that has locked it is decided."""
+
+    keys: Annotated[list[bytes], Meta(min_length=1, max_length=READ_KEYS_MAX)]
+    timeout_ms: _TimeoutMs
 
 
 class BeginRestore(Struct, frozen=True):

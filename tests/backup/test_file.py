@@ -46,7 +46,7 @@ def test_every_truncation_and_flipped_bit_is_refused():
 
 @pytest.mark.parametrize(
     ("data", "message"),
-    [(b"{}", "not a paxoskv backup"), (file.MAGIC + b"\2", "format 2"), (encode([]) * 2, "follows the trailer")],
+    [(b"{}", "not a paxoskv backup"), (file.MAGIC + b"\3", "format 3"), (encode([]) * 2, "follows the trailer")],
     ids=["foreign", "newer", "concatenated"],
 )
 def test_a_refusal_names_its_cause(data, message):

@@ -1,4 +1,7 @@
-"""Takes a backup of a serving cluster with an ordinary scan, which nodes of every release support.
+"""Takes a backup of a serving cluster with a scan. Nodes of every release support that.
+
+Transactions may commit during the scan. `catch_up` reads their keys again, and the file is then written a second time,
+with those values. If that is not enough to hold each transaction wholly or not at all, the header says so.
 
 The file must also bound the versions of deleted keys. Each page of the scan bounds those of the tombstones in its
 range. A tombstone that a node collected before its page was read is covered by that node's floor, which is therefore
@@ -7,53 +10,87 @@ read afterwards.
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import chain, islice
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client
 from paxoskv.client.connection import CallsUnsupported
-from paxoskv.client.pages import read_page
+from paxoskv.client.pages import read_decided_page, read_page
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, NotReached
 from paxoskv.core.scan import UNBOUNDED
 from paxoskv.tools.backup import file, versions
+from paxoskv.tools.backup.catch_up import CatchUp
+from paxoskv.tools.backup.changes import Changes, temporary_changes
 from paxoskv.tools.backup.retrying import TRANSIENT, with_retries
 from paxoskv.wire import backup as wire
 
+_Page = tuple[list[wire.Entry], bytes | None, int | None]
+
 
 async def export(
-    kv: Client, path: Path, report: Callable[[str], None], on_empty: Callable[[], None] = lambda: None
+    kv: Client,
+    path: Path,
+    report: Callable[[str], None],
+    on_empty: Callable[[], None] = lambda: None,
+    on_doubt: Callable[[str], None] = lambda reason: None,
 ) -> int:
     """Write every key to `path` and return their number. On any error, `path` is unchanged.
 
-    `on_empty` is called just before a backup without keys replaces `path`. It may raise to prevent that.
+    `on_empty` is called just before a backup without keys replaces `path`. `on_doubt` is called, with the reason, once
+    it is clear that the backup may hold part of a transaction. Either may raise to end the backup.
     """
     await _check_source(kv)
     header = await with_retries(partial(_make_header, kv))
-    with file.replace_atomically(path) as stream:
-        writer = file.Writer(stream, header)
-        scanned, is_complete = await _copy_keys(kv, writer, report)
+    with contextlib.ExitStack() as files:
+        draft, changes = files.enter_context(file.draft_of(path)), files.enter_context(temporary_changes(path))
+        catch_up = CatchUp(kv, changes, report, on_doubt)
+        try:
+            await catch_up.begin()
+            header = _with_doubt(header, catch_up.doubt)
+            writer = file.Writer(draft.stream, header)
+            scanned, is_complete = await _copy_keys(kv, writer, catch_up, report)
+            await catch_up.finish()
+        finally:
+            await catch_up.close()
         # Check again: a scan silently omits keys once the read right for them is revoked.
         source = await _check_source(kv)
         collected = await with_retries(partial(_ask_nodes, kv, source, not is_complete, report))
-        writer.finish(max(scanned, collected, source.version_floor))
+        writer.finish(max(scanned, collected, source.version_floor, catch_up.highest_version))
+        if changes.has_values or catch_up.doubt != header.not_atomic_reason:
+            reader = file.Reader(draft.stream, draft.path.name)
+            draft = files.enter_context(file.draft_of(path))
+            writer = file.Writer(draft.stream, _with_doubt(header, catch_up.doubt))
+            await _copy_with_changes(reader, writer, changes, report)
         if not writer.keys:
             on_empty()
+        draft.publish()
     return writer.keys
 
 
-async def _copy_keys(kv: Client, writer: file.Writer, report: Callable[[str], None]) -> tuple[int, bool]:
+def _with_doubt(header: file.Header, doubt: str) -> file.Header:
+    return replace(header, atomic=not doubt, not_atomic_reason=doubt)
+
+
+async def _copy_keys(
+    kv: Client, writer: file.Writer, catch_up: CatchUp, report: Callable[[str], None]
+) -> tuple[int, bool]:
     """Scan into the file. Return the highest version bound of the pages, and whether every page had one."""
     highest, is_complete = 0, True
-    reading = asyncio.create_task(_read_bounded_page(kv, None))
+    read = partial(read_decided_page if catch_up.is_tracking else read_page, kv)
+    reading = asyncio.create_task(_read_bounded_page(read, None))
     try:
         while True:
             entries, cursor, bound = await reading
             highest, is_complete = max(highest, bound or 0), is_complete and bound is not None
             if cursor is not None:
-                reading = asyncio.create_task(_read_bounded_page(kv, cursor))
+                await catch_up.poll()
+                reading = asyncio.create_task(_read_bounded_page(read, cursor))
                 await asyncio.sleep(0)  # Send the request, so that the nodes work while this page is written.
             writer.add(entries)
             report(f"saved {writer.keys:,} keys")
@@ -63,11 +100,22 @@ async def _copy_keys(kv: Client, writer: file.Writer, report: Callable[[str], No
         reading.cancel()
 
 
-async def _read_bounded_page(kv: Client, cursor: bytes | None) -> tuple[list[wire.Entry], bytes | None, int | None]:
+async def _read_bounded_page(read: Callable[[bytes | None], Awaitable[_Page]], cursor: bytes | None) -> _Page:
     while True:
-        entries, following, bound = await with_retries(partial(read_page, kv, cursor))
+        entries, following, bound = await with_retries(partial(read, cursor))
         if bound != UNBOUNDED:
             return entries, following, bound
+
+
+async def _copy_with_changes(
+    scanned: file.Reader, writer: file.Writer, changes: Changes, report: Callable[[str], None]
+) -> None:
+    entries = changes.apply(chain.from_iterable(scanned.blocks()))
+    for first in entries:
+        writer.add(chain([first], islice(entries, wire.BLOCK_KEYS_MAX)))
+        report(f"wrote {writer.keys:,} keys to the final file")
+        await asyncio.sleep(0)  # Lets Ctrl-C through.
+    writer.finish(scanned.trailer.highest_version)
 
 
 async def _make_header(kv: Client) -> file.Header:

@@ -12,7 +12,7 @@ import struct
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -24,9 +24,12 @@ from paxoskv.wire.backup import BLOCK_KEYS_MAX, Block, Entry, Natural
 
 MAGIC: Final = b"paxoskv backup\n"
 FORMAT: Final = 1
+PER_KEY_FORMAT: Final = 2
+"""The same layout, for a file that release e889a799 would restore without the warning that it needs."""
 HEADER: Final = b"H"
 BLOCK: Final = b"B"
 TRAILER: Final = b"T"
+TEMPORARY_PREFIX: Final = ".paxoskv-backup-"
 
 _FRAME: Final = struct.Struct(">cI")
 _BLOCK_BYTES: Final = 256 << 10
@@ -44,6 +47,9 @@ class Header(Struct, frozen=True):
     """Inclusive ranges of slots of which a salvage found no complete replica."""
     damaged: bool = False
     """Whether a salvage skipped damaged data."""
+    atomic: bool | None = None
+    """Whether the file holds each transaction wholly or not at all. None if its writer knew nothing of transactions."""
+    not_atomic_reason: str = ""
 
 
 class Trailer(Struct, frozen=True):
@@ -64,7 +70,8 @@ class Writer:
         self._block: list[Entry] = []
         self._block_bytes = 0
         self._last_key = b""
-        preamble = MAGIC + bytes([FORMAT])
+        # Every release warns about a salvaged file.
+        preamble = MAGIC + bytes([PER_KEY_FORMAT if header.atomic is False and not header.salvaged else FORMAT])
         self._hash = hashlib.sha256(preamble)
         stream.write(preamble)
         self._write_frame(HEADER, header)
@@ -117,9 +124,9 @@ class Reader:
         if not MAGIC.startswith(stream.read(len(MAGIC))):
             raise StorageError(f"{name} is not a paxoskv backup")
         version = self._read(1)
-        if version[0] != FORMAT:
+        if version[0] not in (FORMAT, PER_KEY_FORMAT):
             raise StorageError(
-                f"{name} has backup format {version[0]}, but this version reads format {FORMAT}; "
+                f"{name} has backup format {version[0]}, but this version reads formats up to {PER_KEY_FORMAT}; "
                 "use the version of paxoskv that wrote it"
             )
         self._hash = hashlib.sha256(MAGIC + version)
@@ -201,17 +208,36 @@ def keep_previous(path: Path) -> Path:
     return kept
 
 
+class Draft(NamedTuple):
+    """A private temporary file that may replace `target`."""
+
+    stream: BinaryIO
+    path: Path
+    target: Path
+
+    def publish(self) -> None:
+        """Durably replace the target. Raises OSError."""
+        self.stream.flush()
+        fsync.sync_all(self.stream.fileno())
+        os.replace(self.path, self.target)
+        fsync.sync_path(self.target.parent)
+
+
+@contextlib.contextmanager
+def draft_of(path: Path) -> Iterator[Draft]:
+    """Yield an empty draft beside `path`, and remove it unless it has been published. Raises OSError."""
+    path = path.resolve()
+    descriptor, partial = tempfile.mkstemp(prefix=TEMPORARY_PREFIX, suffix=".partial", dir=path.parent)
+    try:
+        with os.fdopen(descriptor, "w+b") as stream:
+            yield Draft(stream, Path(partial), path)
+    finally:
+        Path(partial).unlink(missing_ok=True)
+
+
 @contextlib.contextmanager
 def replace_atomically(path: Path) -> Iterator[BinaryIO]:
     """Yield a private temporary file that durably replaces `path` if the block succeeds. Raises OSError."""
-    path = path.resolve()
-    descriptor, partial = tempfile.mkstemp(prefix=".paxoskv-backup-", suffix=".partial", dir=path.parent)
-    try:
-        with os.fdopen(descriptor, "wb") as stream:
-            yield stream
-            stream.flush()
-            fsync.sync_all(descriptor)
-        os.replace(partial, path)
-    finally:
-        Path(partial).unlink(missing_ok=True)
-    fsync.sync_path(path.parent)
+    with draft_of(path) as draft:
+        yield draft.stream
+        draft.publish()

@@ -9,12 +9,13 @@ every majority. Those nodes may be damaged, provided that it is known where thei
 """
 
 import heapq
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from paxoskv.core.cluster.quorum import blocking_size
 from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.core.system_keys import is_system_key
+from paxoskv.tools.backup.decisions import Decisions
 from paxoskv.tools.backup.survivor import Record, Survivor
 
 Outcome = Literal["recovered", "stale", "lost"]
@@ -40,6 +41,7 @@ class Merge:
         self.newest = max(survivors, key=lambda survivor: survivor.recency)
         self.damaged_keys: list[DamagedKey] = []
         """Complete once `records` is exhausted."""
+        self.decisions = Decisions()
         self._survivors = survivors
         self._is_raft = self.newest.storage.identity.mode == "raft"
         self._has_unnamed = has_unreadable or any(each.damage.has_unnamed for each in survivors)
@@ -67,28 +69,40 @@ class Merge:
         return is_covered and self._is_certain(holders, self._witnesses(slot, key), slot)
 
     async def records(self) -> AsyncIterator[Record]:
-        """Yield the chosen record of each key in order, including tombstones."""
+        """Yield the chosen record of each key in order, including tombstones. Decided writes have been applied."""
         unseen = set(self._named)
-        async for key, copies in _group({each: each.records(slots) for each, slots in self._usable.items()}):
+        sources = {each: each.records(slots) for each, slots in self._usable.items()}
+        async for key, copies in _group(sources, self.decisions.first_key):
             unseen.discard(key)
-            if (source := self._decide(key, copies)) is not None:
-                yield copies[source]
+            if (record := self._decide(key, copies)) is not None:
+                yield record
         for key in unseen:
             self._decide(key, {})
         self.damaged_keys.sort(key=lambda each: each.key)
 
-    def _decide(self, key: bytes, copies: Mapping[Survivor, Record]) -> Survivor | None:
+    def _decide(self, key: bytes, copies: Mapping[Survivor, Record]) -> Record | None:
         slot = key_slot(key)
         holders = self._holders(slot)
         witnesses = self._witnesses(slot, key)
         is_certain = self._is_certain(holders, witnesses, slot)
         source = self._choose(key, witnesses if is_certain else holders, copies)
+        record = None if source is None else copies[source]
+        decided = self.decisions.take(key)
+        self.decisions.collect(copies, record)
+        if decided is not None:
+            if record is not None and record.rank:
+                is_missing = decided.is_missing_from(record)
+            else:
+                # If the lock must have reached these survivors, the key has since been deleted and collected.
+                is_missing = not (is_certain if self._is_raft else self._meet_every_quorum(witnesses, slot))
+            if is_missing:
+                record, source = decided
         if key in self._named:
-            saved = source if source is not None and copies[source][2][0] is not None else None
+            saved = source if record is not None and record.value is not None else None
             outcome: Outcome = "recovered" if is_certain else "stale" if saved else "lost"
             damaged_in = [each for each in self._survivors if key in each.damage.keys]
             self.damaged_keys.append(DamagedKey(key, outcome, damaged_in, saved))
-        return source
+        return record
 
     def _holders(self, slot: int) -> list[Survivor]:
         return [each for each, slots in self._usable.items() if slot in slots]
@@ -125,24 +139,24 @@ class Merge:
             candidates = [each for each in candidates if key not in each.damage.keys]
             if candidates and not any(each.damage.has_unnamed for each in candidates):
                 candidates = [max(candidates, key=lambda each: each.recency)]
-        return max([each for each in candidates if each in copies], key=lambda each: copies[each][1], default=None)
+        return max([each for each in candidates if each in copies], key=lambda each: copies[each].rank, default=None)
 
 
 async def _group(
-    sources: Mapping[Survivor, AsyncIterator[Record]],
+    sources: Mapping[Survivor, AsyncIterator[Record]], next_extra: Callable[[], bytes | None]
 ) -> AsyncIterator[tuple[bytes, dict[Survivor, Record]]]:
-    """Merge sorted sources, and yield each key with its records."""
+    """Merge sorted sources, and yield each key with its records. Also yield the keys that `next_extra` names."""
     survivors = list(sources)
     heap: list[tuple[bytes, int, Record]] = []
 
     async def advance(index: int) -> None:
         if record := await anext(sources[survivors[index]], None):
-            heapq.heappush(heap, (record[0], index, record))
+            heapq.heappush(heap, (record.key, index, record))
 
     for index in range(len(survivors)):
         await advance(index)
-    while heap:
-        key, copies = heap[0][0], {}
+    while key := min(filter(None, (heap[0][0] if heap else None, next_extra())), default=None):
+        copies = {}
         while heap and heap[0][0] == key:
             _, index, copies[survivors[index]] = heapq.heappop(heap)
             await advance(index)

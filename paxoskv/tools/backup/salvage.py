@@ -187,19 +187,27 @@ async def _write_backup(
     identity, now_ms = merge.newest.storage.identity, time.time_ns() // 1_000_000
     missing_slots = _ranges(set(range(SLOTS)) - merge.covered_slots())
     header = file.Header(
-        identity.cluster, identity.mode, now_ms, salvaged=True, missing_slots=missing_slots, damaged=bool(damaged)
+        identity.cluster,
+        identity.mode,
+        now_ms,
+        salvaged=True,
+        missing_slots=missing_slots,
+        damaged=bool(damaged),
+        atomic=False,
+        not_atomic_reason="a salvage cannot tell which writes reached only lost nodes",
     )
     last_restore = None
     with file.replace_atomically(path) as stream:
         writer = file.Writer(stream, header)
-        async for key, _, (value, version, expires_at) in merge.records():
+        async for key, _, value, version, expires_at, _ in merge.records():
             # Expired values are kept: the restoring cluster's clock decides, not this machine's.
             if value is not None:
                 if key == RESTORE_KEY:
                     last_restore = msgspec.msgpack.decode(value, type=RestoreProgress)
                 writer.add([(key, value, version, expires_at)])
                 report(f"saved {writer.keys:,} keys")
-        writer.finish(max([await survivor.highest_version() for survivor in survivors]))
+        highest = [await survivor.highest_version() for survivor in survivors]
+        writer.finish(max(merge.decisions.highest_version, *highest))
     nodes = sorted(survivor.node for survivor in survivors)
     missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
     uncertain = _ranges(merge.uncertain_slots())

@@ -8,10 +8,11 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from paxoskv.core import guard
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.errors import ProtocolError, StorageError
@@ -35,9 +36,6 @@ from paxoskv.storage.rescue import Damage, rescue
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.backup.log_pieces import LogPieces, Position
 
-Record = tuple[bytes, int, tuple[bytes | None, int, int]]
-"""A key, a rank that is higher for a newer record, and the value (None if deleted), version and expiry."""
-
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
 _SLICE_RECORDS: Final = 1024
 _ENGINE_OPTIONS: Final[dict[str, Any]] = {
@@ -46,6 +44,19 @@ _ENGINE_OPTIONS: Final[dict[str, Any]] = {
     # Replay must not pause for a checkpoint. The journal's length bounds the memory instead.
     "capacity": Capacity(excess_bytes=sys.maxsize // 2),
 }
+
+
+class Record(NamedTuple):
+    """One survivor's state of a key."""
+
+    key: bytes
+    rank: int
+    """The version of the last step that changed the record, even if only its lock. It is 0 for a mere promise."""
+    value: bytes | None
+    version: int
+    """The value's version, or 0 if the key is absent."""
+    expires_at: int
+    lock: guard.Lock | None = None
 
 
 class Survivor(ABC):
@@ -138,7 +149,8 @@ class PaxosSurvivor(Survivor):
 
     def _decode(self, key: bytes, blob: bytes) -> Record:
         _, accepted, encoded = paxos_records.parse(key, blob)
-        return key, accepted, register.user_view(encoded)
+        lock = guard.decode(register.decode(encoded).guard).lock if register.has_guard(encoded) else None
+        return Record(key, accepted, *register.user_view(encoded), lock)
 
 
 class RaftSurvivor(Survivor):
@@ -185,8 +197,9 @@ class RaftSurvivor(Survivor):
         return not self.storage.membership.joining and self.recency > (0, 0)
 
     def _decode(self, key: bytes, blob: bytes) -> Record:
-        value, version, expires_at = raft_records.parse(blob)[:3]
-        return key, version, (value, version, expires_at)
+        value, rank, expires_at, guarded = raft_records.parse(blob)
+        version, encoded = guarded or (0 if value is None else rank, b"")  # X22
+        return Record(key, rank, value, version, expires_at, guard.decode(encoded).lock)
 
 
 def _decode_run(groups: Iterable[list[bytes]]) -> Iterator[Message]:
