@@ -55,8 +55,8 @@ class Committer:
             self._retry = services.ids.issue(anchor, timestamp) if outcome.writes else b""
         resends = 0
         while True:
-            if len(outcome.writes) > 1:
-                services.reports.record(outcome.writes, attempt.states)
+            if outcome.writes and len(attempt.states) > 1:
+                services.reports.record(attempt.states)
             retry = as_resend(self._retry) if resends else self._retry
             result = yield from attempt.commit(request, retry, self._transaction.operation.deadline)
             if result.status in (COMMITTED, UNCHANGED, VALUE_UNAVAILABLE):

@@ -4,7 +4,7 @@ The backup reads those keys again, and ends when no member has anything to repor
 ask members to delay new transactions for a moment.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from paxoskv.transactions.scheduler import Routine, Scheduler
@@ -92,11 +92,14 @@ class CommitReports:
         """Stop recording for a backup."""
         self._reports.pop(report_id, None)
 
-    def record(self, keys: Collection[bytes], states: Mapping[bytes, KeyState]) -> None:
-        """Note the keys that a Commit writes, before it is sent."""
+    def record(self, states: Mapping[bytes, KeyState]) -> None:
+        """Note a transaction's keys before its Commit is sent.
+
+        Those that it does not change count too. If it deletes an absent key, a backup must not keep an older value.
+        """
         for report_id, report in list(self._reports.items()):
-            for key in keys:
-                report.highest_version = max(report.highest_version, states[key].next_version)
+            for key, state in states.items():
+                report.highest_version = max(report.highest_version, state.next_version)
                 if key not in report.keys:
                     report.keys[key] = None
                     report.bytes += _KEY_BYTES + len(key)
