@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from harness.backups import read_backup, run, write_backup
+from harness.backups import read_backup, read_header, run, write_backup
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
@@ -68,6 +68,7 @@ def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, 
             cluster.start(node)
             cluster.wait_ready(node)
         check_round_trip(cluster, tmp_path / "backup", lambda name, path: run(cluster, name, path))
+        assert read_header(tmp_path / "backup").atomic, "a cluster with an older member has no transactions"
         # Blocks go to every node, whichever one has stored the claim.
         entries = [(b"%03d" % number, b"", 1, 0) for number in range(60)]
         for endpoint in cluster.endpoints[:2] if upgraded else ():
@@ -119,6 +120,20 @@ def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_pat
         run(cluster, "put", "saved", "value")
         run(cluster, "backup", path)
     assert list(read_backup(path)[0]) == [b"saved"]
+    assert read_header(path).atomic
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [LATEST])
+def test_the_latest_release_refuses_only_a_backup_that_is_marked_as_consistent_per_key(release, tmp_path):
+    whole = write_backup(tmp_path / "whole", [(b"key", b"", 1, 0)])
+    marked = write_backup(tmp_path / "marked", [(b"key", b"", 1, 0)], atomic=False)
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
+        assert "format 2" in run_on_release(release, cluster, "restore", marked).stderr
+        assert "consistent per key only" in run(cluster, "restore", marked).stderr
+        assert list(contents(cluster)) == [b"key"]
+        delete_all_keys(cluster)
+        assert run_on_release(release, cluster, "restore", whole).stdout == "restored 1 key\n"
 
 
 @pytest.mark.extended

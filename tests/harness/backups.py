@@ -24,9 +24,14 @@ def read_backup(path):
         return {entry[0]: entry[1:] for block in reader.blocks() for entry in block}, reader.trailer.highest_version
 
 
-def write_backup(path, entries):
+def write_backup(path, entries, atomic=True):
     with path.open("wb") as stream:
-        writer = file.Writer(stream, file.Header("source", "paxos", time.time_ns() // 1_000_000))
+        writer = file.Writer(stream, file.Header("source", "paxos", time.time_ns() // 1_000_000, atomic=atomic))
         writer.add(entries)
         writer.finish(0)
     return path
+
+
+def read_header(path):
+    with path.open("rb") as stream:
+        return file.Reader(stream, path.name).header
