@@ -1,0 +1,144 @@
+"""Salvage of unfinished transactions. The disks of simulated nodes are written out as real data directories."""
+
+import asyncio
+import copy
+import json
+
+import pytest
+from harness.backups import read_backup, run
+from harness.mutants import Mutant, planted
+from sim.system import scripted
+
+from paxoskv.core import guard
+from paxoskv.core.guard_operations import Write
+from paxoskv.core.slots import key_slot
+from paxoskv.storage import journal
+from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.tools.backup.decisions import Decided, Decisions
+from paxoskv.tools.backup.survivor import Record
+from paxoskv.transactions.attempt import Attempt
+
+OLD = {b"anchor": b"old", b"changed": b"old", b"deleted": b"old", b"read": b"old"}
+NEW = {b"anchor": b"new", b"changed": b"new", b"inserted": b"new", b"read": b"old"}
+
+
+async def write_directory(directory, disk):
+    storage = await SqliteStorage.open(directory, disk.identity)
+    await storage.remember(lambda _: disk.membership)
+    await storage.write_records(list(disk.records.items()))
+    committed = asyncio.Queue()
+    storage.on_committed = committed.put_nowait
+    for sequence, row in enumerate(disk.journal, 1):
+        storage.append(sequence, row)
+    while await committed.get() < len(disk.journal):
+        pass
+    await storage.close()
+
+
+@pytest.fixture
+def salvage(tmp_path, monkeypatch):
+    monkeypatch.setattr(journal, "EXTENT_BYTES", 1 << 18)
+
+    def stop_and_salvage(mode, step, replicas=0):
+        """Stop a transaction before this step of its attempt. Salvage only the first node that stores the anchor."""
+        stopped, disks, versions = [], [], {}
+
+        def hang(attempt, *arguments):
+            stopped.append({key: state.next_version for key, state in attempt.states.items()})
+            yield from attempt._services.scheduler.sleep(1000)
+
+        async def script(stage, kv):
+            for key, value in OLD.items():
+                versions[key] = await kv.put(key, value)
+            for index in (0, 1, 2, 0):  # Each change of owner raises a Paxos key's round.
+                async with stage.connect(prefer=index) as pinned:
+                    versions[b"changed"] = await pinned.put("changed", "old")
+            monkeypatch.setattr(Attempt, step, hang)
+            change = kv.atomic().put("anchor", "new").put("changed", "new", ttl=3600).delete("deleted").get("read")
+            task = asyncio.create_task(change.put("inserted", "new").commit())
+            assert await stage.world.wait_until(lambda: stopped, 5, poll_s=0.001)
+            await asyncio.sleep(0.008)
+            node = stage.cluster.servers[0].node.driver.engine.cluster_map.range_of(key_slot(b"anchor")).old[0]
+            disks.append(copy.copy(stage.cluster.servers[node - 1].drive.database))
+            disks[0].journal, disks[0].records = list(disks[0].journal), dict(disks[0].records)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+        scripted.run(script, mode, replicas=replicas)
+        asyncio.run(write_directory(tmp_path / "node", disks[0]))
+        result = run(None, "salvage", tmp_path / "node", "-o", tmp_path / "out", "--json")
+        assert "may hold part of a transaction" in result.stderr
+        assert json.loads(result.stdout)["atomic"] is False
+        saved, highest = read_backup(tmp_path / "out")
+        assert highest >= max(stopped[0].values())
+        return saved, versions, stopped[0]
+
+    return stop_and_salvage
+
+
+def values_of(saved):
+    return {key: value for key, (value, _, _) in saved.items()}
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_locked_keys_keep_their_values_and_versions_without_a_commit(salvage, mode):
+    saved, versions, _ = salvage(mode, "commit")
+    assert saved == {key: (value, versions[key], 0) for key, value in OLD.items()}
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_decision_is_applied_to_keys_that_were_not_released(salvage, mode):
+    saved, versions, names = salvage(mode, "finish")
+    assert values_of(saved) == NEW
+    assert {key: saved[key][1] for key in NEW} == {key: names[key] for key in NEW} | {b"read": versions[b"read"]}
+    assert [key for key in saved if saved[key][2]] == [b"changed"]
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+def test_a_decision_supplies_the_keys_of_lost_shards(salvage):
+    saved, _, _ = salvage("paxos", "finish", replicas=1)
+    assert values_of(saved) | {b"read": b"old"} == NEW
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+def test_a_salvage_that_ignores_decisions_saves_half_a_transaction(salvage):
+    with planted(
+        Mutant("salvage_no_decision", "X7", "paxoskv.tools.backup.merge:Merge._decide", "if is_missing:", "if False:")
+    ):
+        saved, _, _ = salvage("paxos", "finish")
+    assert values_of(saved) == OLD | {b"anchor": b"new"}
+
+
+def lock(name, decision=None):
+    return guard.Lock(name, 1, 0, b"", 0, guard.encode_decision(decision or {}))
+
+
+@pytest.mark.parametrize(
+    ("stored", "is_missing"),
+    [
+        (Record(b"k", 5, b"before the lock", 5, 0), True),
+        (Record(b"k", 5, None, 0, 0), True),
+        (Record(b"k", 7, b"an earlier lock", 5, 0, lock(7)), True),
+        (Record(b"k", 12, b"locked, with a queue", 5, 0, lock(10)), True),
+        (Record(b"k", 12, None, 0, 0, lock(10)), True),
+        (Record(b"k", 12, b"released", 10, 0), False),
+        (Record(b"k", 14, b"overwritten and locked again", 13, 0, lock(14)), False),
+        (Record(b"k", 13, None, 0, 0), False),
+    ],
+)
+def test_a_decided_write_replaces_only_earlier_records(stored, is_missing):
+    assert Decided(Record(b"k", 10, b"decided", 10, 0), None).is_missing_from(stored) == is_missing
+
+
+@pytest.mark.parametrize(("version", "is_applied"), [(3, False), (8, True)], ids=["aborted", "released"])
+def test_a_superseded_copy_of_a_decision_counts_only_if_its_commit_is_proved(version, is_applied):
+    older = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": (70, Write(b"new"))}))
+    newer, decisions = Record(b"a", 20, b"", version, 0), Decisions()
+    decisions.collect({"one": older, "other": newer}, newer)
+    assert (decisions.take(b"k") is not None, decisions.highest_version) == (is_applied, 70)
