@@ -1,6 +1,6 @@
 """Tells a backup which keys transactions may have written while it was reading (X18).
 
-The backup reads those keys again, and ends when no member has anything to report. So that it can end under load, it may
+The backup reads those keys again, until no transaction has interfered with that. So that it can end under load, it may
 ask members to delay new transactions for a moment.
 """
 

@@ -171,7 +171,9 @@ async def lose_reply_with_keys(stage, kv, backup):
 CATCH_UP = "paxoskv.tools.backup.catch_up:CatchUp."
 RACES = {
     commit_during_scan: Mutant("backup_no_reread", "X18", CATCH_UP + "finish", "await self._converge()", "pass"),
-    commit_during_reread: Mutant("backup_once", "X18", CATCH_UP + "_converge", "while stale :=", "if stale :="),
+    commit_during_reread: Mutant(
+        "backup_once", "X18", CATCH_UP + "_converge", "not self._changes.is_any_stale(read)", "True"
+    ),
     commit_in_flight_before_scan: Mutant(
         "backup_no_wait",
         "X19",
@@ -244,6 +246,17 @@ def test_saved_keys_get_a_transactions_deletions_insertions_expiries_and_version
     run(script, mode)
 
 
+def test_transactions_on_other_keys_than_those_just_read_are_left_out_without_a_delay(backup):
+    async def script(stage, kv):
+        await fill(kv)
+        backup.after_first_page(lambda: transfer(kv))
+        backup.between_rereads(lambda: kv.atomic().incr("b", 1).incr("y", 1).commit())
+        await backup.take(kv)
+
+    run(script)
+    assert (list(backup.entries), backup.total, backup.doubt, backup.delays) == ([FIRST, *FILLERS, LAST], 100, "", 0)
+
+
 def test_a_transaction_that_deletes_an_absent_key_removes_its_saved_value(backup):
     async def script(stage, kv):
         async def move():
@@ -292,6 +305,19 @@ def test_backups_under_steady_transfers_have_the_right_total(backup, mode, nodes
 
     run(script, mode, nodes, replicas)
     assert commits
+
+
+def test_a_backup_delays_transactions_that_keep_changing_the_same_keys(backup):
+    async def script(stage, kv):
+        async def keep_transferring():
+            while not backup.path.exists():
+                await transfer(kv)
+
+        await fill(kv)
+        await asyncio.gather(keep_transferring(), keep_transferring(), backup.take(kv))
+
+    run(script)
+    assert (backup.total, backup.doubt) == (100, "")
     assert backup.delays
 
 

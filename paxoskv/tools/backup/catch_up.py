@@ -2,7 +2,8 @@
 
 Members report the keys of each Commit that they send, and the backup reads those keys again. Its reads wait for
 undecided locks, so a read that begins after a Commit was sent shows that transaction if it ever commits. The backup
-ends when all reports are empty: any Commit that it has not heard of was then sent after its last read.
+ends when a round of reports names no key that was read since the previous round: those transactions, and all later
+ones, were sent after the last read of each of their keys.
 """
 
 import asyncio
@@ -72,7 +73,7 @@ class CatchUp:
             await self._give_up(error)
 
     async def finish(self) -> None:
-        """Read the reported keys until there are no more, or set `doubt`."""
+        """Read the reported keys until the file has only whole transactions, or set `doubt`."""
         try:
             if self.is_tracking:
                 await self._converge()
@@ -105,11 +106,13 @@ class CatchUp:
                 raise ReportsIncomplete("transactions changed keys faster than they could be read again")
             else:
                 stalled_rounds += 1
-            await self._read_stale()
+            read = await self._read_stale()
             progress_at = min(progress_at, self._now())
             # Members ignore a request that comes too early. Their delays must coincide, so none is sent.
             delays = stalled_rounds >= _UNDELAYED_ROUNDS and self._now() > next_delay_at
             await self._take(delays)
+            if read is not None and not self._changes.is_any_stale(read):
+                return
             if delays:
                 next_delay_at = self._now() + DELAY_S_MAX + UNDELAYED_S_MIN
 
@@ -121,15 +124,18 @@ class CatchUp:
         if self._now() > self._polled_at + _POLL_S:
             await self._take()
 
-    async def _read_stale(self) -> None:
-        """Make one pass over the stale keys, shared among the members."""
-        members, last, left = self._reports.members, b"", self._changes.stale_count
-        # Keys that are reported meanwhile must not prolong the pass for ever.
+    async def _read_stale(self) -> list[bytes] | None:
+        """Make one pass over the stale keys. Return them if they were few enough to be read with no report between."""
+        members, last, count = self._reports.members, b"", self._changes.stale_count
+        left = count  # Keys that are reported meanwhile must not prolong the pass for ever.
         while keys := self._changes.take_stale(last, min(left, self._keys_per_call * len(members))):
             self._report(f"reading {left:,} keys that transactions have changed")
             await run_all([self._read(node, keys[index :: len(members)]) for index, node in enumerate(members)])
+            if len(keys) == count:
+                return keys
             await self._take_if_due()
             last, left = keys[-1], left - len(keys)
+        return None
 
     async def _read(self, node: int, keys: list[bytes]) -> None:
         while keys:

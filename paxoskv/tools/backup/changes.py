@@ -38,6 +38,10 @@ class Changes:
         """Record that these keys must be read again."""
         self.stale_count += self._database.executemany("INSERT OR IGNORE INTO stale VALUES (?)", zip(keys)).rowcount
 
+    def is_any_stale(self, keys: Iterable[bytes]) -> bool:
+        """Whether one of these keys must be read again."""
+        return any(self._database.execute("SELECT 1 FROM stale WHERE key = ?", (key,)).fetchone() for key in keys)
+
     def take_stale(self, above: bytes, limit: int) -> list[bytes]:
         """Remove and return the first stale keys above this one. The caller must read them."""
         rows = self._database.execute("SELECT key FROM stale WHERE key > ? ORDER BY key LIMIT ?", (above, limit))

@@ -21,7 +21,7 @@ _CONTACT_S_MAX: Final = 3.0
 _CLOSE_S_MAX: Final = 0.5
 # Members keep their links to a removed node for four seconds after it has stopped.
 _SETTLE_PAUSES_S: Final = (0.1, 0.4, 1.0, 1.5, 2.0)
-_PARTS_MAX: Final = 64
+_PARTS_MAX: Final = 128
 _MAP_CHANGED: Final = "the cluster map changed"
 
 
@@ -93,6 +93,7 @@ class Reports:
             self._on_keys(part.keys)
             if not part.has_more:
                 return
+        raise ReportsIncomplete(f"node {node} ran transactions faster than it could report them")
 
     async def close(self) -> None:
         """Free the members' memory. Those that miss this drop the report later."""
