@@ -4,30 +4,20 @@ import contextlib
 import itertools
 import json
 import os
-import shlex
 import time
-from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
-from paxoskv.cli import Number, is_given, json_option, make_console, make_folder
+from paxoskv.cli import Number, is_given, json_option, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.client.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.engine import MODE_NAMES
 
-if TYPE_CHECKING:
-    from paxoskv.tools.verify.lock_history import LockReport
-    from paxoskv.tools.verify.run import Report
-
-# Above this CPU utilization, this process distorts the latencies that it measures.
-_BUSY = 0.7
 _DEFAULT_FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clock")
 _FAULTS = (*_DEFAULT_FAULTS, "membership")
-_KEYS_SHOWN_MAX = 3
 _EXIT_CODES = {"ok": 0, "illegal": 1, "unknown": 3}
 
 
@@ -69,6 +59,11 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     help="Mix of operations.",
 )
 @click.option(
+    "--transactions",
+    is_flag=True,
+    help="Test transactions with list-append and bank workloads. Combines with every option but --workload.",
+)
+@click.option(
     "--faults",
     default=",".join(_DEFAULT_FAULTS),
     show_default=True,
@@ -96,6 +91,7 @@ def verify(
     clients: int,
     keys: int,
     workload: str,
+    transactions: bool,
     faults: tuple[str, ...],
     locks: bool,
     seed: int,
@@ -113,13 +109,17 @@ def verify(
     Further clients compete for a lock and a semaphore, which must keep to their limits and give rising tokens. Their
     history and report are locks.jsonl and locks.html.
 
-    Exits with 0 if both histories are linearizable, 1 if one is not, and 3 if a check is undecided or a node did not
-    recover.
+    With --transactions, half of the clients append to --keys lists and read them, and the others transfer money between
+    --keys accounts and audit them. Both histories must be strictly serializable. They and their reports are
+    list-append.jsonl, bank.jsonl, list-append.html and bank.html.
+
+    Exits with 0 if no history has a violation, 1 if one has, and 3 if a check is undecided or a node did not recover.
 
     \b
     Examples:
         paxoskv verify
         paxoskv verify --seed 7 --faults kill,partition --out verify-7
+        paxoskv verify --transactions --mode raft
         paxoskv verify --nodes 7 --replicas 3 \\
             --faults membership,kill,pause,partition
         paxoskv verify --endpoints 127.0.0.1:7401,127.0.0.1:7402 --faults none
@@ -127,10 +127,18 @@ def verify(
     kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and
     one-way or two-way partitions. A seed fixes the faults and operations, but not their exact timing.
     """
-    from paxoskv.tools.verify.lock_history import LOCKS_NAME
+    from paxoskv.cli.verify_output import show, show_interruption
     from paxoskv.tools.verify.nemesis import WITHOUT_PROCESSES
-    from paxoskv.tools.verify.run import HISTORY_NAME, Plan, judge, record
+    from paxoskv.tools.verify.plan import Plan
+    from paxoskv.tools.verify.run import judge, record
 
+    if transactions:
+        if is_given("workload"):
+            raise click.UsageError("--transactions runs its own workloads; omit --workload")
+        if keys < 2:
+            raise click.UsageError("--transactions needs --keys of at least 2")
+        if clients < 2:
+            raise click.UsageError("--transactions needs --clients of at least 2, one for each workload")
     if endpoints:
         for name in ("nodes", "replicas", "mode", "base_port"):
             if is_given(name):
@@ -170,6 +178,7 @@ def verify(
         trace,
         replicas,
         locks,
+        transactions,
     )
     began = time.monotonic()
 
@@ -177,24 +186,21 @@ def verify(
         if not as_json:
             click.echo(f"{time.monotonic() - began:6.1f} s  {text}", err=True)
 
-    history = out / HISTORY_NAME
     try:
         recording = run_until_sigterm(record(plan, say))
         # Outside the loop, in which a signal only cancels a task at its next await.
         with interrupt_on_sigterm():
             report = judge(recording, say)
     except BaseException as error:
-        if isinstance(error, KeyboardInterrupt) and history.exists():
-            click.echo(f"the check was interrupted; for a verdict: paxoskv check {shlex.quote(str(history))}", err=True)
-            if (out / LOCKS_NAME).exists():
-                click.echo(f"and for the locks: {_lock_check_command(out)}", err=True)
+        if isinstance(error, KeyboardInterrupt):
+            show_interruption(out)
         with contextlib.suppress(OSError):
             out.rmdir()  # Free the name if nothing was written.
         raise
     if as_json:
         click.echo(json.dumps(report.to_json()))
     else:
-        _show(report)
+        show(report)
     raise SystemExit(_EXIT_CODES[report.verdict.value])
 
 
@@ -202,96 +208,3 @@ def _free_folder() -> Path:
     """Return the first unused name of verify, verify-2, ..."""
     names = itertools.chain(["verify"], (f"verify-{number}" for number in itertools.count(2)))
     return next(path for path in map(Path, names) if not path.exists())
-
-
-def _show(report: "Report") -> None:
-    from rich.table import Table
-
-    from paxoskv.check.sentences import describe, quote
-    from paxoskv.tools.verify.availability import SEVERAL
-    from paxoskv.tools.verify.run import REPORT_NAME
-
-    console, recording = make_console(), report.recording
-    outcomes = sorted({outcome for counts in report.outcomes.values() for outcome in counts})
-    table = Table(title="operations")
-    table.add_column("kind")
-    for outcome in outcomes:
-        table.add_column(outcome, justify="right")
-    total: Counter[str] = Counter()
-    for kind, counts in sorted(report.outcomes.items()):
-        total.update(counts)
-        table.add_row(kind, *[f"{counts[outcome]:,}" for outcome in outcomes])
-    table.add_row("all", *[f"{total[outcome]:,}" for outcome in outcomes])
-    console.print(table)
-    if recording.availability:
-        table = Table(title="longest time without a success")
-        for name in ("fault", "times", "clients of other nodes", "clients of that node"):
-            table.add_column(name, justify="left" if name == "fault" else "right")
-        for kind, seen in sorted(recording.availability.items(), key=lambda row: (row[0] == SEVERAL, row[0])):
-            gaps = [f"{gap_s * 1000:,.0f} ms" if gap_s else "-" for gap_s in (seen.others_gap_s, seen.own_gap_s)]
-            table.add_row(kind, str(seen.incidents), *gaps)
-        console.print(table)
-        if recording.busy > _BUSY:
-            click.echo(
-                f"These times are unreliable: this process, which runs all clients and proxies, "
-                f"was busy for {recording.busy:.0%} of the time. Give fewer --clients."
-            )
-    result = report.result
-    why = "the search ran out of budget" if result.answered else "no call was answered"
-    words = {"ok": "linearizable", "illegal": "NOT linearizable", "unknown": f"undecided: {why}"}
-    console.print(
-        f"{result.operations:,} operations on {len(result.keys)} keys: [bold]{words[result.verdict.value]}[/bold] "
-        f"(checked in {result.seconds:.2f} s)"
-    )
-    wrong = [key for key in result.keys if key.sentence]
-    for key in wrong[:_KEYS_SHOWN_MAX]:
-        click.echo(f"{quote(key.key)}: {key.sentence}")
-        for operation in key.witness:
-            click.echo(f"    {describe(operation)}")
-    if len(wrong) > _KEYS_SHOWN_MAX:
-        click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX} more keys, which the report shows")
-    if report.locks is None:
-        click.echo(f"locks were not tested: {recording.locks.skipped}")
-    else:
-        _show_locks(report.locks)
-    for sentence in recording.unmended:
-        click.echo(f"the cluster did not recover, so there is no verdict: {sentence}")
-    if recording.unread:
-        console.print(f"{recording.unread} reads after the faults got no answer; see the logs of the nodes")
-    click.echo(f"seed {recording.plan.seed}; history and summary are in {recording.plan.out}")
-    click.echo(f"report: {recording.plan.out / REPORT_NAME}")
-
-
-def _show_locks(report: "LockReport") -> None:
-    from rich.table import Table
-
-    from paxoskv.tools.verify.lock_history import LIMITS, LOCKS_REPORT_NAME
-
-    console, counts = make_console(), report.history.counts
-    table = Table(title="acquires")
-    table.add_column("outcome")
-    for kind, limit in LIMITS.items():
-        table.add_column(f"{kind} (limit {limit})", justify="right")
-    for name in ("acquired", "during_faults", "lost", "timed_out", "cancelled", "failed"):
-        table.add_row(name.replace("_", " "), *[f"{counts[kind][name]:,}" for kind in LIMITS])
-    console.print(table)
-    words = {"ok": "limits kept and tokens rising", "illegal": "NOT safe", "unknown": "undecided"}
-    acquired = sum(each["acquired"] for each in counts.values())
-    console.print(f"{acquired:,} acquisitions: [bold]{words[report.verdict.value]}[/bold]")
-    for kind, limit in LIMITS.items():
-        if counts[kind]["during_faults"] <= limit:
-            click.echo(f"the {kind} was tested only before and after the faults; try a longer --duration")
-    for doubt in report.doubts:
-        click.echo(doubt)
-    for key in report.violations:
-        click.echo(f"{key.key.decode()}: {key.sentence}")
-        for line in key.counterexample.lines() if key.counterexample else ():
-            click.echo(f"    {line}")
-    if report.violations:
-        click.echo(f"see {report.out / LOCKS_REPORT_NAME}, or check again: {_lock_check_command(report.out)}")
-
-
-def _lock_check_command(out: Path) -> str:
-    from paxoskv.tools.verify.lock_history import LOCKS_NAME
-
-    return f"paxoskv check --model semaphore {shlex.quote(str(out / LOCKS_NAME))}"

@@ -12,11 +12,11 @@ from paxoskv.core import operations
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.sim.workload import Request, Workload
 
-_TIMEOUTS_S: Final = (0.3, 2.0)
-_THINK_S: Final = 0.01
-_PAUSE_AFTER_ERROR_S: Final = 0.02
-_INITIAL_TIMEOUT_S: Final = 5.0
-_FINAL_TIMEOUT_S: Final = 20.0
+TIMEOUTS_S: Final = (0.3, 2.0)
+THINK_S: Final = 0.01
+PAUSE_AFTER_ERROR_S: Final = 0.02
+INITIAL_TIMEOUT_S: Final = 5.0
+FINAL_TIMEOUT_S: Final = 20.0
 
 
 @dataclass(slots=True)
@@ -155,16 +155,14 @@ class Clients:
         self._count = count
         self._seed = seed
 
-    async def record_initial_state(self) -> str:
-        """Record the initial values of existing keys and return the cluster's mode. Raises PaxosKVError."""
-        kv = paxoskv.connect(list(self._endpoints.values()), timeout=_INITIAL_TIMEOUT_S)
+    async def record_initial_state(self) -> None:
+        """Record the initial values of existing keys. Raises PaxosKVError."""
+        kv = paxoskv.connect(list(self._endpoints.values()), timeout=INITIAL_TIMEOUT_S)
         try:
             for key in self.workload.keys:
                 entry = await kv.get(key)
                 if entry.value is not None:
                     self.recorder.history.initial[key] = entry.value, entry.version
-            modes = {status["mode"] for status in await kv.status() if status["up"]}
-            return str(modes.pop()) if modes else ""
         finally:
             await kv.close()
 
@@ -181,21 +179,21 @@ class Clients:
         rng = random.Random(f"{self._seed} client {index}")
         client = self.recorder.new_client()
         addresses = list(self._endpoints.values())
-        kv = paxoskv.connect(addresses, prefer=self._endpoints[log.node], timeout=_FINAL_TIMEOUT_S)
+        kv = paxoskv.connect(addresses, prefer=self._endpoints[log.node], timeout=FINAL_TIMEOUT_S)
         try:
             await kv
             while time.monotonic() < until:
                 request = self.workload.draw()
-                operation = await self.recorder.call(kv, client, request, rng.uniform(*_TIMEOUTS_S))
+                operation = await self.recorder.call(kv, client, request, rng.uniform(*TIMEOUTS_S))
                 if operation.outcome == "unknown":
                     client = self.recorder.new_client()
                 if operation.outcome in ("unknown", "failed"):
-                    await asyncio.sleep(_PAUSE_AFTER_ERROR_S)
+                    await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                     continue
                 log.successes.append(self.recorder.now())
                 if (seen := _seen(operation)) is not None:
                     self.workload.saw(operation.key, *seen)
-                await asyncio.sleep(rng.uniform(0, 2 * _THINK_S))
+                await asyncio.sleep(rng.uniform(0, 2 * THINK_S))
         finally:
             await kv.close()
 
@@ -203,12 +201,12 @@ class Clients:
         """Read every key through every node to expose lost writes. Return the number of failed reads."""
         failed = 0
         for endpoint in self._endpoints.values():
-            kv = paxoskv.connect(list(self._endpoints.values()), prefer=endpoint, timeout=_FINAL_TIMEOUT_S)
+            kv = paxoskv.connect(list(self._endpoints.values()), prefer=endpoint, timeout=FINAL_TIMEOUT_S)
             try:
                 for key in self.workload.keys:
                     request = (operations.GET, key, None, None)
                     client = self.recorder.new_client()
-                    operation = await self.recorder.call(kv, client, request, _FINAL_TIMEOUT_S)
+                    operation = await self.recorder.call(kv, client, request, FINAL_TIMEOUT_S)
                     failed += operation.outcome != "ok"
             finally:
                 await kv.close()

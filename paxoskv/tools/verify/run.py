@@ -6,7 +6,6 @@ import dataclasses
 import json
 import shutil
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,56 +13,31 @@ from typing import Any, Final
 
 import paxoskv
 from paxoskv import __version__, check
-from paxoskv.check.formats import jsonl
-from paxoskv.check.history import Fault, History
+from paxoskv.check.history import Fault
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
-from paxoskv.tools.verify.clients import CallRecorder, Clients
+from paxoskv.tools.verify.clients import INITIAL_TIMEOUT_S, CallRecorder
+from paxoskv.tools.verify.histories import worst
+from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
+from paxoskv.tools.verify.loads import KeyLoad, Load, TransactionLoad
 from paxoskv.tools.verify.lock_history import LockHistory, LockReport, judge_locks
 from paxoskv.tools.verify.lockers import Lockers
 from paxoskv.tools.verify.nemesis import Incident, Nemesis
-from paxoskv.tools.verify.watchers import watching
+from paxoskv.tools.verify.plan import Plan
+from paxoskv.tools.verify.transaction_history import HISTORY_NAMES, TransactionReport
 from paxoskv.wire.net import collector
 from paxoskv.wire.trace import merging, reading
 from paxoskv.wire.trace.reading import Event
 
-HISTORY_NAME: Final = "history.jsonl"
-REPORT_NAME: Final = "report.html"
 SUMMARY_NAME: Final = "summary.json"
 TRACE_NAME: Final = "trace.jsonl"
 _TRACES_NAME: Final = "traces"
 CLUSTER_NAME: Final = "cluster"
-FOREIGN_PREFIX: Final = b"paxoskv-verify/"
-"""Prefix of the keys used in an external cluster."""
 # Pause between the last fault and the final reads.
 _CALM_S: Final = 1.0
-_PROGRESS_S: Final = 5.0
-
-
-@dataclass(slots=True)
-class Plan:
-    """The parameters of a verification run."""
-
-    out: Path
-    nodes: int = 3
-    mode: str = "paxos"
-    duration_s: float = 30.0
-    clients: int = 24
-    keys: int = 8
-    workload: str = "mixed"
-    faults: Sequence[str] = nemesis.FAULTS
-    seed: int = 1
-    endpoints: Sequence[str] = ()
-    """Addresses of an external cluster. If empty, a local cluster is started."""
-    base_port: int | None = None
-    trace: bool = False
-    """Whether the nodes write traces, to be merged into one."""
-    replicas: int | None = None
-    locks: bool = True
-    """Whether further clients compete for a lock and a semaphore."""
 
 
 @dataclass(slots=True)
@@ -73,7 +47,9 @@ class Recording:
     plan: Plan
     mode: str
     """The cluster's actual mode. An external cluster may differ from the plan."""
-    history: History
+    load: Load
+    faults: list[Fault]
+    """The incidents, in the time of the histories."""
     availability: dict[str, Availability]
     busy: float
     """CPU utilization of this process, which runs all clients and proxies, during the load."""
@@ -93,27 +69,22 @@ class Report:
     """The results for the summary."""
 
     recording: Recording
-    result: check.Result
-    outcomes: dict[str, Counter[str]]
-    """Operation counts by kind and outcome."""
+    findings: KeyReport | TransactionReport
     seconds: float
     locks: LockReport | None
     """None if locks were not tested."""
 
     @property
     def verdict(self) -> check.Verdict:
-        """The worse of the verdicts on keys and locks, with ok downgraded to unknown if a fault was not healed."""
-        verdicts = (self.result.verdict, self.locks.verdict if self.locks else check.Verdict.OK)
-        if check.Verdict.ILLEGAL in verdicts:
-            return check.Verdict.ILLEGAL
-        if self.recording.unmended or check.Verdict.UNKNOWN in verdicts:
-            return check.Verdict.UNKNOWN
-        return check.Verdict.OK
+        """The worse of the verdicts on the load and locks, with ok downgraded to unknown if a fault was not healed."""
+        healing = check.Verdict.UNKNOWN if self.recording.unmended else check.Verdict.OK
+        return worst([self.findings.verdict, self.locks.verdict if self.locks else check.Verdict.OK, healing])
 
     def to_json(self) -> dict[str, Any]:
         """summary.json."""
         recording, plan = self.recording, self.recording.plan
-        return {
+        findings = self.findings
+        summary = {
             "version": __version__,
             "verdict": self.verdict.value,
             "seed": plan.seed,
@@ -122,11 +93,11 @@ class Report:
             "replicas": plan.replicas,
             "clients": plan.clients,
             "keys": plan.keys,
-            "workload": plan.workload,
+            "workload": "transactions" if plan.transactions else plan.workload,
             "duration_s": plan.duration_s,
             "seconds": round(self.seconds, 3),
-            "operations": self.result.operations,
-            "outcomes": {kind: dict(sorted(counts.items())) for kind, counts in sorted(self.outcomes.items())},
+            "operations": sum(counts.total() for counts in findings.outcomes.values()),
+            "outcomes": {kind: dict(sorted(counts.items())) for kind, counts in sorted(findings.outcomes.items())},
             "availability": {
                 kind: {
                     "incidents": seen.incidents,
@@ -139,11 +110,14 @@ class Report:
             "faults": [dataclasses.asdict(incident) for incident in recording.incidents],
             "unread": recording.unread,
             "unmended": recording.unmended,
-            "violations": [key.sentence for key in self.result.violations],
+            "violations": findings.violations,
             "locks": self.locks.to_json() if self.locks else None,
-            "check_s": round(self.result.seconds, 3),
-            "report": str(plan.out / REPORT_NAME),
+            "check_s": round(findings.seconds, 3),
+            "report": str(findings.page),
         }
+        if isinstance(findings, TransactionReport):
+            summary["transactions"] = {part.workload.model: part.to_json() for part in findings.parts}
+        return summary
 
 
 async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
@@ -151,7 +125,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
 
     Raises ConfigurationError and NotReached.
     """
-    if (plan.out / CLUSTER_NAME).exists() or (plan.out / HISTORY_NAME).exists():
+    if any((plan.out / name).exists() for name in (CLUSTER_NAME, HISTORY_NAME, *HISTORY_NAMES.values())):
         raise ConfigurationError(f"{plan.out} holds an earlier run; give another --out, or remove it")
     began = time.monotonic()
     cluster: LocalCluster | None = None
@@ -163,26 +137,28 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         endpoints = dict(zip(cluster.config.nodes, cluster.endpoints, strict=True))
         say(f"{len(endpoints)} nodes ready, every link between them through a proxy")
     recorder = CallRecorder()
-    # In an external cluster, use a separate key range. It may hold keys from an earlier run.
-    prefix = FOREIGN_PREFIX if plan.endpoints else b""
-    clients = Clients(endpoints, plan.clients, plan.keys, plan.seed, recorder, plan.workload, prefix)
+    load = (TransactionLoad if plan.transactions else KeyLoad)(plan, endpoints, recorder)
+    clients = load.clients
     mode = plan.mode
     adversary = Nemesis(plan.faults, plan.seed, endpoints, cluster, links, say)
-    if plan.endpoints:
-        mode = await clients.record_initial_state()
-        await adversary.check_fault_injection()
+    try:
+        if plan.endpoints:
+            await adversary.check_fault_injection()
+        await load.prepare()
+        if plan.endpoints:
+            mode = await _read_mode(plan.endpoints)
+    except BaseException:
+        await _stop(cluster, links)
+        raise
     locks = LockHistory()
     locks.skipped = "" if plan.locks else "--no-locks was given"
-    lockers = Lockers(list(endpoints.values()), plan.seed, prefix, recorder.now, locks)
+    lockers = Lockers(list(endpoints.values()), plan.seed, plan.prefix, recorder.now, locks)
     interrupted = False
     unread = 0
     loaded_at, ran_s = time.monotonic(), time.process_time()
     until = loaded_at + plan.duration_s
     try:
-        async with (
-            contextlib.aclosing(lockers),
-            watching(paxoskv.connect(list(endpoints.values())), clients.workload.keys, recorder),
-        ):
+        async with contextlib.aclosing(lockers), load.running():
             await lockers.begin()
             loaded_at, ran_s = time.monotonic(), time.process_time()
             until = loaded_at + plan.duration_s
@@ -200,7 +176,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         say("interrupted; checking what was recorded so far")
     finally:
         busy = (time.process_time() - ran_s) / (min(time.monotonic(), until) - loaded_at)
-        ending = asyncio.create_task(_end(plan, recorder, locks, adversary.incidents, cluster, links, say))
+        ending = asyncio.create_task(_end(plan, load, recorder.began, locks, adversary.incidents, cluster, links, say))
         try:
             await asyncio.shield(ending)
         except asyncio.CancelledError:
@@ -209,7 +185,8 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     return Recording(
         plan,
         mode,
-        recorder.history,
+        load,
+        _faults_of(adversary.incidents, recorder.began),
         availability(adversary.incidents, clients.logs, recorder.began),
         min(busy, 1.0),
         unread,
@@ -221,9 +198,16 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     )
 
 
+async def _read_mode(endpoints: Sequence[str]) -> str:
+    async with paxoskv.connect(endpoints, timeout=INITIAL_TIMEOUT_S) as kv:
+        modes = {status["mode"] for status in await kv.status() if status["up"]}
+    return str(modes.pop()) if modes else ""
+
+
 async def _end(
     plan: Plan,
-    recorder: CallRecorder,
+    load: Load,
+    began: float,
     locks: LockHistory,
     incidents: Sequence[Incident],
     cluster: LocalCluster | None,
@@ -231,57 +215,41 @@ async def _end(
     say: Callable[[str], None],
 ) -> None:
     """Stop the cluster and proxies, and write the histories and the trace."""
-    if cluster is not None:
-        await asyncio.to_thread(cluster.stop_all)
-    for link in (links or {}).values():
-        await link.stop()
-    _write_history(plan.out, recorder, incidents)
+    await _stop(cluster, links)
+    load.write(plan.out, _faults_of(incidents, began))
     locks.write(plan.out)
     if plan.trace:
         say("merging the traces of the nodes")
         _write_trace(plan.out, incidents)
 
 
-def _write_history(out: Path, recorder: CallRecorder, incidents: Sequence[Incident]) -> None:
-    """Write the history and faults atomically: a truncated history may not be linearizable."""
-    history = recorder.history
-    history.faults = [
+async def _stop(cluster: LocalCluster | None, links: proxy.Links | None) -> None:
+    if cluster is not None:
+        await asyncio.to_thread(cluster.stop_all)
+    for link in (links or {}).values():
+        await link.stop()
+
+
+def _faults_of(incidents: Sequence[Incident], began: float) -> list[Fault]:
+    return [
         Fault(
             incident.kind,
-            incident.start - recorder.began,
-            None if incident.finish is None else incident.finish - recorder.began,
+            incident.start - began,
+            None if incident.finish is None else incident.finish - began,
             incident.nodes[0] if len(incident.nodes) == 1 else None,
             incident.text,
         )
         for incident in incidents
     ]
-    unfinished = out / f"{HISTORY_NAME}.part"
-    with unfinished.open("w", encoding="utf-8") as file:
-        jsonl.write(history, file)
-    unfinished.replace(out / HISTORY_NAME)
 
 
 def judge(recording: Recording, say: Callable[[str], None]) -> Report:
-    """Check the history, and write report and summary beside it."""
-    plan, history = recording.plan, recording.history
-    say(f"checking {len(history):,} operations")
-    judged: list[check.KeyVerdict] = []
-    said_at = time.monotonic()
-
-    def tick(_states: int) -> None:
-        nonlocal said_at
-        if time.monotonic() - said_at > _PROGRESS_S:
-            said_at = time.monotonic()
-            say(f"searching for an order of key {len(judged) + 1} of {len(history.keys)}")
-
-    result = check.check(history, on_key=judged.append, tick=tick)
+    """Check the histories, and write the reports and the summary beside them."""
+    plan = recording.plan
     source = f"paxoskv verify, {recording.mode}, seed {plan.seed}"
-    check.write_html(plan.out / REPORT_NAME, history, result, source=source)
-    outcomes: dict[str, Counter[str]] = {}
-    for operation in history:
-        outcomes.setdefault(operation.kind, Counter())[operation.outcome] += 1
-    locks = None if recording.locks.skipped else judge_locks(recording.locks, plan.out, history.faults, source)
-    report = Report(recording, result, outcomes, time.monotonic() - recording.began, locks)
+    findings = recording.load.judge(plan.out, source, say)
+    locks = None if recording.locks.skipped else judge_locks(recording.locks, plan.out, recording.faults, source)
+    report = Report(recording, findings, time.monotonic() - recording.began, locks)
     summary = {**report.to_json(), "interrupted": recording.interrupted}
     (plan.out / SUMMARY_NAME).write_text(json.dumps(summary, indent=2) + "\n", encoding="utf-8")
     return report
