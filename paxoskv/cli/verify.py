@@ -18,6 +18,8 @@ from paxoskv.core.engine import MODE_NAMES
 
 _DEFAULT_FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clock")
 _FAULTS = (*_DEFAULT_FAULTS, "membership")
+# Transactions on the same keys run one at a time, so more clients would only add timeouts.
+_TRANSACTION_CLIENTS = 12
 _EXIT_CODES = {"ok": 0, "illegal": 1, "unknown": 3}
 
 
@@ -61,7 +63,8 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 @click.option(
     "--transactions",
     is_flag=True,
-    help="Test transactions with list-append and bank workloads. Combines with every option but --workload.",
+    help="Test transactions with list-append and bank workloads. Combines with every option but --workload, "
+    f"and lowers the default of --clients to {_TRANSACTION_CLIENTS}.",
 )
 @click.option(
     "--faults",
@@ -137,6 +140,8 @@ def verify(
             raise click.UsageError("--transactions runs its own workloads; omit --workload")
         if keys < 2:
             raise click.UsageError("--transactions needs --keys of at least 2")
+        if not is_given("clients"):
+            clients = _TRANSACTION_CLIENTS
         if clients < 2:
             raise click.UsageError("--transactions needs --clients of at least 2, one for each workload")
     if endpoints:

@@ -3,14 +3,17 @@
 import asyncio
 import contextlib
 import random
+import time
 from collections.abc import Callable
 from typing import Final
 
 import paxoskv
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, PAUSE_AFTER_ERROR_S, THINK_S, TIMEOUTS_S, ClientLog
+from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, PAUSE_AFTER_ERROR_S, THINK_S, ClientLog
 from paxoskv.tools.verify.transaction_workloads import Bank, ListAppend, Workload
 
+_TIMEOUTS_S: Final = (0.3, 4.0)
+"""Longer than for single keys, because transactions on the same keys wait for each other."""
 _OPENING_TIMEOUT_S: Final = 20.0
 """A new cluster enables transactions only once all its members have met."""
 
@@ -36,7 +39,7 @@ class TransactionClients:
             await self._bank.open_accounts(kv)
 
     async def run(self, until: float) -> None:
-        """Run all clients until the given time of the event loop's monotonic clock."""
+        """Run all clients until the given monotonic time."""
         numbers = list(self._endpoints)
         async with asyncio.TaskGroup() as group:
             for index in range(self._count):
@@ -66,8 +69,8 @@ class TransactionClients:
         rng = random.Random(f"{self._seed} client {client}")
         kv = self._connect(log.node)
         try:
-            while asyncio.get_running_loop().time() < until:
-                if await workload.record(kv, client, workload.draw(rng), rng.uniform(*TIMEOUTS_S)):
+            while time.monotonic() < until:
+                if await workload.record(kv, client, workload.draw(rng), rng.uniform(*_TIMEOUTS_S)):
                     log.successes.append(self._now())
                     await asyncio.sleep(rng.uniform(0, 2 * THINK_S))
                 else:
