@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from paxoskv.core.operations import KIND_NAMES
+from paxoskv.core import describe
 from paxoskv.core.text import text, words
 from paxoskv.paxos import messages, register
 from paxoskv.paxos.ballot import show_ballot, show_version
@@ -28,7 +28,7 @@ def message(sent: Message) -> list[Description]:
                 "batch": sent.number,
                 "key": text(key),
                 "ballot": show_version(version),
-                "value": _value(encoded),
+                **_contents(encoded),
             }
             for key, version, encoded in accepts
         ]
@@ -39,7 +39,7 @@ def message(sent: Message) -> list[Description]:
                 "batch": sent.number,
                 "index": sent.start + index,
                 "accepted": show_version(accepted),
-                **({} if encoded is None else {"value": _value(encoded)}),
+                **({} if encoded is None else _contents(encoded)),
             }
             for index, (accepted, encoded) in enumerate(zip(sent.accepted, sent.registers, strict=True))
             if accepted or not sent.exceptions
@@ -64,7 +64,7 @@ def message(sent: Message) -> list[Description]:
                 "kind": "Register",
                 "batch": fetched.number,
                 "accepted": show_version(fetched.version),
-                "value": _value(fetched.register),
+                **_contents(fetched.register),
             }
             for fetched in sent.items
         ]
@@ -75,7 +75,7 @@ def message(sent: Message) -> list[Description]:
                 "batch": item.number,
                 "key": text(item.key),
                 "ballot": show_ballot(item.ballot),
-                "operations": [words(KIND_NAMES[forwarded.kind], forwarded.argument) for forwarded in item.operations],
+                "operations": [words(*describe.operation(each.kind, each.argument)) for each in item.operations],
             }
             for item in sent.items
         ]
@@ -86,7 +86,7 @@ def message(sent: Message) -> list[Description]:
                 "key": text(item.key),
                 "ballot": show_ballot(item.ballot),
                 "origin": item.origin,
-                "results": [words(str(result.status), result.value) for result in item.results],
+                "results": [describe.result(result) for result in item.results],
             }
             for item in sent.items
         ]
@@ -125,7 +125,7 @@ def message(sent: Message) -> list[Description]:
             "kind": "NotHolder" if answer.promised else "RelayAnswer",
             "batch": answer.number,
             **({"promised": show_ballot(answer.promised)} if answer.promised else {}),
-            "results": [words(str(result.status), result.value) for result in answer.results],
+            "results": [describe.result(result) for result in answer.results],
         }
         for answer in sent.items
     ]
@@ -136,7 +136,7 @@ def record(of: Record) -> Description:
     return {
         "promised": show_ballot(of.promised),
         "accepted": show_version(of.accepted),
-        "value": _value(of.register),
+        **_contents(of.register),
     }
 
 
@@ -167,6 +167,7 @@ def _refusal(number: int, refusal: Refusal) -> Description:
     }
 
 
-def _value(encoded: bytes) -> str | None:
+def _contents(encoded: bytes) -> Description:
     value, _, _ = register.user_view(encoded)
-    return None if value is None else text(value)
+    guard = register.decode(encoded).guard if register.has_guard(encoded) else b""
+    return {"value": None if value is None else text(value), **describe.guard(guard)}

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from itertools import repeat
 from typing import Any
 
+from paxoskv.core import describe
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.operations import KIND_NAMES
 from paxoskv.core.text import shown, text, words
 from paxoskv.raft import messages
 from paxoskv.raft.engine import RaftEngine
@@ -95,7 +95,10 @@ def node(engine: RaftEngine) -> Description:
 def record(engine: RaftEngine, key: bytes) -> Description:
     """Describe a key's applied state. Empty if the record is not cached."""
     found = engine.records.resident.get(key)
-    return {} if found is None else {"value": shown(found.value), "version": found.version}
+    if found is None:
+        return {}
+    guard = b"" if found.guarded is None else found.guarded.guard
+    return {"value": shown(found.value), "version": found.version, **describe.guard(guard)}
 
 
 def _entry(index: int, entry: Entry) -> Description:
@@ -121,5 +124,6 @@ def _keys(batches: Sequence[Batch]) -> Iterator[bytes]:
 def _operations(batch: Batch) -> Iterator[str]:
     conditions = batch.conditions or repeat(None)
     for kind, key, argument, condition in zip(batch.kinds, batch.keys, batch.arguments, conditions, strict=False):
-        line = words(KIND_NAMES[kind], key, argument)
+        name, described = describe.operation(kind, argument)
+        line = words(name, key, described)
         yield line if condition is None else f"{line} if {shown(condition)}"

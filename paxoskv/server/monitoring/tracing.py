@@ -1,38 +1,38 @@
 """`serve --trace`: records a live engine's inputs and effects (docs/reference/trace-format.md).
 
-The recorder wraps the engine, so an untraced node pays nothing. Frames have no ids on the wire; both ends identify a
-frame by its checksum.
+The recorder wraps the engine and the driver, so an untraced node pays nothing. Frames have no ids on the wire; both
+ends identify a frame by its checksum.
 """
 
 import errno
-import itertools
 import json
 import os
 import time
-import weakref
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, cast
 
-from paxoskv.core import errors, operations
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.core.operations import KIND_NAMES, Operation
+from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.core.text import shown, text
+from paxoskv.core.text import text
 from paxoskv.paxos import describe as paxos
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft import describe as raft
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.server.clients.connection import PageReply
 from paxoskv.server.config import ClusterConfig, Options
+from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import Driver, Output
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.monitoring.traced_calls import TracedCalls, is_internal
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
+from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import peer
 from paxoskv.wire.security.passwords import redact_hashes
 from paxoskv.wire.trace.events import BEGINNING, VERSION, Events
@@ -131,6 +131,7 @@ class TraceRecorder:
         self._log = log
         self._begin = begin
         self._node: int = begin["node"]
+        self.calls = TracedCalls(self.events, self._node)
         self._has_failed = False
         self._file = TraceFile(path, bytes_max, self._write_header)
         self._write_header()
@@ -177,7 +178,7 @@ class TraceRecorder:
 
 
 class TracedNode(Node):
-    """A node with a recorder between it and its engine."""
+    """A node whose driver and engine report to a recorder."""
 
     def __init__(
         self,
@@ -206,6 +207,16 @@ class TracedNode(Node):
         super().__init__(config, number, options, storage, engine, codec, log)
         self.driver.engine = cast(ClusterEngine[Any], _TracedEngine(engine, self, self.recorder))
 
+    def _create_driver(self, engine: ClusterEngine[Any]) -> Driver:
+        return _TracedDriver(self.context, self._storage, engine, self, self.recorder)
+
+    def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:
+        if answers:
+            for operation, result in answers:
+                self.recorder.calls.record_return(operation, result)
+            self.recorder.end_iteration()
+        super().finish_iteration(answers)
+
     async def stop(self) -> None:
         await super().stop()
         self.recorder.close()
@@ -222,6 +233,37 @@ class TracedNode(Node):
         return refused
 
 
+class _TracedDriver(Driver):
+    """Records clients' calls before the transaction layer sees them."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        storage: Storage,
+        engine: ClusterEngine[Any],
+        output: Output,
+        recorder: TraceRecorder,
+    ) -> None:
+        super().__init__(context, storage, engine, output)
+        self._recorder = recorder
+
+    def submit(self, operations: Sequence[Operation]) -> None:
+        self._recorder.tick()
+        for operation in operations:
+            self._recorder.calls.record_call(operation)
+        super().submit(operations)
+
+    def begin(self, transaction: Transaction) -> None:
+        self._recorder.tick()
+        self._recorder.calls.record_transaction(transaction)
+        super().begin(transaction)
+
+    def scan(self, operation: ScanOperation) -> None:
+        self._recorder.tick()
+        self._recorder.calls.record_call(operation)
+        super().scan(operation)
+
+
 class _TracedEngine:
     """An engine proxy that records inputs and effects. Other attributes are delegated."""
 
@@ -233,10 +275,6 @@ class _TracedEngine:
         self._events = recorder.events
         self._node = node.context.id
         self._describer = _DESCRIBERS[type(engine)]
-        self._calls: dict[int, int] = {}
-        self._numbers = itertools.count(1)
-        self._clients: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
-        self._clients_seen = itertools.count(1)
         self._touched: dict[bytes, None] = {}
         self._unapplied: dict[int, Iterable[bytes]] = {}
         """The keys of entries that are in the log and not applied, by index."""
@@ -255,40 +293,13 @@ class _TracedEngine:
         self._recorder.tick()
         self._engine.wall(milliseconds)
 
-    def submit(self, operations_: Sequence[Operation], now: float) -> None:
-        """Record client operations."""
-        for operation in operations_:
+    def submit(self, operations: Sequence[Operation], now: float) -> None:
+        """Record the operations of the transaction layer."""
+        for operation in operations:
             self._touched[operation.key] = None
-            self._record_call(operation, KIND_NAMES[operation.kind])
-        self._engine.submit(operations_, now)
-
-    def scan(self, operation: ScanOperation, now: float) -> None:
-        """Record a client scan."""
-        self._record_call(operation, "scan")
-        self._engine.scan(operation, now)
-
-    def _record_call(self, operation: Operation, kind: str) -> None:
-        number = self._calls[id(operation)] = next(self._numbers)
-        connection, _ = cast("tuple[object, object]", operation.reply)
-        if isinstance(connection, PageReply):
-            connection = connection.connection
-        self._events.event(
-            "call",
-            call=number,
-            client=self._client(connection),
-            node=self._node,
-            kind=kind,
-            key=text(operation.key),
-            argument=shown(operation.argument),
-            condition=shown(operation.condition),
-        )
-
-    def _client(self, connection: object) -> int:
-        """Return a unique number for the connection."""
-        number = self._clients.get(connection)
-        if number is None:
-            number = self._clients[connection] = next(self._clients_seen)
-        return number
+            if is_internal(operation):
+                self._recorder.calls.record_call(operation)
+        self._engine.submit(operations, now)
 
     def receive(self, sender: int, messages: Sequence[Any], now: float) -> None:
         """Record a received frame."""
@@ -352,32 +363,14 @@ class _TracedEngine:
             events.state(self._node, text(key), self._describer.state(self._engine, key))
         self._touched.clear()
         for operation, result in effects.answers:
-            self._record_return(operation, result)
+            if not isinstance(operation, ScanOperation):
+                self._touched[operation.key] = None
+            if is_internal(operation):
+                self._recorder.calls.record_return(operation, result)
         if events.remembered > _CACHED_STATES_MAX:
             events.forget()
         self._recorder.end_iteration()
         return effects
-
-    def _record_return(self, operation: Operation, result: Result) -> None:
-        number = self._calls.pop(id(operation), None)
-        if number is None:
-            return
-        status, value, version = result.status, result.value, result.version
-        done = status < operations.ERROR_STATUS_MIN
-        if not isinstance(operation, ScanOperation):
-            self._touched[operation.key] = None
-        elif done:
-            value = b" ".join([item.key for item in operation.items])
-        definite = not done and errors.BY_STATUS[status].definite
-        self._events.event(
-            "return",
-            node=self._node,
-            call=number,
-            outcome="ok" if done else "failed" if definite else "unknown",
-            status=status,
-            value=shown(value),
-            version=version,
-        )
 
     def _record_drops(self) -> None:
         sent, self._sent = self._sent, []

@@ -35,7 +35,7 @@ function paintCall(now, call) {
   const { context } = stage;
   const { x, y, width, from, to } = stage.seat(call);
   const ended = call.end < now.position;
-  const colour = reel.accused.has(call.number) ? theme.bad : !ended ? theme.soft : call.outcome === "unknown" ? theme.doubt : call.outcome === "failed" || call.status ? theme.bad : theme.good;
+  const colour = reel.accused.has(call.number) ? theme.bad : !ended ? theme.soft : call.outcome === "unknown" ? theme.doubt : isRefused(call) ? theme.bad : theme.good;
   stage.targets.push({ left: x, right: x + width, top: y - 12, bottom: y + 12, kind: "call", call });
   context.strokeStyle = theme.line;
   context.lineWidth = 1;
@@ -51,7 +51,7 @@ function paintCall(now, call) {
   paintMark(now, call, x + 12, y, ended, colour);
   context.textAlign = "left";
   context.font = `11.5px ${theme.sans}`;
-  const number = `${call.client} `;
+  const number = `${call.client ?? "txn"} `;
   context.fillStyle = theme.faint;
   context.fillText(number, x + 22, y + 0.5);
   const left = x + 22 + widthOf(context, number);
@@ -84,7 +84,7 @@ function paintMark(now, call, x, y, ended, colour) {
     context.font = `700 12px ${theme.sans}`;
     context.textAlign = "center";
     context.fillStyle = colour;
-    context.fillText(call.outcome === "unknown" ? "?" : call.outcome === "failed" || call.status ? "✗" : "✓", x, y + 0.5);
+    context.fillText(call.outcome === "unknown" ? "?" : isRefused(call) ? "✗" : "✓", x, y + 0.5);
     return;
   }
   const turn = ((now.film - now.filmAt(call.start)) / now.clock.typical) * 2.6;

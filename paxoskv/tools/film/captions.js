@@ -32,6 +32,7 @@ const NOTES = {
   crash: "The node loses its in-memory state but keeps its disk.",
   start: "The node recovers its state from disk, including every promise it has made.",
   call: "Any node can coordinate an operation on any key.",
+  layer: "A node runs a transaction as single-key operations: it locks the keys, commits on the smallest one, and unlocks them.",
   callRaft: "Any node accepts operations. Followers forward them to the leader.",
   ok: "The response is sent only after the result is durable on a majority.",
   read: "The read is linearizable: it reflects every write that completed before it began.",
@@ -42,7 +43,7 @@ const NOTES = {
 const nodeName = (node) => `node ${node}`;
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 const ballotAndKey = (message) => `ballot ${message.ballot}${message.key === undefined ? "" : ` for key ${shown(message.key)}`}`;
-const valueOf = (message) => (message.value === null ? "“absent”" : quoted(message.value));
+const valueOf = (message) => (message.value === null ? "“absent”" : quoted(message.value)) + guardOf(message);
 const plainBallot = (version) => String(version).split("/")[0];
 
 function keysOf(message) {
@@ -204,20 +205,20 @@ function caption(reel, start, end) {
     }
     case "call": {
       const call = reel.callOf.get(node);
-      return { text: `Client ${call.client} asks node ${call.node}: ${request(call, 40)}`, note: reel.paxos ? NOTES.call : NOTES.callRaft };
+      return { text: `${caller(call)} asks node ${call.node}: ${request(call, 40)}`, note: call.client === null ? NOTES.layer : reel.paxos ? NOTES.call : NOTES.callRaft };
     }
     case "return": {
       const call = reel.callOf.get(node);
       if (reel.accused.has(node)) {
-        return { text: `Client ${call.client} receives: ${answer(call, 60)} (${request(call, 24)})`, note: `Part of the violation: ${reel.accused.get(node)}`, tone: "bad" };
+        return { text: `${caller(call)} receives: ${answer(call, 60)} (${request(call, 24)})`, note: `Part of the violation: ${reel.accused.get(node)}`, tone: "bad" };
       }
       if (call.outcome === "unknown") {
-        return { text: `Client ${call.client} gets no answer to: ${request(call, 40)}`, note: NOTES.unknown, tone: "bad" };
+        return { text: `${caller(call)} gets no answer to: ${request(call, 40)}`, note: NOTES.unknown, tone: "bad" };
       }
       const certainly = call.outcome === "failed" ? "receives a definite failure" : `receives: ${answer(call, 60)}`;
       return {
-        text: `Client ${call.client} ${certainly} (${request(call, 24)})`,
-        note: call.outcome !== "ok" ? "" : call.kind === "get" ? NOTES.read : call.kind === "scan" ? NOTES.page : NOTES.ok,
+        text: `${caller(call)} ${certainly} (${request(call, 24)})`,
+        note: call.outcome !== "ok" || call.client === null ? "" : call.kind === "get" ? NOTES.read : call.kind === "scan" ? NOTES.page : NOTES.ok,
         tone: call.outcome === "ok" ? "good" : "bad",
       };
     }

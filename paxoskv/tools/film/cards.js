@@ -163,7 +163,7 @@ function paintAccepted(now, card, key, state, x, middle, width) {
   const durable = state.durable || acceptedDurably(now, card.node, key, state.accepted);
   const chosen = reel.paxos && isChosen(now, key, state.accepted);
   const pop = clamp(1 - now.age(state.index) * 3, 0, 1);
-  const label = state.value === null ? "absent" : shown(state.value, 60);
+  const label = (state.guard?.startsWith("locked") ? "locked: " : "") + (state.value === null ? "absent" : shown(state.value, 60));
   context.font = `600 11.5px ${theme.mono}`;
   const text = fitted(context, label, width - 14 - (chosen ? 12 : 0));
   const wide = widthOf(context, text) + 14 + (chosen ? 12 : 0);

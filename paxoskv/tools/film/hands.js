@@ -47,7 +47,7 @@ function describeCall(reel, call) {
     parts.push(...row("answer", `${answer(call, 200)}, after ${duration(reel.times[call.end] - reel.times[call.start])}`));
     if (call.outcome === "unknown") parts.push(...row("so", "it may have happened, or not, or may happen yet"));
   }
-  return [make("h3", { textContent: `Client ${call.client}: ${call.kind}` }), make("dl", {}, ...parts)];
+  return [make("h3", { textContent: `${caller(call)}: ${call.kind}` }), make("dl", {}, ...parts)];
 }
 
 function describeNode(reel, node, stage) {
@@ -65,7 +65,7 @@ function describeNode(reel, node, stage) {
     const state = reel.stateHistory(node, key).at(position);
     if (!state) return [];
     const words = reel.paxos ? `promised ${state.promised}, accepted ${state.accepted}, ${quoted(state.value, 80)}` : `${quoted(state.value, 80)}`;
-    return row(shown(key, 20), value(`${words}${state.durable ? "" : ", not on disk yet"}`));
+    return row(shown(key, 20), value(`${words}${guardOf(state)}${state.durable ? "" : ", not on disk yet"}`));
   });
   return [make("h3", { textContent: `Node ${node}` }), make("dl", {}, ...parts), ...(states.length ? [make("h4", { textContent: "Keys" }), make("dl", {}, ...states)] : [])];
 }

@@ -125,8 +125,8 @@ class Reel {
         rows.set(node, rows.get(node) + (ends.commits[index]?.length ?? 1));
         this.stored.get(node)?.add(index, rows.get(node));
       } else if (name === "state") {
-        const [, , key, promised, accepted, value, durable] = event;
-        this.stateHistory(node, key).add(index, { promised, accepted, value, durable, index });
+        const [, , key, promised, accepted, value, durable, guard] = event;
+        this.stateHistory(node, key).add(index, { promised, accepted, value, durable, guard, index });
       } else if (name === "node") this.addRole(index, event);
       else if (name === "chosen") {
         const [, key, version, value, holders] = event;

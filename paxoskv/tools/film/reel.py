@@ -219,11 +219,11 @@ class _Packer:
             self._count(key)
             if "promised" in event:
                 value = _cut(event.get("value"))
-                state = [event["promised"], event.get("accepted", "-"), value]
+                state = [event["promised"], event.get("accepted", "-"), value, _cut(event.get("guard"))]
                 self._values[key, state[1]] = value
             else:
                 # Raft key state comes from committed entries, which are already durable.
-                state = ["-", str(event.get("version", "-")), _cut(event.get("value"))]
+                state = ["-", str(event.get("version", "-")), _cut(event.get("value")), _cut(event.get("guard"))]
                 self._states[node, key] = state
                 self._on_disk(node, key)
                 return
@@ -244,7 +244,11 @@ class _Packer:
             self._choose(key, str(state[1]))
 
     def _show_state(self, node: int, key: str | None, state: Sequence[Any], durable: bool) -> None:
-        self._emit("state" if key is not None else "node", node, *([] if key is None else [key]), *state, int(durable))
+        if key is None:
+            self._emit("node", node, *state, int(durable))
+        else:
+            *fields, guard = state
+            self._emit("state", node, key, *fields, int(durable), *([guard] if isinstance(guard, str) else []))
 
     def _choose(self, key: str, accepted: str) -> None:
         """Emit `chosen` for the highest sequence number that a majority has durably reached under this ballot."""
@@ -350,12 +354,13 @@ class _Packer:
 
     def _call(self, event: Event) -> None:
         key = event["key"]
-        if self._silent or not self._wanted(key):
+        if self._silent or not any(map(self._wanted, _keys_of({"key": key, "keys": event.get("keys")}))):
             return
         self._count(key)
         self._calls.add(event["call"])
         argument, condition = _cut(event.get("argument")), _cut(event.get("condition"))
-        self._emit("call", event["call"], event["client"], event["node"], event["kind"], key, argument, condition)
+        client = None if event.get("internal") else event["client"]
+        self._emit("call", event["call"], client, event["node"], event["kind"], key, argument, condition)
 
     def _return(self, event: Event) -> None:
         if event["call"] in self._calls:

@@ -61,14 +61,40 @@ const KIND_WORDS = {
   append: (key, argument) => `append ${argument} to ${key}`,
   swap: (key, argument) => `swap ${key} for ${argument}`,
   scan: (key) => `scan from ${key || "the first key"}`,
+  transaction: (key, argument) => `transaction on ${argument}`,
+  acquire: (key, argument) => `lock ${key} ${argument}`,
+  commit: (key, argument) => `commit ${key} ${argument}`,
+  release: (key, argument, condition, call) => `unlock ${key}${call.argument === null ? "" : ` ${argument}`}`,
+  evict: (key) => `remove a node from the queue of ${key}`,
+  retry: (key, argument) => `retry on ${key}: ${argument}`,
 };
 
 function request(call, most = 18) {
   const words = KIND_WORDS[call.kind] ?? ((key) => `${call.kind} ${key}`);
-  return words(shown(call.key, most), shown(call.argument, most), call.condition === null ? "absent" : shown(call.condition, most));
+  return words(shown(call.key, most), shown(call.argument, most), call.condition === null ? "absent" : shown(call.condition, most), call);
 }
 
-const STATUS_WORDS = { 1: "absent", 2: "condition does not hold", 3: "not an integer", 4: "too large", 5: "too large" };
+// A call without a client comes from the node's own transaction layer.
+const caller = (call) => (call.client === null ? "The transaction layer" : `Client ${call.client}`);
+
+const guardOf = (state) => (state.guard ? ` (${shown(state.guard, 80)})` : "");
+
+const STATUS_WORDS = {
+  1: "absent",
+  2: "condition does not hold",
+  3: "not an integer",
+  4: "too large",
+  5: "too large",
+  6: "not a number",
+  7: "too large",
+  8: "locked",
+  9: "aborted",
+  10: "committed",
+  11: "committed without a write",
+};
+const COMMIT_STATUSES = [10, 11];
+
+const isRefused = (call) => call.outcome === "failed" || (Boolean(call.status) && !COMMIT_STATUSES.includes(call.status));
 
 function answer(call, most = 18) {
   if (call.outcome === "unknown") return "no answer";
