@@ -120,6 +120,15 @@ def test_a_run_that_commits_almost_nothing_is_undecided(verify):
     assert "serializable" not in done.stdout
 
 
+def test_a_run_does_not_start_if_its_accounts_may_not_exist(verify, tmp_path):
+    store = memory_store.Unreliable()
+    store.commits = iter([4])
+    done, _ = verify(store)
+    assert done.exit_code == 2
+    assert "the run did not start" in done.stderr
+    assert not tmp_path.exists()
+
+
 def test_a_run_whose_final_read_fails_is_undecided(verify):
     store = memory_store.Store()
 

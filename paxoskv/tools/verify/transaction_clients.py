@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 import paxoskv
-from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
 from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, PAUSE_AFTER_ERROR_S, THINK_S, ClientLog
 from paxoskv.tools.verify.transaction_workloads import Bank, ListAppend, Workload
 
@@ -36,7 +36,13 @@ class TransactionClients:
     async def prepare(self) -> None:
         """Open the bank's accounts. No key with the prefix may exist yet. Raises PaxosKVError."""
         async with paxoskv.connect(list(self._endpoints.values()), timeout=_OPENING_TIMEOUT_S) as kv:
-            await self._bank.open_accounts(kv)
+            try:
+                await self._bank.open_accounts(kv)
+            except OutcomeUnknown as error:
+                # Nothing will use these keys, so it is definite that the run did not happen.
+                raise Unavailable(
+                    f"the run did not start, because its first transaction got no answer: {error}"
+                ) from None
 
     async def run(self, until: float) -> None:
         """Run all clients until the given monotonic time."""
