@@ -12,7 +12,7 @@ from paxoskv.core.transaction import CHECK, Action, Answer, Request
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction, too_large
 
 BLIND_KINDS: Final = (operations.PUT, operations.DELETE, CHECK)
-"""Without a condition, these do not depend on the key's value. An expire does, because it writes the value back."""
+"""Without a condition, these do not need the key's value. An expire does, because it writes the value back."""
 _DIGEST_BYTES: Final = 12
 # Many small actions can each copy a large value. All copies may add up to this many times the size limit.
 _COPIES_MAX: Final = 64
