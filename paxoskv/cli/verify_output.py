@@ -117,6 +117,8 @@ def _show_workload(report: WorkloadReport) -> None:
     if report.verdict is not Verdict.ILLEGAL:
         for sentence in report.doubts or report.caveats:
             click.echo(f"    {sentence}")
+        if report.shortfalls:
+            click.echo("    try a longer --duration or fewer --clients")
         return
     for anomaly in result.anomalies[:_ANOMALIES_SHOWN_MAX]:
         click.echo("\n".join(explain(anomaly, "s")))

@@ -55,18 +55,24 @@ class WorkloadReport:
         return [f"{anomaly.name}: {anomaly.sentence}" for anomaly in self.result.anomalies]
 
     @property
-    def doubts(self) -> list[str]:
-        """The reasons why a history without anomalies is not a pass."""
-        workload = self.workload
-        doubts = [self.result.reason] if self.result.verdict is check.Verdict.UNKNOWN else []
-        for kind in workload.essential_kinds:
-            counts = workload.outcomes.get(kind, Counter())
+    def shortfalls(self) -> list[str]:
+        """One sentence for each essential kind of call that succeeded too rarely."""
+        found = []
+        for kind in self.workload.essential_kinds:
+            counts = self.workload.outcomes.get(kind, Counter())
             needed = max(_COMMITS_MIN, math.ceil(_COMMITTED_SHARE_MIN * counts.total()))
             if counts["ok"] < needed:
-                doubts.append(
+                found.append(
                     f"only {counts['ok']:,} of {counts.total():,} {kind} calls succeeded; a pass needs {needed:,}"
                 )
-        if workload.final_reads_missed:
+        return found
+
+    @property
+    def doubts(self) -> list[str]:
+        """The reasons why a history without anomalies is not a pass."""
+        # Without a time limit, the checker is undecided only if nothing committed, which is a shortfall.
+        doubts = self.shortfalls
+        if self.workload.final_reads_missed:
             doubts.append("not every key could be read through every node after the faults had healed")
         return doubts
 
