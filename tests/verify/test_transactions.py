@@ -124,7 +124,7 @@ def test_a_run_does_not_start_if_its_accounts_may_not_exist(verify, tmp_path):
     store = memory_store.Unreliable()
     store.commits = iter([4])
     done, _ = verify(store)
-    assert done.exit_code == 2
+    assert done.exit_code == 3
     assert "the run did not start" in done.stderr
     assert not tmp_path.exists()
 
