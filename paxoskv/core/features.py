@@ -8,7 +8,9 @@ TRANSACTIONS: Final = "transactions"
 USERS: Final = "users"
 WATCH: Final = "watch"
 
-ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, TRANSACTIONS, USERS, WATCH)
+BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
+"""The features of the oldest release that can be a peer."""
+ALL: Final = (*BASELINE, TRANSACTIONS)
 
 LOGIN: Final = "login"
 """Enabled before the first user is added. It is not a capability: every release with USERS supports it."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from paxoskv.core import features
 from paxoskv.core.build import COMPILED
 from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
@@ -64,7 +65,7 @@ class Node:
         self._heartbeat_due = False
         self.context = context = NodeContext(config, number, options, codec, log, engine.cluster_map)
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
-        self.driver = Driver(context, storage, engine, self)
+        self.driver = self._create_driver(engine)
         self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
         self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
@@ -82,6 +83,9 @@ class Node:
         context.clocks.on_heartbeat_due = self._schedule_heartbeats
         context.clocks.on_step = self.clients.announce_time
         self.peers.address_listener = self.clients.announce_cluster_state
+
+    def _create_driver(self, engine: ClusterEngine[Any]) -> Driver:
+        return Driver(self.context, self._storage, engine, self)
 
     # Lifecycle.
 
@@ -132,9 +136,9 @@ class Node:
             link.send(messages)
 
     def send_notes(self, target: int, notes: Notes) -> None:
-        """Send a message of the transaction layer. Only a peer that supports them can have a lock or a place."""
+        """Send a message of the transaction layer, unless the peer could not decode it."""
         link = self.peers.links.get(target)
-        if link is not None:
+        if link is not None and features.TRANSACTIONS in link.capabilities:
             link.send_if_writable(framing.pack(notes))
 
     def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:

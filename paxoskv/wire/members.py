@@ -4,7 +4,9 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from paxoskv.core import features
 from paxoskv.core.cluster.map import NODE_ID_MAX
+from paxoskv.wire.handshake import Capabilities
 
 LIST: Final = "member.list"
 CHANGE: Final = "member.change"
@@ -110,6 +112,8 @@ class Candidate(Struct, frozen=True):
     disk: Annotated[str, Meta(pattern=r"\A[0-9a-f-]{36}\Z")]
     id: _Number = 0
     """The id that it asks for, or 0 for the next free one."""
+    capabilities: Capabilities = features.BASELINE
+    """The features that it supports. Release e889a799 does not send them."""
 
 
 class JoinRequest(Struct, frozen=True):

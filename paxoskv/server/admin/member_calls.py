@@ -117,6 +117,7 @@ class MemberCalls:
             return self._context.cluster_map
         else:
             candidate = await standby.find(self._context, change.standby or replaced.peer)
+            self._cluster.check_candidate(candidate)
             if self._must_abort((change.node,), dry_run):
                 return await self._replace_joiner(change.node, candidate)
             planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
@@ -184,6 +185,7 @@ class MemberCalls:
         candidate = request.candidate
         if (admission := self._admission(candidate)) is not None:
             return wire.JoinReply(admission)
+        self._cluster.check_candidate(candidate)
         try:
             await standby.check_reachable(self._context, candidate)
             if request.standby:
@@ -201,6 +203,7 @@ class MemberCalls:
         try:
             await self._certificates.verify(candidate, self._reachable())
             self._check_cluster(request)
+            self._cluster.check_candidate(candidate)
             return await self._admit(candidate, lambda current: require_predecessor(current, candidate))
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))
