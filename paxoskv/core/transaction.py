@@ -60,6 +60,8 @@ class Request(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A random number that names a hold (X17), or 0. A request with the same number and keys takes over its locks."""
     begins_hold: bool = False
     """Lock the keys, answer, and keep the locks briefly. No action may write."""
+    holds_only_if_needed: bool = False
+    """With `begins_hold`: first try to read the keys without locks. If that works, there is no hold."""
 
     def keys(self) -> tuple[bytes, ...]:
         """Return the distinct keys in ascending order. The first is the anchor."""
@@ -72,6 +74,8 @@ class Answer(Struct, frozen=True, array_like=True):
     results: list[Result]
     failed: int | None = None
     """The position of the action that failed."""
+    is_held: bool = False
+    """Whether the request has begun a hold."""
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -82,7 +82,7 @@ class Driver:
 
     def submit(self, operations: Sequence[Operation]) -> None:
         """Queue client operations."""
-        self._operations.extend(self.transactions.admit(operations))
+        self._operations.extend(self.transactions.admit(operations) if self.transactions.is_active else operations)
         self.wake()
 
     def begin(self, transaction: Transaction) -> None:
@@ -159,7 +159,8 @@ class Driver:
         self._scheduled = False
         if not self._context.stopped:
             # New transactions start first, so that their operations join this iteration.
-            answers = self._run_transactions([], ()) if self.transactions.has_work else []
+            layer = self.transactions
+            answers = self._run_transactions([], ()) if layer.is_active and layer.has_work else []
             self._feed_engine()
             self._perform_effects(answers)
             self._set_timer()
@@ -240,7 +241,8 @@ class Driver:
         stall = self.checkpointer.stall
         if stall.waiting and (deadline is None or stall.deadline() < deadline):
             deadline = stall.deadline()
-        if (due := self.transactions.deadline()) < (math.inf if deadline is None else deadline):
+        layer = self.transactions
+        if layer.is_active and (due := layer.deadline()) < (math.inf if deadline is None else deadline):
             deadline = due
         if deadline is not None and (self._timer is None or deadline < self._timer_deadline):
             self.cancel_timer()

@@ -20,10 +20,18 @@ from paxoskv.transactions.transaction import KeyState, Transaction
 
 READ_BYTES_MAX: Final = 2 * VALUE_BYTES_CEILING
 """Limit on the values that one transaction reads."""
-WINDOW_MAX: Final = 256
-"""Keys that are locked or read at once. This bounds the memory for their values."""
+# Keys that are locked or read at once.
+_WINDOW_MAX: Final = 256
 _WINDOW_MIN: Final = 8
+_FIRST_READS: Final = 32
 _ATTEMPT_MAX: Final = 255
+
+
+def read_window(count: int, read_bytes: int) -> int:
+    """Return how many keys to read next, after `count` keys with this many bytes, so as not to far exceed the limit."""
+    if count < _FIRST_READS:
+        return _FIRST_READS
+    return min((READ_BYTES_MAX - read_bytes) * count // (read_bytes + 1) + 1, _WINDOW_MAX)
 
 
 class Attempt:
@@ -55,7 +63,7 @@ class Attempt:
         holds, so there is no deadlock (X13).
         """
         services, keys, claimed = self._services, self._transaction.keys, self._claimed
-        deadline, window = self._transaction.operation.deadline, WINDOW_MAX
+        deadline, window = self._transaction.operation.deadline, _WINDOW_MAX
         while len(self.states) < len(keys) and self.read_bytes <= READ_BYTES_MAX:
             start = len(self.states)
             if len(claimed) == start:
@@ -63,6 +71,8 @@ class Attempt:
                     return KEY_BUSY
                 claimed.append(keys[start])
             if start:
+                if self._transaction.reads:
+                    window = min(window, read_window(start, self.read_bytes))
                 for key in keys[start + 1 : start + window]:
                     if not services.claims.try_claim(key):
                         break
@@ -72,7 +82,7 @@ class Attempt:
             if (failure := (yield from self._lock_claimed(start))) is not None:
                 return failure
             if len(self.states) == len(claimed):
-                window = min(2 * window, WINDOW_MAX)
+                window = min(2 * window, _WINDOW_MAX)
                 continue
             window = max(len(self.states) - start, _WINDOW_MIN)
             # Only the first key of a round has queued this node. After another, the next round will.

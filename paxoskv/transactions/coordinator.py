@@ -7,7 +7,7 @@ from paxoskv.core import guard
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.transactions.attempt import READ_BYTES_MAX, WINDOW_MAX, Attempt
+from paxoskv.transactions.attempt import READ_BYTES_MAX, Attempt, read_window
 from paxoskv.transactions.committer import Committer, Verdict
 from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, definite, is_error, is_in_doubt
@@ -67,7 +67,7 @@ class Coordinator:
 
     def _run(self, transaction: Transaction) -> Routine[None]:
         services = self._services
-        is_snapshot = transaction.is_read_only and not transaction.begins_hold
+        is_snapshot = transaction.is_read_only and (transaction.holds_only_if_needed or not transaction.begins_hold)
         if is_snapshot and (result := (yield from self._read_without_locks(transaction))) is not None:
             services.counters["snapshots"] += 1
             self._answer(transaction, result)
@@ -180,8 +180,8 @@ class Coordinator:
         """
         found: list[Result] = []
         size = 0
-        for start in range(0, len(keys), WINDOW_MAX):
-            gets = [Operation(GET, key, deadline=deadline) for key in keys[start : start + WINDOW_MAX]]
+        while (start := len(found)) < len(keys):
+            gets = [Operation(GET, key, deadline=deadline) for key in keys[start : start + read_window(start, size)]]
             for each in (yield from self._scheduler.execute_all(gets)):
                 seen, result = guard.split(each)
                 found.append(result)

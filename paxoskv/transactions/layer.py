@@ -84,6 +84,8 @@ class TransactionLayer:
         )
         self._coordinator = Coordinator(services, self._reads, capacity)
         self._inbox: list[tuple[int, Notes]] = []
+        self.is_active = False
+        """False only while the layer has no work at all. The driver need not call `admit`, `has_work` or `deadline`."""
 
     def admit(self, operations: Sequence[Operation]) -> Sequence[Operation]:
         """Return the operations that go to the engine now. The layer keeps writes on keys that this node is using."""
@@ -91,14 +93,17 @@ class TransactionLayer:
 
     def begin(self, transaction: Transaction) -> None:
         """Start a transaction. Its operation is answered exactly once."""
+        self.is_active = True
         self._coordinator.begin(transaction)
 
     def read_decided(self, operation: Operation) -> None:
         """Start a get that waits until any transaction that has locked the key has committed or aborted (X19)."""
+        self.is_active = True
         self._reads.start(operation, None, True)
 
     def receive(self, node: int, notes: Notes) -> None:
         """Queue a peer's message."""
+        self.is_active = True
         self._inbox.append((node, notes))
 
     @property
@@ -113,9 +118,9 @@ class TransactionLayer:
 
     def is_bypassed(self, answers: Answers) -> bool:
         """Whether the layer is idle and these answers are final, so that the driver may skip `take_output`."""
-        if self._scheduler.task_count or self._scheduler.answers or self._inbox:
+        if self.is_active:
             return False
-        for _, result in answers:  # noqa: SIM110 (this is the cost for keys without transactions)
+        for _, result in answers:  # noqa: SIM110 (every operation pays for this, and a plain loop is the fastest)
             if result.status >= LOCKED:
                 return False
         return True
@@ -143,6 +148,7 @@ class TransactionLayer:
         scheduler.run()
         output = Output(scheduler.operations, self._probes.take_notes(), scheduler.answers)
         scheduler.operations, scheduler.answers = [], []
+        self.is_active = scheduler.task_count > 0
         return output
 
     def _take_over(self, operation: Operation, result: Result) -> None:

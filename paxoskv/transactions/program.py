@@ -44,6 +44,7 @@ def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max:
         blake2b(shape, digest_size=_DIGEST_BYTES).digest(),
         request.hold,
         request.begins_hold,
+        request.holds_only_if_needed,
     )
 
 
@@ -69,7 +70,9 @@ def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, 
                 copied += len(done.value or b"")
             result = Result(done.status, done.result, version, expires_at)
         if result.status not in (OK, ABSENT):
-            return Outcome(result.status, transaction.encode(Answer([result], position)))
+            # The effects of earlier actions are discarded, so the client gets the stored state.
+            stored = Result(result.status, before[key].value, before[key].version, before[key].expires_at)
+            return Outcome(result.status, transaction.encode(Answer([stored], position)))
         if request.wants_results:
             results.append(result)
             returned += len(result.value) if type(result.value) is bytes else 0
@@ -77,7 +80,8 @@ def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, 
             return too_large("return", limit)
         if copied > _COPIES_MAX * limit:
             return too_large("compute", _COPIES_MAX * limit)
-    answer = transaction.encode(Answer(results))
+    is_held = request.begins_hold and any([state.next_version for state in before.values()])
+    answer = transaction.encode(Answer(results, None, is_held))
     return too_large("return", limit) if len(answer) > limit else Outcome(OK, answer, writes)
 
 

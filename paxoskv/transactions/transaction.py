@@ -1,6 +1,6 @@
 """What the layer needs to know about a transaction: its keys, and how to compute its writes from their state."""
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -18,7 +18,7 @@ class KeyState(NamedTuple):
     expires_at: int
     """It may have passed: a locked value does not expire."""
     next_version: int
-    """The version that the key gets if the transaction writes it."""
+    """The version that the key gets if the transaction writes it, or 0 if the key was read without a lock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Transaction:
     """Gives the deadline and any operation id of the client, and gets the outcome's status and value as its result."""
     keys: tuple[bytes, ...]
     """Distinct and ascending. The first is the anchor."""
-    reads: Container[bytes]
+    reads: Collection[bytes]
     """The keys whose values the evaluation needs."""
     evaluate: Evaluate
     is_read_only: bool = False
@@ -60,4 +60,5 @@ class Transaction:
     """Identifies what the client has asked for. An outcome that is stored under its id goes only to the same digest."""
     hold: int = 0
     begins_hold: bool = False
+    holds_only_if_needed: bool = False
     """See `core.transaction.Request`."""

@@ -245,11 +245,31 @@ def test_an_absent_key_is_validated_and_an_exception_discards_the_writes():
 
         [outcome] = await asyncio.gather(kv.transact(function), return_exceptions=True)
         assert (type(outcome), runs, await values(kv, "b")) == (LookupError, [None, b"1"], [None])
+        await kv.put("c", "2")
         with recorded() as sent:
-            assert await kv.transact(lambda tx: (tx.get("a"), tx.get("b")), keys=["a", "b"]) == (b"1", None)
+            assert await kv.transact(lambda tx: (tx.get("a"), tx.get("c")), keys=["a", "c"]) == (b"1", b"2")
         assert len(sent) == 1, "one snapshot needs no validation"
 
     scripted.run(script)
+
+
+@both_modes
+def test_the_commit_uses_the_locks_that_its_snapshot_has_needed(mode):
+    def attempts(stage):
+        counters = [server.node.status()["transactions"] for server in stage.cluster.servers]
+        return sum(each["commits"] + each["aborts"] for each in counters)
+
+    async def script(stage, kv):
+        def copy(tx):
+            tx.put("b", tx.get("a") + (tx.get("b") or b""))
+
+        await kv.put("a", "1")
+        for run in (1, 2):  # The first run finds a key absent, and the second reads both without locks.
+            await kv.transact(copy, keys=["a", "b"])
+            await asyncio.sleep(1)
+            assert (attempts(stage), await values(kv, "b")) == (run, [b"1" * run])
+
+    scripted.run(script, mode)
 
 
 @contextlib.asynccontextmanager

@@ -2,8 +2,9 @@
 
 import pytest
 from harness.rules import Rules
-from harness.transactions import ROUND_TRIP_S, UNAVAILABLE, World, append, incr
+from harness.transactions import ROUND_TRIP_S, World, append, incr
 
+from paxoskv.core import errors
 from paxoskv.core.guard_operations import Commit, Retry
 from paxoskv.core.operations import APPEND, OK
 
@@ -73,7 +74,7 @@ def test_a_write_fails_if_a_later_one_of_its_connection_has_executed(stream):
     world.transact(3, append(B, b"U"))  # It removes node 2 from the queue.
     world.complete(second)
     world.resume(2)
-    expected = (b"TU2", UNAVAILABLE.status) if stream == "connection" else (b"TU21", OK)
+    expected = (b"TU2", errors.Overloaded.status) if stream == "connection" else (b"TU21", OK)
     assert (world.settle()["b"], earlier.status) == expected
     assert later.status == OK
 

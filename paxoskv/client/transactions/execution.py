@@ -82,7 +82,7 @@ async def execute(
             # A last-moment attempt would turn a definite failure into an unknown outcome.
             seconds = max(deadline - loop.time(), timeout / 4) if fences else timeout
             try:
-                return (await _send(client, request, None if hold is None else hold.link, seconds))[0]
+                return (await _send(client, request, None if hold is None else hold.link, seconds))[0].results
             except ConditionFailed as conflict:
                 if conflict.action is None or conflict.action not in fences:
                     raise
@@ -116,16 +116,27 @@ async def _wait_for_renewal(fence: Fence, failed: bytes | int | None, value: byt
 
 
 async def begin_hold(
-    client: Owner, keys: Collection[bytes], reads: Collection[bytes], fences: Iterable[Fence], timeout: float
-) -> tuple[Hold, dict[bytes, Entry]]:
-    """Have a node hold distinct keys, and return the state of those among `reads`. They include those of `fences`."""
+    client: Owner,
+    keys: Collection[bytes],
+    reads: Collection[bytes],
+    fences: Iterable[Fence],
+    timeout: float,
+    only_if_needed: bool,
+) -> tuple[Hold | None, dict[bytes, Entry]]:
+    """Have a node hold distinct keys, and return the state of those among `reads`. They include those of `fences`.
+
+    With `only_if_needed`, there is no hold if the node could read the keys without locks.
+    """
+    client._start()
+    client._router.check_open()
     number = 1 + current_machine().rng.getrandbits(62)
-    request = Request([Action(GET if key in reads else CHECK, key) for key in keys], True, number, True)
+    actions = [Action(GET if key in reads else CHECK, key) for key in keys]
+    request = Request(actions, True, number, True, only_if_needed)
     async with _taking_turns(client, fences, timeout):
         # Holding takes replicated writes, and the commit will go to the same node.
-        results, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)
-    entries = {key: entry_of(result) for key, result in zip(keys, results, strict=True) if key in reads}
-    return Hold(number, request.keys(), link), entries
+        answer, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)
+    entries = {key: entry_of(result) for key, result in zip(keys, answer.results, strict=True) if key in reads}
+    return Hold(number, request.keys(), link) if answer.is_held else None, entries
 
 
 def release_hold(hold: Hold) -> None:
@@ -136,8 +147,8 @@ def release_hold(hold: Hold) -> None:
             connection.forget(carried.submit(connection, node_timeout_ms(_RELEASE_S), lambda *reply: None, b""))
 
 
-async def _send(client: Owner, request: Request, link: Link | None, timeout: float) -> tuple[list[Result], Link]:
-    """Try `link` first. Returns the results, and the link that has delivered them."""
+async def _send(client: Owner, request: Request, link: Link | None, timeout: float) -> tuple[Answer, Link]:
+    """Try `link` first. Returns the answer, and the link that has delivered it."""
     check_counts(len(request.keys()), len(request.actions))
     carried = TransactionRequest(request)
     call = Call(client._router, client._start(), carried, timeout)
@@ -148,7 +159,7 @@ async def _send(client: Owner, request: Request, link: Link | None, timeout: flo
         raise kind(f"{call.answered_by.address} sent a malformed answer to the transaction")
     if answer.failed is not None:
         raise _error_of(status, answer.failed, request.actions[answer.failed], answer.results[0])
-    return answer.results, call.answered_by
+    return answer, call.answered_by
 
 
 def _decode(request: Request, status: int, encoded: bytes) -> Answer | None:

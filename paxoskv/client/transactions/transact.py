@@ -8,7 +8,7 @@ key too, although it has no version: whether it existed in between makes no diff
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 from paxoskv.client import bulk
@@ -75,29 +75,35 @@ class Transact:
         for fence in self._fences:
             fence.check_owner(self._client)
             fence.condition()
-        snapshot = await self._begin_hold() if self._conflicts >= CONFLICTS_BEFORE_HOLD else None
+        # A snapshot of busy or absent keys takes their locks anyway, and the commit can then use them.
+        wants_hold = self._conflicts >= CONFLICTS_BEFORE_HOLD
+        snapshot = await self._begin_hold(not wants_hold) if wants_hold or len(self._declared) > 1 else None
         if snapshot is None:
             snapshot = await read_snapshot(self._client, self._declared, self._timeout)
         self._workspace = Workspace(snapshot)
         return self._workspace
 
-    async def _begin_hold(self) -> dict[bytes, Entry] | None:
+    async def _begin_hold(self, only_if_needed: bool) -> dict[bytes, Entry] | None:
         """Hold the keys of the last run, so that this one does not starve. Returns None if that is impossible."""
         last = self._workspace
         keys = self._declared | last.keys | dict.fromkeys([fence.tenure.key for fence in self._fences])
         if len(keys) > KEYS_MAX:
             return None
+
+        async def hold(reads: Collection[bytes]) -> dict[bytes, Entry]:
+            self._hold, snapshot = await begin_hold(
+                self._client, keys, reads, self._fences, self._timeout, only_if_needed
+            )
+            return snapshot
+
         if self._holds_values:
             # The node refuses to return values that exceed one answer. The function then reads them one by one.
             with contextlib.suppress(*_REFUSALS):
-                reads = self._declared.keys() | last.reads.keys()
-                self._hold, snapshot = await begin_hold(self._client, keys, reads, self._fences, self._timeout)
-                return snapshot
+                return await hold(self._declared.keys() | last.reads.keys())
             self._holds_values = False
         # The last run may have taken a forbidden key from inconsistent reads.
         with contextlib.suppress(*_REFUSALS):
-            self._hold, snapshot = await begin_hold(self._client, keys, self._declared, self._fences, self._timeout)
-            return snapshot
+            return await hold(self._declared)
         return None
 
     async def read(self, key: bytes) -> Entry:

@@ -35,6 +35,10 @@ _KEY_BYTES = 16
 _SPARES_REPLICAS = Probe("read asks only a quorum", "paxos")
 
 
+def _is_locked(register: bytes) -> bool:
+    return bool(register[0] & HAS_GUARD) and guard.is_locked(decode(register).guard)
+
+
 def _fetch_size(item: Fetch) -> int:
     return _KEY_BYTES + len(item.key)
 
@@ -489,14 +493,13 @@ class Reader(Component):
         answer = self._context.answer
         for wanted, register in rows:
             value, version, expires_at = user_view(register)
-            guarded = decode(register).guard if register and register[0] & HAS_GUARD else b""
-            if expires_at and expires_at <= self._context.wall_ms and not guard.is_locked(guarded):
+            if expires_at and expires_at <= self._context.wall_ms and not _is_locked(register):
                 # The expiry must be chosen like a write, or a node with a slower clock could still return the value.
                 self.counters["expired_reads"] += 1
                 self._propose_expiry([operation for operation in wanted if not operation.done], version)
                 continue
-            if guarded:
-                result = guard.read_result(value, version, expires_at, guarded)
+            if register and register[0] & HAS_GUARD:
+                result = guard.read_result(value, version, expires_at, decode(register).guard)
             else:
                 result = Result(operations.OK, value, version, expires_at)
             for operation in wanted:
