@@ -29,13 +29,14 @@ class Cleanup:
         pages: LocalPages,
         get: Callable[[Operation], None],
         enabled: bool,
+        pace: float,
     ) -> None:
         self._context = context
         self._machine = machine
         self._election = election
         self._purge = purge
         self.scheduler = ExpiryScheduler(context, machine.records, self._expiry_of, get)
-        self.sweep = Sweep(pages, self._check_page, context.scan_budget) if enabled else None
+        self.sweep = Sweep(pages, self._check_page, context.scan_budget, pace) if enabled else None
 
     def _expiry_of(self, key: bytes) -> int | None:
         """The key's expiry time: 0 if this node has nothing to expire, None if the record is not cached."""

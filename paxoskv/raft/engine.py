@@ -74,6 +74,7 @@ class RaftEngine:
         log_bytes: int | None = None,
         stored: int | None = None,
         sweeps: bool = False,
+        sweep_pace: float = 1.0,
         joining: bool = False,
     ) -> None:
         """Create a replica that starts as a follower.
@@ -81,7 +82,7 @@ class RaftEngine:
         Options:
         - `stored`: number of records in storage. With 0, nothing needs to be loaded.
         - `flow`, `log_bytes`: override those of `capacity`.
-        - `sweeps`: delete expired keys and purge tombstones in the background.
+        - `sweeps`: delete expired keys and purge tombstones in the background. `sweep_pace` scales the sweep's pauses.
         - `joining`: no incarnation of this node has called `joined` yet.
         """
         self.node = node
@@ -103,7 +104,9 @@ class RaftEngine:
         self.pages = LocalPages(self.records, self._request_scan, capacity)
         self.scanner = Scanner(self.context, self.machine, self.pages, self._get)
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
-        self.cleanup = Cleanup(self.context, self.machine, self.election, self.purge, self.pages, self._get, sweeps)
+        self.cleanup = Cleanup(
+            self.context, self.machine, self.election, self.purge, self.pages, self._get, sweeps, sweep_pace
+        )
         self.applier = Applier(self.context, self.log, self.machine, self.journal, self.loads, self.origin)
         self.checkpointer = Checkpointer(self.context, self.log, self.machine, self.election, self.journal, self.purge)
         self.membership = Membership(self.context, self.log, self.journal, self._on_peers_changed)
