@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _FAILURES_MAX = 10
 _OPERATIONS = 300
+_TRANSACTION_OPERATIONS = 40
 _SEEDS_MAX = 10**9
 _REFERENCE = "reference: "
 """Prefix of the refinement check's counters."""
@@ -59,7 +60,15 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     "--moves", is_flag=True, help="Add, remove and replace nodes online during each run. Always on with --system."
 )
 @click.option(
-    "--ops", "operations", type=click.IntRange(1), help="Operations per run.  [default: 300, or about 60 with --system]"
+    "--transactions/--no-transactions",
+    default=None,
+    help="Mix transactions with the other operations in every run, or in none.  [default: in a fifth of the runs]",
+)
+@click.option(
+    "--ops",
+    "operations",
+    type=click.IntRange(1),
+    help="Operations per run.  [default: 300, 40 with --transactions, or about 60 with --system]",
 )
 @click.option(
     "--jobs",
@@ -97,6 +106,7 @@ def simulate(
     nodes: int | None,
     replicas: int | None,
     moves: bool,
+    transactions: bool | None,
     operations: int | None,
     jobs: int,
     swarm: bool,
@@ -108,15 +118,16 @@ def simulate(
 ) -> None:
     """Run the engine, or with --system the whole product, in a deterministic simulator that injects faults.
 
-    Each seed determines a cluster, a workload and a fault schedule. Every run checks invariants, linearizability, and
-    progress after the faults end. Without --system, the Paxos engine is also checked against its specification,
-    paxoskv/paxos/reference.py. The command stops after ten failures.
+    Each seed determines a cluster, a workload and a fault schedule. Every run checks invariants, linearizability (with
+    transactions, strict serializability), and progress after the faults end. Without --system, the Paxos engine is also
+    checked against its specification, paxoskv/paxos/reference.py. The command stops after ten failures.
 
     Exits with 0 if all runs pass. Otherwise it prints a replay command for each failure and exits with 1.
 
     \b
     Examples:
         paxoskv simulate --seeds 0:1000
+        paxoskv simulate --transactions --mode raft --seeds 0:1000
         paxoskv simulate --seeds 17 --trace 17.jsonl
         paxoskv simulate --seeds 17 --change operations=40 --change faults=0,1
         paxoskv simulate --system --mode raft --seeds 0:100
@@ -131,6 +142,8 @@ def simulate(
     check_asserts()
     if system and (trace or swarm):
         raise click.UsageError("--trace and --swarm apply only to the engine simulator; --system has --log")
+    if system and transactions is not None:
+        raise click.UsageError("--transactions and --no-transactions apply only to the engine simulator")
     if log and not system:
         raise click.UsageError("--log needs --system; the engine simulator has --trace")
     record = trace or log
@@ -146,14 +159,17 @@ def simulate(
         count = operations or scenario.OPERATIONS
         simulations = system_seeds.SystemSimulations(mode, nodes, count, changes, replicas or 0)
     else:
-        simulations = run.Simulations(mode, nodes, operations or _OPERATIONS, changes, swarm, moves, replicas or 0)
+        count = operations or (_TRANSACTION_OPERATIONS if transactions else _OPERATIONS)
+        simulations = run.Simulations(mode, nodes, count, changes, swarm, moves, replicas or 0, transactions)
     options = {
         "--system": system,
         "--nodes": nodes,
-        "--ops": operations if system or operations != _OPERATIONS else None,
+        "--ops": operations if system or transactions or operations != _OPERATIONS else None,
         "--replicas": replicas,
         "--moves": moves,
         "--swarm": swarm,
+        "--transactions": transactions,
+        "--no-transactions": transactions is False,
     }
     started = time.monotonic()
     totals = run.Totals()

@@ -58,7 +58,7 @@ class Workload:
         self._draw: dict[int, Callable[[bytes], tuple[Argument, Argument]]] = {
             operations.PUT: lambda key: (self._value(), self._version(key)),
             operations.DELETE: lambda key: (None, self._version(key)),
-            operations.CAS: lambda key: (self._value(), self._recent(key)[0]),
+            operations.CAS: lambda key: (self._value(), self.recent(key)[0]),
             operations.INCR: lambda key: (self._rng.choice((1, 1, 1, 7, -3)), None),
             operations.APPEND: lambda key: (self._value() + b";", None),
             operations.SWAP: lambda key: (self._value(), None),
@@ -70,7 +70,11 @@ class Workload:
         key = self.keys[0] if rng.random() < self._hot else rng.choice(self.keys)
         if rng.random() < self._reads:
             return operations.GET, key, None, None
-        kind = rng.choices(self._kinds, self._weights)[0]
+        return self.draw_write(key)
+
+    def draw_write(self, key: bytes) -> Request:
+        """Generate a write of the workload's mix."""
+        kind = self._rng.choices(self._kinds, self._weights)[0]
         argument, condition = self._draw[kind](key)
         return kind, key, argument, condition
 
@@ -92,9 +96,10 @@ class Workload:
         # Half the values are integers so that increments succeed. They are spaced apart to stay unique.
         return b"%d" % (self._written * 1000) if self._rng.random() < 0.5 else b"v%d" % self._written
 
-    def _recent(self, key: bytes) -> tuple[bytes | None, int]:
+    def recent(self, key: bytes) -> tuple[bytes | None, int]:
+        """Return an observed value and version, usually the latest."""
         seen = self._seen[key]
         return seen[-1] if self._rng.random() < 0.8 else self._rng.choice(seen)
 
     def _version(self, key: bytes) -> int | None:
-        return self._recent(key)[1] if self._rng.random() < 0.4 else None
+        return self.recent(key)[1] if self._rng.random() < 0.4 else None

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.core.operations import Argument
+from paxoskv.core.operations import Argument, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.sim.workload import Request
 
@@ -14,7 +14,7 @@ UNKNOWN: Final = "unknown"
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One client request and its outcome."""
+    """One client request and its outcome. A transaction's argument and value are encoded as in `core.transaction`."""
 
     process: int
     """Process id in the history. A client takes a new one after an unknown outcome."""
@@ -27,9 +27,20 @@ class Call:
     status: int = -1
     value: Argument = None
     version: int = 0
+    expires_at: int = 0
     lifetime_ms: int | None = None
     """Time to live of a put, measured by the coordinator's clock. None means no expiry."""
     page: ScanOperation | None = None
     """A scan's range and results. Its `request` is recorded as a get of the start key."""
     is_retryable: bool = False
     """Whether the write has an operation id. `node` then receives only its first copy."""
+    pipeline: int = 0
+    """Writes with the same number, unless it is 0, go to one key through one connection and must keep their order."""
+    incarnation: int = 0
+    """The incarnation of the node that received it. A restart ends a pipeline's connection."""
+
+
+def is_same_stream(earlier: Operation, later: Operation) -> bool:
+    """Whether two writes belong to one pipeline."""
+    first, second = earlier.reply, later.reply
+    return isinstance(first, Call) and isinstance(second, Call) and 0 != first.pipeline == second.pipeline

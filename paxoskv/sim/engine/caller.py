@@ -17,7 +17,7 @@ from paxoskv.sim.engine.trace import Trace
 from paxoskv.sim.workload import Request
 
 _CLIENT_DELAY_S: Final = 0.0001
-_LIFETIMES_MS: Final = (0, 1, 3, 10, 50, 1000)
+LIFETIMES_MS: Final = (0, 1, 3, 10, 50, 1000)
 # How long a client waits beyond the timeout that it sent to the node.
 _CLIENT_GRACE_S: Final = 0.1
 
@@ -57,7 +57,7 @@ class Caller:
         """Send a request to a node. With `may_resend`, a write may be made retryable."""
         call = Call(process, node, request, self._timeline.now)
         if request[0] == operations.PUT and self._lifetimes.random() < self._expiring:
-            call.lifetime_ms = self._lifetimes.choice(_LIFETIMES_MS)
+            call.lifetime_ms = self._lifetimes.choice(LIFETIMES_MS)
         call.is_retryable = may_resend and self.retries.selects(request)
         return self._send(call, Operation(*request, reply=call), timeout_s)
 
@@ -71,7 +71,7 @@ class Caller:
         """Record a watch event as a get that began at `start` and completes now."""
         request: Request = (operations.GET, event.key, None, None)
         call = Call(self.new_process(0), node, request, start, self._timeline.now, OK, operations.OK)
-        call.value, call.version = event.value, event.version
+        call.value, call.version, call.expires_at = event.value, event.version, event.expires_at
         self.calls.append(call)
         if self._trace is not None:
             self._trace.called(call)
@@ -86,6 +86,7 @@ class Caller:
 
         def arrive() -> None:
             replica = self._members.everybody[node]
+            call.incarnation = replica.disk.incarnation
             operation.deadline = replica.clock() + timeout_s
             if call.lifetime_ms is not None:
                 operation.expiry = replica.wall_ms() + call.lifetime_ms
@@ -102,6 +103,9 @@ class Caller:
 
     def node_answered(self, reply: Call | Callable[[Result], None], result: Result) -> None:
         """Carry a node's result back to the call or callback that waits for it."""
+        assert not operations.LOCKED <= result.status < operations.ERROR_STATUS_MIN, (
+            f"a client got {result}, whose status is only for the transaction layer"
+        )
         if isinstance(reply, Call):
             self._timeline.after(_CLIENT_DELAY_S, self._record_result, reply, result)
         else:
@@ -112,6 +116,7 @@ class Caller:
             return
         if result.status < operations.ERROR_STATUS_MIN:
             call.status, call.value, call.version = result.status, result.value, result.version
+            call.expires_at = result.expires_at
             self._complete(call, OK)
         elif errors.BY_STATUS[result.status].definite:
             self._complete(call, FAILED)

@@ -9,7 +9,8 @@ from paxoskv.sim.engine.caller import Caller
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
-from paxoskv.sim.workload import Workload
+from paxoskv.sim.engine.transaction_workload import TransactionWorkload
+from paxoskv.sim.workload import Request, Workload
 
 
 class _Client:
@@ -24,6 +25,10 @@ class _Client:
         self.is_scanner = number >= configuration.clients
         self.scan_start = b""
         self.has_finished = False
+        self.unanswered = 0
+        """The number of calls that it waits for, which is more than one in a pipeline."""
+        self.successor: Request | None = None
+        """Its next request, if it has begun a hold."""
 
 
 class Clients:
@@ -39,6 +44,7 @@ class Clients:
         configuration: Configuration,
         caller: Caller,
         workload: Workload,
+        transactions: TransactionWorkload,
         on_operation: Callable[[int], None],
     ) -> None:
         self._timeline = timeline
@@ -46,6 +52,7 @@ class Clients:
         self._configuration = configuration
         self._caller = caller
         self._workload = workload
+        self._transactions = transactions
         self._on_operation = on_operation
         self._scan_ends = configuration.new_rng("scan ends")
         self._clients = [
@@ -72,12 +79,25 @@ class Clients:
             return
         self._on_operation(self._issued)
         self._issued += 1
-        client.node = self._choose_node(client)
+        successor, client.successor = client.successor, None
+        if successor is None:
+            client.node = self._choose_node(client)
+        client.unanswered = 1
         timeout_s = client.rng.uniform(configuration.timeout_s_min, configuration.timeout_s_max)
         if client.is_scanner:
             self._caller.scan(client.process, client.node, self._draw_page(client), timeout_s)
+        elif request := successor or self._transactions.draw():
+            self._caller.issue(client.process, client.node, request, timeout_s, may_resend=True)
+        elif pipeline := self._transactions.draw_pipeline():
+            client.unanswered = len(pipeline)
+            for delay_s, write in pipeline:
+                self._timeline.after(delay_s, self._issue_pipelined, client, self._issued, write, timeout_s)
         else:
             self._caller.issue(client.process, client.node, self._workload.draw(), timeout_s, may_resend=True)
+
+    def _issue_pipelined(self, client: _Client, pipeline: int, write: Request, timeout_s: float) -> None:
+        process = self._caller.new_process(client.number)
+        self._caller.issue(process, client.node, write, timeout_s, may_resend=False).pipeline = pipeline
 
     def _choose_node(self, client: _Client) -> int:
         stays = client.node and client.rng.random() < self._configuration.sticky
@@ -108,11 +128,16 @@ class Clients:
             return
         if call.outcome == OK:
             page = call.page
-            if page is None:
+            if call.request[0] == operations.TRANSACTION:
+                client.successor = self._transactions.learn(call)
+            elif page is None:
                 self._workload.saw(call.request[1], *_seen(call))
             else:
                 assert page.following is None or page.following > client.scan_start, "a scan must make progress"
                 client.scan_start = page.following or page.end or b""
+        client.unanswered -= 1
+        if client.unanswered:
+            return
         pause = client.rng.uniform(0, 2 * self._configuration.think_s)
         self._timeline.after(pause if call.outcome == OK else pause + 0.002, self._issue_next, client)
 

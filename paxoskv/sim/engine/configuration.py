@@ -9,12 +9,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
-from paxoskv.sim.engine.fault_schedule import draw_faults, draw_power_cuts
+from paxoskv.sim.engine.fault_schedule import draw_coordinator_failures, draw_faults, draw_power_cuts
 from paxoskv.sim.engine.faults import MOVE, Fault
 from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.workload import MIXES
 
-__all__ = ["Configuration", "add_moves", "add_rare_paths", "add_retries", "draw", "draw_swarm"]
+__all__ = ["Configuration", "add_moves", "add_rare_paths", "add_retries", "add_transactions", "draw", "draw_swarm"]
 
 OPERATIONS_DEFAULT: Final = 300
 
@@ -24,6 +24,7 @@ _SLOW_S_MAX: Final = 0.3
 _LITTLE_BACKLOG_BYTES: Final = {"paxos": 8000, "raft": 1000}
 _SWARM_SHARE: Final = 0.4
 _STALLING_SHARE: Final = 0.5
+_COLLECTING_SHARE: Final = 0.2
 _TRIM_STALL_S_MAX: Final = 1.0
 
 
@@ -214,6 +215,34 @@ def add_rare_paths(configuration: Configuration) -> Configuration:
         cache_bytes=rng.choice((1, 1, 1500, configuration.cache_bytes)),
         journal_bytes=rng.choice((1, 1, 1000)),
     )
+
+
+def add_transactions(configuration: Configuration) -> Configuration:
+    """Make a few clients mix transactions with all other operations on a few keys, and let coordinators fail."""
+    rng = configuration.new_rng("transactions")
+    if configuration.mode == "paxos" and configuration.tombstones != 1 and rng.random() < _COLLECTING_SHARE:
+        configuration = _draw_tombstone_gc(rng, configuration)
+    is_collecting = configuration.tombstones == 1
+    workload = configuration.workload if is_collecting else rng.choice((*MIXES, "append", "append", "churn"))
+    round_s = configuration.round_s
+    configuration = replace(
+        configuration,
+        transactions=rng.choice((0.3, 0.5, 0.8)),
+        pipelines=rng.choice((0.0, 0.2, 0.5)),
+        workload=workload,
+        keys=rng.choice((2, 2, 3, 3, 4)),
+        # The search for a serial order is exponential in the number of concurrent calls.
+        clients=rng.choice((2, 3) if is_collecting else (3, 4, 5, 6)),
+        expiring=0.0 if workload == "append" else rng.choice((0.0, 0.0, 0.3, 1.0)),
+        sweeps=configuration.sweeps or rng.random() < 0.3,
+        # Tombstone collection must not outrun a round trip, or no remote write could finish.
+        sweep_pace=max(min(configuration.sweep_pace, 0.05), round_s),
+        parked_messages=max(configuration.parked_messages, 8),
+        # A transaction takes several rounds, and may wait for those of others.
+        timeout_s_min=max(configuration.timeout_s_min, round_s * rng.choice((3, 30, 30))),
+        timeout_s_max=max(configuration.timeout_s_max, round_s * 100, 0.2),
+    )
+    return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
 
 
 def _with_parking_slots(configuration: Configuration) -> Configuration:

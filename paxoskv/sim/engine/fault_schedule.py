@@ -40,6 +40,7 @@ _FAULT_WEIGHTS: Final = {
     CLOCK_JUMP: 1,
 }
 _RAFT_FAULT_WEIGHTS: Final = {**_FAULT_WEIGHTS, TRANSFER: 3}
+_FINAL_CRASH_SHARE: Final = 0.3
 
 
 def fault_kinds(mode: str) -> tuple[str, ...]:
@@ -89,6 +90,30 @@ def draw_power_cuts(rng: random.Random, configuration: Configuration) -> tuple[F
         lasts_s = configuration.commit_s_max * rng.uniform(0.5, 5)
         crashed = all_nodes if rng.random() < 0.5 else [rng.choice(all_nodes)]
         found += [Fault(CRASH, operation, 0.0, lasts_s, node, node, amount=0.0) for node in crashed]
+    return tuple(found)
+
+
+def draw_coordinator_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Generate faults that strike between a transaction's rounds, and last until other nodes have taken over.
+
+    Some runs end with a crash of all nodes, which leaves locks that no client or coordinator remembers.
+    """
+    round_s, all_nodes = configuration.round_s, range(1, configuration.nodes + 1)
+    found = [
+        Fault(
+            kind=rng.choice((PAUSE, PAUSE, CRASH, CRASH_IN_TURN, PARTITION)),
+            operation=rng.randrange(configuration.operations),
+            delay_s=rng.uniform(0, 4 * round_s),
+            lasts_s=(0.02 + 6 * round_s) * rng.uniform(0.5, 3),
+            node=rng.choice(all_nodes),
+            peer=rng.choice(all_nodes),
+            amount=rng.random(),
+        )
+        for _ in range(rng.choice((0, 2, 4, 6)))
+    ]
+    if rng.random() < _FINAL_CRASH_SHARE:
+        delay_s = rng.uniform(0, 2 * round_s)
+        found += [Fault(CRASH, configuration.operations - 1, delay_s, 1.0, node, node, 0.0) for node in all_nodes]
     return tuple(found)
 
 

@@ -8,7 +8,7 @@ from paxoskv import check
 from paxoskv.check.history import History
 from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
-from paxoskv.core.scan import ScanOperation
+from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.sim.engine.call import FAILED, OK, Call
 
@@ -51,8 +51,8 @@ def _operations(calls: Sequence[Call]) -> tuple[list[Checked], dict[int, int]]:
     return checked, of_call
 
 
-def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequence[bytes]) -> Iterator[Checked]:
-    assert call.finish is not None
+def covered_keys(page: ScanOperation, keys: Sequence[bytes]) -> Iterator[tuple[bytes, Item | None]]:
+    """Yield each of the keys in a page's range with its item, or with None if the page omits it."""
     shown = {item.key: item for item in page.items if not is_system_key(item.key)}
     unknown = shown.keys() - set(keys)
     assert not unknown, f"a scan returned keys that were never written: {sorted(unknown)}"
@@ -60,8 +60,13 @@ def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequenc
     for key in keys:
         if key < page.key or (end is not None and key >= end):
             assert key not in shown, f"a page from {page.key!r} to {end!r} shows {key!r}"
-            continue
-        item = shown.get(key)
+        else:
+            yield key, shown.get(key)
+
+
+def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequence[bytes]) -> Iterator[Checked]:
+    assert call.finish is not None
+    for key, item in covered_keys(page, keys):
         if item is None:
             value, version = None, None
         elif not page.keys_only:

@@ -5,11 +5,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from paxoskv.core import operations
+from paxoskv.core import guard, operations
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.sim.engine.call import OK, Call
 from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.contention import Contention
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.mode import Mode, State
 from paxoskv.sim.engine.moves import Moves
@@ -24,6 +25,7 @@ _CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
 _REPAIR_S_MAX: Final = 120.0
 _ANTI_ENTROPY_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
+_CONTENTION_S_MAX: Final = 20.0
 _IDLE_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
 
@@ -60,6 +62,8 @@ class Liveness:
         self._wait_for_watchers(watchers)
         if self._configuration.sweeps:
             self._wait_for_repair()
+        if self._configuration.transactions:
+            self._probe_contention()
         self._probe()
         self._wait_until_idle()
 
@@ -104,12 +108,24 @@ class Liveness:
             watcher.stop()
 
     def _wait_for_repair(self) -> None:
-        """Wait for background repair to make the replicas converge. Client traffic would mask a missed repair."""
+        """Wait for background repair to make the replicas converge, and for sweeps to remove all guards (X16).
+
+        Client traffic would mask a missed repair.
+        """
         until = self._timeline.now + _REPAIR_S_MAX + _ANTI_ENTROPY_S * self._configuration.sweep_pace
-        while differs := self._difference(self._mode.content):
+        while differs := self._leftover_guard() or self._difference(self._mode.content):
             if self._timeline.now >= until:
                 raise LivenessError(f"without client traffic, {differs}")
+            if self._leftover_guard():
+                for replica in self._replicas.values():
+                    replica.checkpoint()  # A sweep may read only saved records.
             self._timeline.run(self._timeline.now + 0.25)
+
+    def _probe_contention(self) -> None:
+        """Require transactions and plain writes to succeed while others keep their keys busy (X13 to X15)."""
+        contention = Contention(self._timeline, self._configuration, self._caller, self._workload, _PROBE_S_MAX)
+        if starved := contention.run(list(self._replicas), _CONTENTION_S_MAX):
+            raise LivenessError(f"after the faults {starved}")
 
     def _probe(self) -> None:
         """Read every key through every node, then write it through every node."""
@@ -176,7 +192,7 @@ class Liveness:
         return call
 
     def _wait_until_idle(self) -> None:
-        """Wait until all engines are idle and the replicas have converged."""
+        """Wait until all engines and transaction layers are idle, and the replicas have converged without a guard."""
         engines = [replica.engine for replica in self._replicas.values() if replica.engine is not None]
         assert len(engines) == len(self._replicas)
         quiet = self._mode.quiet and not self._configuration.sweeps
@@ -187,7 +203,7 @@ class Liveness:
                     engine.health().operations_in_flight == 0 and (not quiet or engine.deadline() is None)
                     for engine in engines
                 )
-                and self._difference(self._mode.state) is None
+                and self._unsettled() is None
             )
 
         until = self._timeline.now + _IDLE_S_MAX
@@ -195,10 +211,25 @@ class Liveness:
             if self._timeline.now >= until:
                 waits = [engine.deadline() is not None for engine in engines]
                 raise LivenessError(
-                    self._difference(self._mode.state)
-                    or f"{_IDLE_S_MAX:.0f} s after the last call, nodes are not idle: {waits}"
+                    self._unsettled() or f"{_IDLE_S_MAX:.0f} s after the last call, nodes are not idle: {waits}"
                 )
             self._timeline.run(min(until, self._timeline.now + 0.25))
+
+    def _unsettled(self) -> str | None:
+        """Describe a difference between replicas or a remnant of a transaction, or return None."""
+        for number, replica in self._replicas.items():
+            if replica.transactions.in_flight or not replica.transactions.is_bypassed([]):
+                return f"the transaction layer of node {number} still has work: {replica.transactions.status()}"
+        return self._difference(self._mode.state) or self._leftover_guard()
+
+    def _leftover_guard(self) -> str | None:
+        """Describe the first guard on any node, or return None."""
+        for key in self._workload.keys if self._configuration.transactions else []:
+            for number, replica in self._replicas.items():
+                engine = replica.engine
+                if engine is not None and (found := self._mode.guard(engine, replica.disk.records.get(key), key)):
+                    return f"node {number} keeps a guard on {key!r}: {guard.decode(found)}"
+        return None
 
     def _difference(self, state_of: State) -> str | None:
         """Describe the first key on which the replicas differ, or return None."""

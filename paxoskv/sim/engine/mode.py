@@ -46,7 +46,7 @@ class Specification(Protocol):
     counts: Counter[str]
 
     def submitted(self, node: int, operation: Operation) -> None:
-        """Called when a client's operation on one key reaches a node."""
+        """Called when an operation on one key is queued for a node's engine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +60,8 @@ class Mode:
     """A key's state, which is equal on replicas that have converged."""
     content: State
     """Like `state`, but treats a tombstone and a missing key as equal."""
+    guard: Callable[[Engine[Any], bytes | None, bytes], bytes]
+    """A key's encoded guard, given the same arguments."""
     is_older: Callable[[Engine[Any], bytes, bytes], bool]
     """Given (engine, key, stored record), whether the engine's in-memory state is older than the record."""
     leads: Callable[[Engine[Any]], bool] | None

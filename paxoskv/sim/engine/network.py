@@ -7,10 +7,19 @@ from typing import Final, Protocol
 
 from paxoskv.sim.engine.parameters import Wire
 from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.transactions.notes import Notes
+from paxoskv.wire import framing, peer
 
 # Interval between parts of a delayed frame, and the size up to which frames (such as progress notices) arrive whole.
 _PART_S: Final = 0.02
 _SHORT_BYTES: Final = 48
+
+
+def open_frame(frame: bytes) -> peer.Frame | Notes:
+    """Decode a frame, which is for an engine or for a transaction layer."""
+    body = peer.parse_frame(frame[framing.LENGTH_BYTES :])
+    assert isinstance(body, (peer.Frame, Notes))
+    return body
 
 
 @dataclass(slots=True)

@@ -121,10 +121,19 @@ class Configuration:
     """Longest stall of a journal commit, on some of the nodes. Checkpoints overtake the journal meanwhile."""
     trim_stall_s: float = 0.0
     """Longest stall of a trim, which keeps old rows in the journal although checkpoints are frequent."""
+    transactions: float = 0.0
+    """Fraction of requests that are transactions. Above 0, the history is checked across keys."""
+    pipelines: float = 0.0
+    """With transactions: fraction of the other requests that are pipelines of writes to one key."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""
         return random.Random(f"{self.seed} {component}")
+
+    @property
+    def round_s(self) -> float:
+        """The longest time that one replicated write needs without faults."""
+        return 2 * (self.wire.delay_s_max + self.turn_s) + self.commit_s_max
 
     @property
     def capacity(self) -> Capacity:

@@ -14,7 +14,7 @@ from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.register import is_tombstone
+from paxoskv.paxos.register import decode, is_tombstone
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
 from paxoskv.sim.engine.join_invariants import JoinInvariants
@@ -34,6 +34,7 @@ def mode() -> Mode:
         watch,
         _state,
         _content,
+        _guard,
         _is_older,
         None,
         describe.message,
@@ -155,6 +156,10 @@ def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> tuple[int, 
 def _content(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
     version, register = _state(engine, stored, key)
     return (version, register) if register and not is_tombstone(register) else None
+
+
+def _guard(engine: Engine[Any], stored: bytes | None, key: bytes) -> bytes:
+    return decode(_record(engine, stored, key).register).guard
 
 
 def _is_older(engine: Engine[Any], key: bytes, stored: bytes) -> bool:

@@ -24,6 +24,7 @@ def mode() -> Mode:
         Properties(),
         _state,
         _state,
+        _guard,
         _is_older,
         _leads,
         describe.message,
@@ -71,6 +72,7 @@ def _build(
         log_bytes=configuration.log_bytes,
         stored=len(disk.records),
         sweeps=configuration.sweeps,
+        sweep_pace=configuration.sweep_pace,
     )
 
 
@@ -87,6 +89,13 @@ def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
     # Converged nodes must also agree on the term, log position and sessions.
     machine = engine.machine
     return found, engine.election.term, engine.log.last_index, machine.applied, tuple(sorted(machine.sessions.items()))
+
+
+def _guard(engine: Engine[Any], stored: bytes | None, key: bytes) -> bytes:
+    assert isinstance(engine, RaftEngine)
+    record = engine.records.resident.get(key)
+    guarded = record.guarded if record is not None else None if stored is None else records.parse(stored)[3]
+    return b"" if guarded is None else guarded.guard
 
 
 def _is_older(engine: Engine[Any], key: bytes, stored: bytes) -> bool:

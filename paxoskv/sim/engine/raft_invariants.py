@@ -23,6 +23,7 @@ from paxoskv.core.engine import Effects, Engine
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.messages import Append, Appended, HardState, Install, Message, Vote, VoteRequest
+from paxoskv.raft.records import Guarded
 
 
 class View:
@@ -118,8 +119,8 @@ class Properties:
         """Term in which each index was first seen to be committed."""
         self._voters: dict[tuple[int, int], ReplicaSet] = {}
         """Voters of every configuration ever journaled, by (index, term)."""
-        self._states: dict[tuple[bytes, int], bytes | None] = {}
-        """Values by (key, version)."""
+        self._states: dict[tuple[bytes, int], tuple[bytes | None, Guarded | None]] = {}
+        """Values and guards by (key, version)."""
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, RaftEngine)
@@ -227,8 +228,9 @@ class Properties:
             for key in self._entries[index, self._chosen[index]][2]:
                 record = resident.get(key)
                 if record is not None and record.version:
-                    value = self._states.setdefault((key, record.version), record.value)
-                    assert value == record.value, f"(L5) version {record.version} of {key!r} differs between nodes"
+                    state = (record.value, record.guarded)
+                    first = self._states.setdefault((key, record.version), state)
+                    assert first == state, f"(L5) version {record.version} of {key!r} differs between nodes"
         known.applied = machine.applied
 
     def _check_claims(self, node: int, known: _Node, engine: RaftEngine, effects: Effects[Message]) -> None:

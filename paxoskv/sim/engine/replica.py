@@ -1,4 +1,4 @@
-"""Drives one engine with simulated time, disk and network. The simulator's counterpart of `server.node`."""
+"""Drives one engine and its transaction layer with simulated time, disk and network, as `server.driver` does."""
 
 import math
 import random
@@ -8,19 +8,24 @@ from typing import Any, Final
 
 import msgpack
 
+from paxoskv.core import transaction
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
 from paxoskv.core.interests import Interest
-from paxoskv.core.operations import Operation
+from paxoskv.core.operations import TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.sim.engine.call import is_same_stream
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
-from paxoskv.sim.engine.mode import Mode
-from paxoskv.sim.engine.network import Network
+from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
+from paxoskv.sim.engine.network import Network, open_frame
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.engine.trace import Trace
+from paxoskv.transactions import program
+from paxoskv.transactions.layer import Answers, TransactionLayer
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
 
 CLUSTER: Final = "universe"
@@ -85,6 +90,8 @@ class Replica:
         self._network = network
         self._rng = rng
         self._budget_rng = random.Random(f"{configuration.seed} scan budget {number}")
+        self._layer_rng = configuration.new_rng(f"transaction layer {number}")
+        self._capacity = configuration.capacity
         self._trace = trace
         self._down = 0
         self._paused = 0
@@ -98,6 +105,9 @@ class Replica:
 
     def _clear(self) -> None:
         """Reset all volatile state."""
+        self.transactions = TransactionLayer(
+            self.number, self._layer_rng, self._capacity, VALUE_BYTES_MAX, self._schedule, is_same_stream
+        )
         self._incarnations: dict[int, int] = {}
         self._operations: list[Operation] = []
         self._scans: list[ScanOperation] = []
@@ -119,6 +129,8 @@ class Replica:
             status = self.engine.status()
             marks.update({name: count for name, count in status["engine"].items() if type(count) is int})
             marks.update({name: status[name] for name in ("evictions", "loads")})
+        if self._configuration.transactions:
+            marks.update({f"layer {name}": count for name, count in self.transactions.counters.items()})
         return marks
 
     @property
@@ -279,7 +291,13 @@ class Replica:
         """Queue a peer's frame. Returns False if the node is down or the frame has the wrong incarnation."""
         if self.engine is None:
             return False
-        header, encoded = peer.open_frame(frame)
+        body = open_frame(frame)
+        if isinstance(body, Notes):
+            # Notes name no incarnation, so they may reach a later one.
+            self.transactions.receive(source, body)
+            self._schedule()
+            return True
+        header, encoded = body.header, body.messages
         assert header.sender == source
         if header.recipient_incarnation != self.disk.incarnation or (
             self._incarnations.get(source, 0) > header.incarnation
@@ -302,17 +320,25 @@ class Replica:
     # Engine iterations.
 
     def submit(self, operation: Operation) -> bool:
-        """Queue a client operation or scan. Returns False if the node is down."""
+        """Queue a client's operation, scan or transaction. Returns False if the node is down."""
         if self.engine is None:
             return False
         if isinstance(operation, ScanOperation):
             self._scans.append(operation)
+        elif operation.kind == TRANSACTION:
+            assert isinstance(operation.argument, bytes)
+            request = transaction.decode_request(operation.argument)
+            self.transactions.begin(program.build(operation, request, self.wall_ms(), VALUE_BYTES_MAX))
         else:
-            self._operations.append(operation)
-            if self._mode.specification is not None:
-                self._mode.specification.submitted(self.number, operation)
+            self._queue(self.transactions.admit([operation]))
         self._schedule()
         return True
+
+    def _queue(self, operations: Sequence[Operation]) -> None:
+        self._operations += operations
+        if self._mode.specification is not None:
+            for operation in operations:
+                self._mode.specification.submitted(self.number, operation)
 
     def follow(self, interest: Interest, is_watched: bool) -> None:
         """Start or stop hints for a watched key or prefix."""
@@ -333,7 +359,7 @@ class Replica:
             self._trace.committed(self.number, sequence)
         self._schedule()
         if self.disk.journal_bytes > self._configuration.journal_bytes:
-            self._checkpoint()
+            self.checkpoint()
 
     def _schedule(self) -> None:
         if self._scheduled or self._paused:
@@ -350,6 +376,8 @@ class Replica:
             return
         engine = self.engine
         now = self.clock()
+        # New transactions start first, so that their operations join this iteration.
+        answers = self._run_transactions([], ()) if self.transactions.has_work else []
         engine.wall(self.wall_ms())
         if self._committed:
             sequence, self._committed = self._committed, 0
@@ -383,16 +411,33 @@ class Replica:
             if self._leading:
                 self.on_elected()
         if self.die_after is not None and effects.journal:
-            self._crash_during_effects(effects)
+            self._crash_during_effects(effects, answers)
         else:
-            self._execute_effects(effects)
+            self._execute_effects(effects, answers)
 
-    def _execute_effects(self, effects: Effects[Any]) -> None:
+    def _run_transactions(self, answers: Answers, guarded: Sequence[bytes]) -> Answers:
+        """Pass the engine's answers through the transaction layer, and return those for clients."""
+        output = self.transactions.take_output(self.clock(), self.wall_ms(), answers, guarded)
+        self._queue(output.operations)
+        for target, notes in output.notes:
+            if target in self.peers:
+                self._network.send(self.number, target, framing.pack(notes))
+        return output.answers
+
+    def _client_answers(self, effects: Effects[Any]) -> Answers:
+        if not effects.guarded and self.transactions.is_bypassed(effects.answers):
+            return effects.answers
+        answers = self._run_transactions(effects.answers, effects.guarded)
+        if self._operations:
+            self._schedule()
+        return answers
+
+    def _execute_effects(self, effects: Effects[Any], earlier: Answers) -> None:
         for target, messages in effects.sends.items():
             self._send(target, messages)
         if effects.journal:
             self._append(effects)
-        for operation, result in effects.answers:
+        for operation, result in earlier + self._client_answers(effects):
             self.on_answer(operation.reply, result)
         assert self.engine is not None
         if effects.hints:
@@ -405,17 +450,18 @@ class Replica:
             self._trace.changed(self.number, self.engine)
         self._set_timer()
         if self.engine.wants_checkpoint:
-            self._checkpoint()
+            self.checkpoint()
 
-    def _crash_during_effects(self, effects: Effects[Any]) -> None:
+    def _crash_during_effects(self, effects: Effects[Any], earlier: Answers) -> None:
         """Execute a random subset of the effects, then crash."""
+        answers = earlier + self._client_answers(effects)
         steps: list[Callable[[], object]] = [
             *[
                 lambda target=target, messages=messages: self._send(target, messages)
                 for target, messages in effects.sends.items()
             ],
             lambda: self._append(effects),
-            *[lambda reply=o.reply, result=r: self.on_answer(reply, result) for o, r in effects.answers],
+            *[lambda reply=o.reply, result=r: self.on_answer(reply, result) for o, r in answers],
         ]
         # Any order is possible, because a real node sends and journals concurrently.
         self._rng.shuffle(steps)
@@ -459,6 +505,8 @@ class Replica:
         if self.engine is None:
             return
         deadline = self.engine.deadline()
+        if (layer_deadline := self.transactions.deadline()) < (math.inf if deadline is None else deadline):
+            deadline = layer_deadline
         if deadline is None:
             return
         now = self._timeline.now
@@ -482,7 +530,8 @@ class Replica:
 
     # Checkpoints.
 
-    def _checkpoint(self) -> None:
+    def checkpoint(self) -> None:
+        """Begin a checkpoint, unless one is running."""
         if self._checkpointing or self.engine is None:
             return
         self._checkpointing = True

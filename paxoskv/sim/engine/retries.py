@@ -18,6 +18,7 @@ from paxoskv.core.retry import Verdict, WriteCopies, WriteIds
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.engine.transaction_calls import describe_request, has_effect, may_write
 from paxoskv.sim.workload import Request
 
 _COPIES_MAX: Final = 3
@@ -70,7 +71,7 @@ class RetryingClients:
 
     def selects(self, request: Request) -> bool:
         """Decide at random whether the request gets an operation id."""
-        return request[0] != operations.GET and self._rng.random() < self._configuration.retryable
+        return may_write(request) and self._rng.random() < self._configuration.retryable
 
     def issue(self, call: RetryableCall, node: int, timestamp: int = 0) -> None:
         """Send the call under a new id, and schedule its hedges."""
@@ -126,7 +127,7 @@ class RetryingClients:
         if result.status < operations.ERROR_STATUS_MIN:
             self.marks["results repeated"] += write.execution is not None
             assert write.execution in (None, result), (
-                f"(at most once) {write.call.request} executed as {write.execution} and as {result}"
+                f"(at most once) {describe_request(write.call.request)} executed as {write.execution} and as {result}"
             )
             write.execution = result
         if write.verdict is Verdict.WAIT:
@@ -136,8 +137,8 @@ class RetryingClients:
             else:
                 self._conclude(write, write.copies.on_result(result), result)
         if write.verdict is Verdict.FAILED and write.execution is not None:
-            assert write.execution.status != operations.OK, (
-                f"(at most once) {write.call.request} took effect despite a definite error"
+            assert not has_effect(write.call.request, write.execution), (
+                f"(at most once) {describe_request(write.call.request)} took effect despite a definite error"
             )
 
     def _conclude(self, write: _Write, verdict: Verdict, result: Result) -> None:

@@ -12,8 +12,8 @@ from dataclasses import dataclass, fields, replace
 from multiprocessing import resource_tracker
 from typing import Any, Final, Protocol, TypeVar
 
-from paxoskv.sim.engine import history
-from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retries, draw, draw_swarm
+from paxoskv.sim.engine import history, transaction_history
+from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retries, add_transactions, draw, draw_swarm
 from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
@@ -23,6 +23,8 @@ FaultT = TypeVar("FaultT")
 # Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
 _RETRYING_SHARE: Final = 0.6
+_TRANSACTIONS_SHARE: Final = 0.2
+_OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
 
 
@@ -82,9 +84,14 @@ def simulate(configuration: Configuration, trace: Trace | None = None) -> Report
     failure, undecided = outcome.failure, 0
     proof: list[int] = []
     if failure is None or failure.kind == "refinement":  # A wrong result is the more convincing report.
-        illegal, proof, undecided = history.judge(outcome.calls)
+        if configuration.transactions:
+            illegal, proof, undecided = transaction_history.judge(outcome.calls, configuration)
+        else:
+            illegal, proof, undecided = history.judge(outcome.calls)
         if illegal:
             failure = Failure("illegal", illegal)
+        elif undecided and configuration.transactions:
+            failure = failure or Failure("undecided", "the search for a serial order ran out of its budget")
     if trace is not None and failure is not None:
         trace.failed(failure.kind, failure.message, proof)
     return Report(
@@ -111,13 +118,20 @@ class Simulations:
     swarm: bool = False
     moves: bool = False
     replicas: int = 0
+    transactions: bool | None = None
+    """Whether clients use transactions. With None, they do in a share of the seeds, which have fewer operations."""
 
     def configuration(self, seed: int) -> Configuration:
         """Return the configuration for `seed`. Raises ValueError if the overrides are invalid for it."""
-        drawn = (draw_swarm if self.swarm else draw)(seed, self.mode, self.nodes, self.operations)
+        transactions, operations = self.transactions, self.operations
+        if transactions is None and random.Random(f"{seed} transactional").random() < _TRANSACTIONS_SHARE:
+            transactions, operations = True, math.ceil(operations / _OPERATIONS_PER_TRANSACTION)
+        drawn = (draw_swarm if self.swarm else draw)(seed, self.mode, self.nodes, operations)
         drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
+        if transactions:
+            drawn = add_transactions(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
         return change(add_rare_paths(drawn), self.changes)
@@ -187,7 +201,7 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
         else:
             known = sorted([*_TYPES[Configuration], *_TYPES[Wire]])
             raise ValueError(f"unknown parameter {name!r}; choose from {', '.join(known)}")
-    if configuration.expiring and configuration.workload != "register":
+    if configuration.expiring and configuration.workload != "register" and not configuration.transactions:
         raise ValueError(
             f"workload={configuration.workload}: values of seed {configuration.seed} expire, which only the workload "
             "register supports; change expiring=0, too"
@@ -229,7 +243,19 @@ def _parse(kind: Any, text: str, value: str) -> Any:
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _AT_LEAST_ONE: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
 _PROBABILITIES: Final = frozenset(
-    ("duplicate", "expiring", "hot", "loss", "reads", "retryable", "scan_ends", "sticky", "straggle")
+    (
+        "duplicate",
+        "expiring",
+        "hot",
+        "loss",
+        "pipelines",
+        "reads",
+        "retryable",
+        "scan_ends",
+        "sticky",
+        "straggle",
+        "transactions",
+    )
 )
 
 
@@ -293,6 +319,7 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
             ("straggle", [0.0] if now.wire.straggle else []),
             ("turn_s", [0.0] if now.turn_s else []),
             ("retryable", [0.0] if now.retryable else []),
+            ("pipelines", [0.0] if now.pipelines else []),
             ("drift", [0.0] if now.drift else []),
             ("slow_s_max", [0.0] if now.slow_s_max else []),
             ("commit_stall_s", [0.0] if now.commit_stall_s else []),

@@ -27,6 +27,7 @@ from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.engine.trace import Trace
+from paxoskv.sim.engine.transaction_workload import TransactionWorkload
 from paxoskv.sim.engine.watchers import start_watchers
 from paxoskv.sim.workload import Workload
 
@@ -34,7 +35,11 @@ _LEADER_S_MAX: Final = 30.0
 
 
 class Failure(NamedTuple):
-    """A violated property. `kind` is assertion, exception, illegal (not linearizable), liveness or refinement."""
+    """A violated property.
+
+    `kind` is assertion, exception, illegal (not linearizable), liveness, refinement or undecided (a history with
+    transactions was too hard for the checker).
+    """
 
     kind: str
     message: str
@@ -80,7 +85,10 @@ class Simulation:
         self._moves = Moves(timeline, members, configuration)
         self._injector = Injector(timeline, members, configuration, mode, self._network, self._moves, trace)
         self._caller = caller = Caller(timeline, members, configuration, trace)
-        self._clients = Clients(timeline, members, configuration, caller, workload, self._injector.on_operation)
+        transactions = TransactionWorkload(configuration, workload)
+        self._clients = Clients(
+            timeline, members, configuration, caller, workload, transactions, self._injector.on_operation
+        )
         self._watchers = start_watchers(
             timeline, members, configuration, workload.keys, mode.leads is not None, caller.record_event
         )
@@ -89,7 +97,7 @@ class Simulation:
     def run(self) -> Outcome:
         """Run both phases. The caller checks the returned history for linearizability."""
         failure = None
-        probed = probe_counts(self.configuration.mode)
+        probed = self._probe_counts()
         try:
             self._run_workload()
             self._injector.heal()
@@ -119,11 +127,15 @@ class Simulation:
             self._coverage(probed),
         )
 
+    def _probe_counts(self) -> dict[str, int]:
+        counts = probe_counts(self.configuration.mode)
+        return counts | probe_counts("transactions") if self.configuration.transactions else counts
+
     def _coverage(self, probed: dict[str, int]) -> Counter[str]:
         """Return all coverage counters, including those that are zero. `probed` has the counts before this run."""
         marks = self._injector.marks()
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
-        marks.update({name: count - probed[name] for name, count in probe_counts(self.configuration.mode).items()})
+        marks.update({name: count - probed[name] for name, count in self._probe_counts().items()})
         marks.update(self._moves.marks)
         marks.update(self._caller.retries.marks)
         if self._mode.specification is not None:

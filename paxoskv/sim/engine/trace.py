@@ -4,15 +4,17 @@ from collections.abc import Callable
 from typing import Any
 
 from paxoskv.core.engine import Engine
-from paxoskv.core.operations import KIND_NAMES
+from paxoskv.core.operations import KIND_NAMES, TRANSACTION
 from paxoskv.core.text import shown, text
-from paxoskv.sim.engine.call import Call
+from paxoskv.sim.engine.call import OK, Call
 from paxoskv.sim.engine.faults import Fault
 from paxoskv.sim.engine.mode import Mode
+from paxoskv.sim.engine.network import open_frame
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.engine.transaction_calls import describe_answer, describe_request
 from paxoskv.sim.workload import key_names
-from paxoskv.wire import peer
+from paxoskv.transactions.notes import Notes
 from paxoskv.wire.trace.events import VERSION, Events
 
 
@@ -52,8 +54,13 @@ class Trace(Events):
 
     def sent(self, identifier: int, source: int, target: int, frame: bytes) -> None:
         """Record a sent frame with its decoded messages."""
-        _, encoded = peer.open_frame(frame)
-        messages = [said for message in encoded for said in self._mode.describe(self._mode.codec.decode(message))]
+        body = open_frame(frame)
+        if isinstance(body, Notes):
+            messages = _describe_notes(body)
+        else:
+            messages = [
+                said for message in body.messages for said in self._mode.describe(self._mode.codec.decode(message))
+            ]
         self.frame(identifier, source, target, len(frame), messages)
 
     # Clients and faults.
@@ -62,6 +69,8 @@ class Trace(Events):
         """Record a client request."""
         self._calls[id(call)] = number = len(self._calls) + 1
         kind, key, argument, condition = call.request
+        if kind == TRANSACTION:
+            argument = describe_request(call.request).encode()
         self.event(
             "call",
             call=number,
@@ -75,15 +84,26 @@ class Trace(Events):
 
     def completed(self, call: Call) -> None:
         """Record the outcome of a client request."""
+        value = shown(call.value)
+        if call.page is not None:
+            value = text(b" ".join([item.key for item in call.page.items]))
+        elif call.request[0] == TRANSACTION and call.outcome == OK:
+            value = describe_answer(call)
         self.event(
             "return",
             call=self._calls[id(call)],
             outcome=call.outcome,
             status=call.status,
-            value=shown(call.value) if call.page is None else text(b" ".join([item.key for item in call.page.items])),
+            value=value,
             version=call.version,
         )
 
     def fault(self, fault: Fault, begins: bool) -> None:
         """Record the start or end of a fault."""
         self.event("fault" if begins else "heal", kind=fault.kind, node=fault.node, peer=fault.peer)
+
+
+def _describe_notes(notes: Notes) -> list[dict[str, Any]]:
+    messages: list[dict[str, Any]] = [{"kind": "Probe", "key": text(key)} for key, _ in notes.probes]
+    messages += [{"kind": "ProbeReply", "key": text(key), "progressing": yes} for key, _, yes in notes.replies]
+    return messages + [{"kind": "Turn", "key": text(key)} for key in notes.turns]

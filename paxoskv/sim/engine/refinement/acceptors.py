@@ -95,6 +95,8 @@ class Acceptors:
             value = acceptor.vote.register.value
             if (acceptor.promised, acceptor.vote.version) != (version.ballot, version) or value.data is not None:
                 raise tree.error(f"node {self._node} drops {show(version)}, but holds a value or a later promise")
+            if value.guard:
+                raise tree.error(f"(X1) node {self._node} drops {show(version)}, which has a guard")
             self._counts["tombstones collected"] += 1
             tree.collected.add(version)
             self._save(key)

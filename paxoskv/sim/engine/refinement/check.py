@@ -36,7 +36,7 @@ class Refinement:
         """For each unanswered operation, the highest chosen proposal when it was submitted."""
 
     def submitted(self, node: int, operation: Operation) -> None:
-        """Note a client's operation on one key."""
+        """Note an operation on one key, from a client or the transaction layer."""
         tree = self._tree_of(operation.key)
         self._heads[operation] = tree.head
         if operation.kind != operations.GET:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from paxoskv.core import operations
+from paxoskv.core import guard, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
@@ -83,10 +83,12 @@ class Search:
         version = Version(self._ballot, step)
         for origin, write in self._candidates(register, step):
             for change in self._changes(write):
-                after, result = reference.apply(register, Write(origin, write.number, partial(change, write)), version)
+                after, result = reference.apply(
+                    register, Write(origin, write.number, partial(change, origin, write)), version
+                )
                 yield from self._extend(after, step + 1, (*steps, Step(write, result, after.value)))
-        if register.value.expires_at and step not in self._origin_at:
-            # Safety depends on no clock, so a value with an expiry may expire at any step.
+        if register.value.expires_at and step not in self._origin_at and not guard.is_locked(register.value.guard):
+            # Safety depends on no clock, so a value with an expiry may expire at any step, unless it is locked (X1).
             expired = register.value._replace(data=None, modified=pack(version), expires_at=0)
             yield from self._extend(Register(expired, register.lineage), step + 1, (*steps, Step(None, None, expired)))
 
@@ -104,7 +106,9 @@ class Search:
             candidates += [(origin, w) for w in ordered if not reference.has_applied(register, origin, w.number)]
         return candidates
 
-    def _changes(self, write: Operation) -> tuple[Callable[[Operation, Value, Version], tuple[Value, object]], ...]:
+    def _changes(
+        self, write: Operation
+    ) -> tuple[Callable[[int, Operation, Value, Version], tuple[Value, object]], ...]:
         """Return what the write may do at its step, the likeliest first."""
         if not write.retry:
             return (_execute,)
@@ -113,24 +117,28 @@ class Search:
         return (_execute_once, _refuse) if has_trace else (_refuse, _execute_once)
 
 
-def _execute(write: Operation, value: Value, version: Version) -> tuple[Value, Result]:
+def _execute(origin: int, write: Operation, value: Value, version: Version) -> tuple[Value, Result]:
+    if value.guard or write.kind == operations.GUARD:
+        cell = guard.Cell(value.data, value.modified, value.expires_at, value.guard)
+        result = guard.apply(cell, write, origin, pack(version), VALUE_BYTES_MAX)
+        return Value(cell.value, cell.modified, cell.expires_at, value.horizon, value.table, cell.guard, True), result
     evaluation = operations.evaluate(write, *value.visible, VALUE_BYTES_MAX)
     if evaluation.effect:
-        value = Value(evaluation.value, pack(version), evaluation.expires_at, value.horizon, value.table)
+        value = value._replace(data=evaluation.value, modified=pack(version), expires_at=evaluation.expires_at)
     return value, Result(evaluation.status, evaluation.result, *value.visible[1:])
 
 
-def _execute_once(write: Operation, value: Value, version: Version) -> tuple[Value, Result]:
+def _execute_once(origin: int, write: Operation, value: Value, version: Version) -> tuple[Value, Result]:
     """Execute a retryable write unless the result table answers or refuses it (R3 to R5)."""
     table = ResultTable(value.table)
     result = table.check(write.retry, TIMESTAMP_MAX)
     if result is None:
-        value, result = _execute(write, value, version)
+        value, result = _execute(origin, write, value, version)
         table.record(write.retry, result)
     return value._replace(table=table.encode()), result
 
 
-def _refuse(write: Operation, value: Value, version: Version) -> tuple[Value, None]:
+def _refuse(origin: int, write: Operation, value: Value, version: Version) -> tuple[Value, None]:
     """Apply only the acknowledgements of a retryable write. An owner's clock may make it refuse any (R13)."""
     table = ResultTable(value.table)
     table.check(write.retry, TIMESTAMP_MAX)

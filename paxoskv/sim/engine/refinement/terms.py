@@ -3,6 +3,8 @@
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from paxoskv.core import guard as guards
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.reference import Applied, Ballot, Register, Version
@@ -22,11 +24,18 @@ class Value(NamedTuple):
     expires_at: int = 0
     horizon: int = 0
     table: bytes = b""
+    guard: bytes = b""
+    had_guard: bool = False
 
     @property
     def visible(self) -> tuple[bytes | None, int, int]:
         """The value, version and expiry that a client sees."""
         return self.data, 0 if self.data is None else self.modified, self.expires_at
+
+    @property
+    def read_result(self) -> Result:
+        """The engine's answer to a get, which includes the guard."""
+        return guards.read_result(*self.visible, self.guard)
 
 
 @lru_cache(maxsize=_CACHED)
@@ -56,6 +65,14 @@ def to_register(encoded: bytes) -> Register:
     """Decode a register."""
     decoded = registers.decode(encoded)
     return Register(
-        Value(decoded.value, decoded.modified, decoded.expires_at, decoded.horizon, registers.table_of(encoded)),
+        Value(
+            decoded.value,
+            decoded.modified,
+            decoded.expires_at,
+            decoded.horizon,
+            registers.table_of(encoded),
+            decoded.guard,
+            decoded.had_guard,
+        ),
         {origin: Applied(number, to_version(version)) for origin, (number, version) in decoded.lineage.items()},
     )

@@ -56,7 +56,7 @@ class Tree:
         self.head: Proposal | None = None
         """The highest chosen proposal."""
         self.submitted: dict[int, list[Operation]] = defaultdict(list)
-        """The clients' writes, by origin."""
+        """The writes of clients and of the transaction layer, by origin."""
         self.promises: dict[tuple[Ballot, int], dict[int, Promise]] = defaultdict(dict)
         """By ballot and epoch, then by node."""
         self.collected: set[Version] = set()
@@ -216,13 +216,12 @@ class Tree:
 
     def check_read(self, oldest: Proposal | None, result: Result) -> None:
         """Check that the result is a state in the chain, no older than `oldest`, the head when the read began."""
-        seen = (result.value, result.version, result.expires_at)
-        if oldest is None and seen == Value().visible:
+        if oldest is None and result == Value().read_result:
             return
         chain = list(self.head.ancestry((oldest.vote if oldest else NO_VOTE).version)) if self.head else []
-        if any(proposal.vote.register.value.visible == seen for proposal in chain):
+        if any(proposal.vote.register.value.read_result == result for proposal in chain):
             return
         # A read that shares an Accept with writes may see the state between two of them.
         searches = [search for proposal in chain if proposal is not oldest for search in proposal.searches]
-        if not any(step.value.visible == seen for search in searches for steps in search for step in steps):
+        if not any(step.value.read_result == result for search in searches for steps in search for step in steps):
             self._excuse(searches, f"a read returns {result}, which is stale or not chosen")
