@@ -4,6 +4,7 @@
     scenario       the parameters drawn from a seed; `seeds` applies overrides and shrinks a failure
     faults, commands                              the nemesis and the operator
     clients, redis_client, coordination, expiry   the workloads, each with its own checks
+    transactions   the workloads and checks of transactions
     recovery       the check that service returns
     history        the record of calls, and its checks
     world, nodes   the shared state of a run, and the machines that run nodes

@@ -34,13 +34,17 @@ def draw_client(rng: random.Random, endpoints: list[str]) -> Client:
 
 
 async def run_in_bursts(
-    world: World, rng: random.Random, count: int, call: Callable[[], Coroutine[Any, Any, None]]
+    world: World,
+    rng: random.Random,
+    count: int,
+    call: Callable[[], Coroutine[Any, Any, None]],
+    bursts: tuple[int, ...] = _BURSTS,
 ) -> None:
     """Start about `count` calls during the fault phase, without waiting for earlier ones."""
-    pause_s = world.scenario.duration_s * sum(_BURSTS) / len(_BURSTS) / max(count, 1)
+    pause_s = world.scenario.duration_s * sum(bursts) / len(bursts) / max(count, 1)
     async with asyncio.TaskGroup() as tasks:
         while not world.is_calm:
-            for _ in range(rng.choice(_BURSTS)):
+            for _ in range(rng.choice(bursts)):
                 task = tasks.create_task(call())
                 if rng.random() < world.scenario.cancel:
                     asyncio.get_running_loop().call_later(1e-5 * 10_000 ** rng.random(), task.cancel)

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from paxoskv.server.node import Node
 from paxoskv.sim.system.disk import CHANNELS
 from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
@@ -16,6 +17,8 @@ from paxoskv.sim.system.nodes import INJECTED_FAILURE, Cluster, Server
 # Node log events after which a fault is targeted, because random faults rarely hit the steps that follow.
 _AMBUSHED_EVENTS: Final = ("admitted", "cluster map", "joined", "removed", "stopping", "cluster state stored")
 _AMBUSH_BATCHES_MAX: Final = 30
+_COORDINATOR_POLL_S: Final = 0.002
+_ROUNDS: Final = 5
 _CLOCK_ERRORS_S: Final = (5, 60, 8 * 3600)
 
 
@@ -133,6 +136,34 @@ class Nemesis:
         world.log("nemesis", f"picks {loop.machine.name}")
         return loop
 
+    # Coordinators of transactions.
+
+    async def _pick_coordinator(self, rng: random.Random) -> Server:
+        """Wait for a node to run a transaction, and return at a random point of its rounds."""
+        while not (busy := [each for each in self._cluster.servers if each.node and _is_coordinating(each.node)]):
+            await asyncio.sleep(_COORDINATOR_POLL_S)
+        server, scenario = rng.choice(busy), self._world.scenario
+        round_s = 2 * scenario.latency_s + scenario.disk_s + 2 * scenario.batch_s
+        await asyncio.sleep(_ROUNDS * round_s * rng.random())
+        self._world.log("nemesis", f"picks {server.host.name}")
+        return server
+
+    async def kill_coordinator(self, rng: random.Random, seconds: float) -> None:
+        """Kill a node in the middle of a transaction."""
+        await self._crash([await self._pick_coordinator(rng)], rng.random() < 0.3, seconds)
+
+    async def pause_coordinator(self, rng: random.Random, seconds: float) -> None:
+        """Suspend a node in the middle of a transaction."""
+        if (process := (await self._pick_coordinator(rng)).process) is not None:
+            process.loop.pause(seconds)
+
+    async def isolate_coordinator(self, rng: random.Random, seconds: float) -> None:
+        """Cut a node off in the middle of a transaction, from the other nodes or from the clients."""
+        servers = [server.host.address for server in self._cluster.servers]
+        clients = [address for address in self._network.hosts if address not in servers]
+        coordinator = await self._pick_coordinator(rng)
+        await self._separate([coordinator.host.address], rng.choice((servers, clients)), seconds)
+
     # The network.
 
     @contextlib.contextmanager
@@ -249,6 +280,10 @@ class Nemesis:
         self._cluster.check_clock_majority()
         if rng.random() < 0.4:
             await self._crash([server], True, seconds / 4)
+
+
+def _is_coordinating(node: Node) -> bool:
+    return node.driver.transactions.status()["in_flight"] > 0
 
 
 def can_spare_a_member(cluster: Cluster) -> bool:

@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -10,6 +10,8 @@ from paxoskv import check
 from paxoskv.check.history import Answer, Argument, Operation
 from paxoskv.sim.engine.simulation import Failure
 from paxoskv.sim.system.loop import Scheduler
+from paxoskv.sim.system.transactions.calls import PREFIX, Action, Call, Reply
+from paxoskv.sim.system.transactions.judge import judge
 
 LEDGER_PREFIX: Final = b"ledger/"
 """Keys to which clients only append, with a unique token each time."""
@@ -21,7 +23,9 @@ class History:
     """A call counts as unknown until it is completed, which covers cancelled calls and killed clients."""
 
     def __init__(self, scheduler: Scheduler, log: Callable[[str, str], None]) -> None:
-        self.operations: list[Operation] = []
+        self.operations: dict[int, Operation] = {}
+        """By number. Operations and transactions are numbered together."""
+        self.transactions: list[Call] = []
         self.keys: dict[bytes, None] = {}
         """The keys of all calls so far."""
         self._scheduler = scheduler
@@ -29,42 +33,63 @@ class History:
         self._log = log
 
     def new_token(self) -> bytes:
-        """Return a unique suffix for a ledger."""
+        """Return a unique value or suffix."""
         self._tokens += 1
         return b"<%d>" % self._tokens
 
     def begin(self, client: str, kind: str, key: bytes, argument: Argument = None, condition: Argument = None) -> int:
         """Record the start of a call, and return its number."""
-        number = len(self.operations) + 1
+        number = self._next_number()
         self.keys[key] = None
         now = self._scheduler.now
-        self.operations.append(Operation(number, client, kind, key, now, None, "unknown", argument, condition))
+        self.operations[number] = Operation(number, client, kind, key, now, None, "unknown", argument, condition)
         self._log(client, f"call {number}: {kind} {key!r} argument={argument!r} condition={condition!r}")
         return number
 
     def complete(self, number: int, outcome: str, result: Answer = None, version: int | None = None) -> None:
         """Record a call's outcome, in the terms of `check.Operation`."""
-        call = self.operations[number - 1]
+        call = self.operations[number]
         self._log(str(call.client), f"call {number} ended: {outcome} result={result!r} version={version}")
         if outcome != "unknown":
             now = self._scheduler.now
-            self.operations[number - 1] = replace(call, finish=now, outcome=outcome, result=result, version=version)
+            self.operations[number] = replace(call, finish=now, outcome=outcome, result=result, version=version)
 
     def record_read(self, client: str, key: bytes, start: float, value: bytes | None, version: int) -> None:
         """Record that a scan or watch has seen a key's state at some time since `start`."""
-        number, now = len(self.operations) + 1, self._scheduler.now
-        self.operations.append(Operation(number, client, "get", key, start, now, "ok", None, None, value, version))
+        number, now = self._next_number(), self._scheduler.now
+        self.operations[number] = Operation(number, client, "get", key, start, now, "ok", None, None, value, version)
         self._log(client, f"read {number}: {key!r} value={value!r} version={version}")
+
+    def begin_transaction(self, client: str, kind: str, actions: Sequence[Action], start: float | None = None) -> Call:
+        """Record the start of a transaction, by default now."""
+        call = Call(self._next_number(), client, kind, actions, self._scheduler.now if start is None else start)
+        self.transactions.append(call)
+        self._log(client, str(call))
+        return call
+
+    def complete_transaction(
+        self, call: Call, outcome: str, replies: Sequence[Reply] = (), refused: int | None = None
+    ) -> None:
+        """Record a transaction's outcome, in the terms of `Call`."""
+        if outcome != "unknown":
+            call.finish, call.outcome, call.replies, call.refused = self._scheduler.now, outcome, replies, refused
+        self._log(call.client, f"{call} ended: {outcome}")
+
+    def _next_number(self) -> int:
+        return len(self.operations) + len(self.transactions) + 1
 
     def outcomes(self) -> Counter[str]:
         """Count the calls that were answered, failed definitely, or have an unknown outcome."""
-        return Counter([each.outcome if each.outcome in ("failed", "unknown") else "ok" for each in self.operations])
+        outcomes = [each.outcome for each in self.operations.values()] + [each.outcome for each in self.transactions]
+        return Counter([outcome if outcome in ("failed", "unknown") else "ok" for outcome in outcomes])
 
-    def judge(self) -> tuple[Failure | None, int]:
+    def judge(self, trusts_clocks: bool) -> tuple[Failure | None, int]:
         """Return the first violation, if any, and the number of keys that the checker left undecided."""
-        if failure := self._check_ledgers():
+        shared = [Call.of_operation(each) for each in self.operations.values() if each.key.startswith(PREFIX)]
+        if failure := self._check_ledgers() or judge([*shared, *self.transactions], trusts_clocks):
             return failure, 0
-        result = check.check(check.History(self.operations), budget=_BUDGET)
+        others = [each for each in self.operations.values() if not each.key.startswith(PREFIX)]
+        result = check.check(check.History(others), budget=_BUDGET)
         undecided = sum([key.verdict is check.Verdict.UNKNOWN for key in result.keys])
         for violation in result.violations:
             return Failure("illegal", f"key {violation.key.decode()}: {violation.sentence}"), undecided
@@ -72,7 +97,7 @@ class History:
 
     def _check_ledgers(self) -> Failure | None:
         """Check at-most-once execution and definite errors directly, since the checker may leave a key undecided."""
-        ledger = [each for each in self.operations if each.key.startswith(LEDGER_PREFIX)]
+        ledger = [each for each in self.operations.values() if each.key.startswith(LEDGER_PREFIX)]
         appends = [each for each in ledger if each.kind == "append"]
         for read in ledger:
             if read.kind != "get" or read.outcome != "ok":

@@ -132,6 +132,7 @@ class NodeProcess:
         if self.node is not None:
             status = self.node.driver.engine.status()
             counters = {**status["engine"], "evictions": status["evictions"], "loads": status["loads"]}
+            counters |= {f"transaction {name}": each for name, each in self.node.driver.transactions.counters.items()}
             self._cluster.world.marks.update({name: each for name, each in counters.items() if type(each) is int})
 
     def open_log(self, node: int) -> Log:

@@ -5,26 +5,33 @@ Faults destroy a disk only if every replica set keeps a majority, so the cluster
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 from paxoskv.client.client import Client
 from paxoskv.core import operations
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.errors import PaxosKVError, Unavailable
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator, abort_move
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.transactions import fencing
+from paxoskv.sim.system.transactions.calls import Action
+from paxoskv.sim.system.transactions.clients import TransactionClient
+from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.system.watchers import Watcher
 from paxoskv.sim.system.world import new_client
+from paxoskv.transactions.layer import TransactionLayer
 
 _SERVICE_S: Final = 30.0
 # A move waits 10 s for an unreachable node that gains slots, and a minute for a reachable one.
 _MOVE_S: Final = 90.0
 _STUCK_MOVE_S: Final = 3.0
 _CALL_S: Final = 5.0
+_IDLE_POLL_S: Final = 0.01
 _CHANGES_MAX: Final = 12
 
 
@@ -82,6 +89,46 @@ class Recovery:
 
             await self._repeat(f"a write through node {member.id}", write, member.id)
         await self._repeat("reading all keys", self._read_all)
+
+    async def check_transactions(self, workload: TransactionWorkload) -> None:
+        """Check that reads alone remove all guards (X16), and commit through every member. Raises Stalled."""
+        world = self._world
+        keys = [*workload.keys, *(fencing.KEYS if world.scenario.fencers else ())]
+        await self._repeat("removing all guards", partial(self._check_unguarded, keys))
+
+        async def commit(kv: Client) -> None:
+            actions = [Action("append", key, world.history.new_token()) for key in rng.sample(workload.keys, count)]
+            await TransactionClient(world, "director", kv, workload).atomic(actions, _CALL_S)
+
+        rng, count = world.new_rng("last transactions"), min(2, len(workload.keys))
+        for member in self._cluster.map.members:
+            await self._repeat(f"a transaction through node {member.id}", commit, member.id)
+        await self._repeat("reading all keys", self._read_all)
+        if world.scenario.fencers:
+            await self._repeat("reading the fenced keys", partial(fencing.check_fenced, world))
+        await self._wait_for_idle_layers()
+
+    async def _check_unguarded(self, keys: Sequence[bytes], kv: Client) -> None:
+        """Read the keys twice. Raises Unavailable if the second pass meets a guard."""
+        for _ in range(2):
+            await self._wait_for_idle_layers()
+            before = [layer.counters["locked_reads"] for layer in self._layers().values()]
+            for key in keys:
+                await kv.get(key, timeout=_CALL_S)
+            if before == [layer.counters["locked_reads"] for layer in self._layers().values()]:
+                return
+        raise Unavailable("a key keeps its guard, although it was read and no node works on it")
+
+    def _layers(self) -> dict[str, TransactionLayer]:
+        return {each.host.name: each.node.driver.transactions for each in self._cluster.surviving() if each.node}
+
+    async def _wait_for_idle_layers(self) -> None:
+        def busy() -> dict[str, dict[str, int]]:
+            layers = self._layers().items()
+            return {name: each.status() for name, each in layers if each.in_flight or not each.is_bypassed([])}
+
+        if not await self._world.wait_until(lambda: not busy(), _SERVICE_S, _IDLE_POLL_S):
+            raise Stalled(f"transaction layers still have work after {_SERVICE_S:.0f} s without clients: {busy()}")
 
     async def check_coordination(
         self, lockers: Lockers, expirers: Sequence[Expirer], watchers: Sequence[Watcher]

@@ -1,5 +1,6 @@
 """The workload of Redis clients: pipelined commands, and transactions on one key."""
 
+import abc
 import asyncio
 import contextlib
 from typing import Any, Final, NamedTuple
@@ -29,15 +30,14 @@ def new_workload(cluster: Cluster) -> Workload:
     return Workload("register", 2, 0.3, 0.0, cluster.world.new_rng("redis workload"), _KEY_PREFIX)
 
 
-class RedisWorkload:
+class RedisClient(abc.ABC):
     """One client process. It connects to a random member, and to another after any failure."""
 
-    def __init__(self, cluster: Cluster, name: str, workload: Workload) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._history = cluster.world.history
         self._name = name
-        self._workload = workload
         self._rng = cluster.world.new_rng(f"{name} calls")
 
     async def run(self, count: int) -> None:
@@ -52,7 +52,7 @@ class RedisWorkload:
                 with contextlib.closing(self._writer):
                     while not world.is_calm and rng.random() < 0.95:
                         async with asyncio.timeout(0.01 if rng.random() < world.scenario.cancel else _REPLY_S):
-                            await (self._pipeline() if rng.random() < 0.8 else self._watch_and_set())
+                            await self._call()
                         await world.idle(rng.expovariate(1 / pause_s))
             await asyncio.sleep(0.05)
 
@@ -73,11 +73,13 @@ class RedisWorkload:
             return (await self._reader.readexactly(number + 2))[:-2]
         return [await self._read_reply() for _ in range(number)]
 
+    @abc.abstractmethod
+    async def _call(self) -> None:
+        """Send some commands, and read their replies."""
+
+    @abc.abstractmethod
     def _draw(self) -> Request:
-        if self._rng.random() < 0.3:
-            return operations.APPEND, self._rng.choice(LEDGERS), self._history.new_token(), None
-        kind, key, argument, _ = self._workload.draw()
-        return operations.SWAP if kind == operations.CAS else kind, key, argument, None
+        """Return a request without a condition, for a pipeline."""
 
     async def _pipeline(self) -> None:
         """Send several calls at once, each as a plain command or as a transaction."""
@@ -97,13 +99,35 @@ class RedisWorkload:
                 self._history.complete(number, "ok", _result_of(kind, reply))
 
     def _record_error(self, number: int, reply: object) -> bool:
+        if outcome := self._outcome_of_error(reply):
+            self._history.complete(number, outcome)
+        return bool(outcome)
+
+    def _outcome_of_error(self, reply: object) -> str:
+        """Return "failed" or "unknown" for an error, and nothing for any other reply."""
         if not isinstance(reply, _Error):
-            return False
+            return ""
         code = reply.text.split()[0]
-        assert code in (*_DEFINITE_ERRORS, b"UNKNOWN"), f"call {number} is valid, but was refused: {reply.text!r}"
+        assert code in (*_DEFINITE_ERRORS, b"UNKNOWN"), f"a command is valid, but was refused: {reply.text!r}"
         self._world.marks[f"redis error {code.decode()}"] += 1
-        self._history.complete(number, "failed" if code in _DEFINITE_ERRORS else "unknown")
-        return True
+        return "failed" if code in _DEFINITE_ERRORS else "unknown"
+
+
+class RedisWorkload(RedisClient):
+    """Commands and transactions on one key."""
+
+    def __init__(self, cluster: Cluster, name: str, workload: Workload) -> None:
+        super().__init__(cluster, name)
+        self._workload = workload
+
+    async def _call(self) -> None:
+        await (self._pipeline() if self._rng.random() < 0.8 else self._watch_and_set())
+
+    def _draw(self) -> Request:
+        if self._rng.random() < 0.3:
+            return operations.APPEND, self._rng.choice(LEDGERS), self._history.new_token(), None
+        kind, key, argument, _ = self._workload.draw()
+        return operations.SWAP if kind == operations.CAS else kind, key, argument, None
 
     async def _watch_and_set(self) -> None:
         """Compare and swap with WATCH. Equal versions before and after it show which value was watched."""

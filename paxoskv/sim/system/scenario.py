@@ -41,6 +41,8 @@ COMMANDS: Final = {
     "edit-file": 2,
     "transfer-leader": 1,
 }
+# Faults that wait for a node to run a transaction, and then strike it.
+COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-coordinator")
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
@@ -48,6 +50,8 @@ _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 _CACHE_BYTES_MIN: Final = {"paxos": 1, "raft": 1000}
 _FAULT_S_MIN: Final = 0.02
 OPERATIONS: Final = 60
+TRANSACTION_OPERATIONS: Final = 30
+_TRANSACTION_DURATIONS_S: Final = (0.3, 0.5, 0.5, 1.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +102,22 @@ class Scenario:
     latency_s: float
     disk_s: float
     batch_s: float
+    transaction_keys: int = 1
+    transaction_clients: int = 0
+    """Native clients that mix transactions and plain calls on the same keys. The next two kinds use these keys too."""
+    transaction_redis_clients: int = 0
+    transaction_watchers: int = 0
+    fencers: int = 0
+    """Clients whose writes are conditional on a lock."""
+
+    @property
+    def has_transactions(self) -> bool:
+        """Whether any client sends transactions over several keys."""
+        return bool(self.transaction_clients or self.transaction_redis_clients or self.fencers)
 
 
 def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERATIONS, replicas: int = 0) -> Scenario:
-    """Return the scenario of a seed. Without `nodes` or `replicas`, the seed chooses."""
+    """Return the scenario of a seed, without transactions. Without `nodes` or `replicas`, the seed chooses."""
     rng = random.Random(f"{seed} scenario")
     drawn_nodes = rng.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5))
     is_sharded = rng.random() < 0.6 and mode == "paxos" and (nodes or drawn_nodes) > 3
@@ -137,6 +153,33 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         batch_s=rng.choice((0.00002, 0.0002, 0.001)),
         forked=rng.random() < 0.5,
     )
+
+
+def add_transactions(scenario: Scenario) -> Scenario:
+    """Add clients with transactions, and faults that are aimed at their coordinators."""
+    rng, duration_s = random.Random(f"{scenario.seed} transactions"), scenario.duration_s
+    aimed = [
+        Fault(kind, duration_s * rng.random() ** 1.5, rng.choice((0.03, 0.1, 0.3)), rng.getrandbits(32))
+        for kind in rng.choices(COORDINATOR_FAULTS, k=rng.choice((0, 1, 2, 3)))
+    ]
+    return replace(
+        scenario,
+        faults=tuple(sorted([*scenario.faults, *aimed], key=lambda fault: fault.start_s)),
+        transaction_keys=rng.choice((2, 3, 3, 4, 5)),
+        transaction_clients=rng.choice((2, 2, 3)),
+        transaction_redis_clients=rng.choice((0, 0, 1, 2)),
+        transaction_watchers=rng.choice((0, 0, 1)),
+        fencers=rng.choice((0, 0, 0, 2)),
+    )
+
+
+def only_transactions(scenario: Scenario) -> Scenario:
+    """Return a short run that has transactions and none of the other workloads."""
+    rng = random.Random(f"{scenario.seed} only transactions")
+    duration_s = rng.choice(_TRANSACTION_DURATIONS_S)
+    others: dict[str, Any] = dict.fromkeys(("clients", "redis_clients", "watchers", "lockers", "expirers", "leases"), 0)
+    faults = _draw_schedule(rng, duration_s)
+    return add_transactions(replace(scenario, duration_s=duration_s, faults=faults, cold_keys=0, **others))
 
 
 def _shrink_queues(capacity: Capacity, rng: random.Random) -> Capacity:

@@ -1,17 +1,22 @@
 """Maps seeds to scenarios for `paxoskv simulate --system`, and shrinks a failing one."""
 
 import math
+import random
 import typing
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.sim.engine.run import Report, keep_faults
-from paxoskv.sim.system.scenario import OPERATIONS, Scenario, draw
+from paxoskv.sim.system.scenario import OPERATIONS, Scenario, add_transactions, draw, only_transactions
 from paxoskv.sim.system.simulation import simulate
 
-_WORKLOADS: Final = ("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush")
+_WORKLOADS: Final = (
+    *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
+    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients"),
+)
 """The parameters that 0 switches off. The others must be positive."""
+_TRANSACTIONS_SHARE: Final = 0.2
 _NUMBERS: Final = {
     name: kind
     for name, kind in typing.get_type_hints(Scenario).items()
@@ -28,10 +33,17 @@ class SystemSimulations:
     operations: int = OPERATIONS
     changes: tuple[str, ...] = ()
     replicas: int = 0
+    transactions: bool | None = None
+    """True for short runs with only transactions, and False for runs without any. By default some seeds add them."""
 
     def configuration(self, seed: int) -> Scenario:
         """Return the scenario of a seed. Raises ValueError if the overrides are invalid for it."""
-        return change(draw(seed, self.mode, self.nodes, self.operations, self.replicas), self.changes)
+        scenario = draw(seed, self.mode, self.nodes, self.operations, self.replicas)
+        if self.transactions:
+            scenario = only_transactions(scenario)
+        elif self.transactions is None and random.Random(f"{seed} has transactions").random() < _TRANSACTIONS_SHARE:
+            scenario = add_transactions(scenario)
+        return change(scenario, self.changes)
 
     def simulate(self, seed: int) -> Report:
         """Run and check one seed. Raises as `configuration` does."""

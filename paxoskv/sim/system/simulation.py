@@ -22,7 +22,11 @@ from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
-from paxoskv.sim.system.scenario import FAULTS, Fault, Scenario
+from paxoskv.sim.system.scenario import COMMANDS, Fault, Scenario
+from paxoskv.sim.system.transactions import calls, fencing
+from paxoskv.sim.system.transactions.clients import TransactionClient
+from paxoskv.sim.system.transactions.redis import RedisTransactions
+from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.system.watchers import Watcher
 from paxoskv.sim.system.world import World
 from paxoskv.sim.workload import Workload
@@ -52,6 +56,7 @@ class _Simulation:
         self._lockers = Lockers(world)
         self._quitters: dict[Quitter, ProcessLoop] = {}
         self._leases = Leases(world, self._cluster.first_endpoints)
+        self._transactions = TransactionWorkload(world) if world.scenario.has_transactions else None
         self._expirers: list[Expirer] = []
         self._watchers: dict[Watcher, ProcessLoop] = {}
         self._writers: list[ProcessLoop] = []
@@ -75,7 +80,7 @@ class _Simulation:
         world.marks.update({name: count - probes_before[name] for name, count in probes.items()})
         failure, undecided = world.failure, 0
         if failure is None:
-            failure, undecided = world.history.judge()
+            failure, undecided = world.history.judge(world.trusts_clocks)
         crashes = world.marks.pop("crashes", 0)
         outcomes, segments = world.history.outcomes(), world.network.segments
         return Report(
@@ -109,7 +114,7 @@ class _Simulation:
         await asyncio.sleep(fault.start_s)
         self._world.marks[f"fault {fault.kind}"] += 1
         self._world.log("director", f"begins {fault.kind}, for {fault.duration_s:.3f} s")
-        inject = getattr(self._nemesis if fault.kind in FAULTS else self._operator, fault.kind.replace("-", "_"))
+        inject = getattr(self._operator if fault.kind in COMMANDS else self._nemesis, fault.kind.replace("-", "_"))
         try:
             await inject(random.Random(fault.seed), fault.duration_s)
         except Exception as error:
@@ -123,6 +128,8 @@ class _Simulation:
         await recovery.check_service()
         if world.scenario.leases:  # First, since its renewals can saturate a cluster with tiny limits.
             await recovery.check_leases(self._leases)
+        if self._transactions is not None:
+            await recovery.check_transactions(self._transactions)
         watchers = [watcher for watcher, loop in self._watchers.items() if loop.is_alive]
         if not world.trusts_clocks:
             world.marks["locks and TTLs not checked"] += 1
@@ -134,7 +141,8 @@ class _Simulation:
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario
         endpoints = self._cluster.first_endpoints
-        share = scenario.operations // (scenario.clients + scenario.redis_clients)
+        transacting = scenario.transaction_clients + scenario.transaction_redis_clients
+        share = scenario.operations // max(scenario.clients + scenario.redis_clients + transacting, 1)
         workload = Workload(scenario.workload, scenario.keys, 0.3, 0.3, world.new_rng("workload"), DATA_PREFIX)
         redis_workload = redis_client.new_workload(self._cluster)
         preloaded = draw_client(rng, endpoints)
@@ -152,18 +160,37 @@ class _Simulation:
             self._start_native(f"expirer-{number}", self._expirers[-1].run)
         if scenario.leases:
             self._start_native("rival", self._leases.compete)
+        if self._transactions is not None:
+            self._start_transactions(self._transactions, share, preloaded, rng)
         self._writers = list(world.client_processes)
         if scenario.leases:
             self._start_client("holder", self._leases.hold)
-        for number in range(1, scenario.watchers + 1):
-            key = rng.choice((DATA_PREFIX, rng.choice(workload.keys)))
-            watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == DATA_PREFIX)
+        watched = [(DATA_PREFIX, workload.keys)] * scenario.watchers
+        if self._transactions is not None:
+            watched += [(calls.PREFIX, self._transactions.keys)] * scenario.transaction_watchers
+        for number, (prefix, keys) in enumerate(watched, 1):
+            key = rng.choice((prefix, rng.choice(keys)))
+            watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == prefix)
             self._start_native(watcher.name, watcher.run)
             self._watchers[watcher] = world.client_processes[-1]
         if scenario.lockers:
             quitter = Quitter(world)
             self._start_native("quitter", quitter.run)
             self._quitters[quitter] = world.client_processes[-1]
+
+    def _start_transactions(
+        self, workload: TransactionWorkload, share: int, unused: Client, rng: random.Random
+    ) -> None:
+        world, scenario = self._world, self._world.scenario
+        for number in range(1, scenario.transaction_clients + 1):
+            name = f"txn-client-{number}"
+            kv = copy.deepcopy(unused) if scenario.forked else draw_client(rng, self._cluster.first_endpoints)
+            self._start_client(name, partial(TransactionClient(world, name, kv, workload).run, share))
+        for number in range(1, scenario.transaction_redis_clients + 1):
+            name = f"txn-redis-{number}"
+            self._start_client(name, partial(RedisTransactions(self._cluster, name, workload).run, share))
+        for number in range(1, scenario.fencers + 1):
+            self._start_native(f"fencer-{number}", partial(fencing.write_fenced, world))
 
     def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
         rng = self._world.new_rng(f"{name} calls")
