@@ -142,8 +142,6 @@ def simulate(
     check_asserts()
     if system and (trace or swarm):
         raise click.UsageError("--trace and --swarm apply only to the engine simulator; --system has --log")
-    if system and transactions is not None:
-        raise click.UsageError("--transactions and --no-transactions apply only to the engine simulator")
     if log and not system:
         raise click.UsageError("--log needs --system; the engine simulator has --trace")
     record = trace or log
@@ -156,8 +154,8 @@ def simulate(
         from paxoskv.sim.system import scenario
         from paxoskv.sim.system import seeds as system_seeds
 
-        count = operations or scenario.OPERATIONS
-        simulations = system_seeds.SystemSimulations(mode, nodes, count, changes, replicas or 0)
+        count = operations or (scenario.TRANSACTION_OPERATIONS if transactions else scenario.OPERATIONS)
+        simulations = system_seeds.SystemSimulations(mode, nodes, count, changes, replicas or 0, transactions)
     else:
         count = operations or (_TRANSACTION_OPERATIONS if transactions else _OPERATIONS)
         simulations = run.Simulations(mode, nodes, count, changes, swarm, moves, replicas or 0, transactions)
