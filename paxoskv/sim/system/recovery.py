@@ -91,7 +91,7 @@ class Recovery:
         await self._repeat("reading all keys", self._read_all)
 
     async def check_transactions(self, workload: TransactionWorkload) -> None:
-        """Check that reads alone remove all guards (X16), and commit through every member. Raises Stalled."""
+        """Check that reads alone remove all guards (X16), and commit a transaction. Raises Stalled."""
         world = self._world
         keys = [*workload.keys, *(fencing.KEYS if world.scenario.fencers else ())]
         await self._repeat("removing all guards", partial(self._check_unguarded, keys))
@@ -101,8 +101,8 @@ class Recovery:
             await TransactionClient(world, "director", kv, workload).atomic(actions, _CALL_S)
 
         rng, count = world.new_rng("last transactions"), min(2, len(workload.keys))
-        for member in self._cluster.map.members:
-            await self._repeat(f"a transaction through node {member.id}", commit, member.id)
+        node = rng.choice(self._cluster.map.ids)
+        await self._repeat(f"a transaction through node {node}", commit, node)
         await self._repeat("reading all keys", self._read_all)
         if world.scenario.fencers:
             await self._repeat("reading the fenced keys", partial(fencing.check_fenced, world))

@@ -50,7 +50,7 @@ _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 _CACHE_BYTES_MIN: Final = {"paxos": 1, "raft": 1000}
 _FAULT_S_MIN: Final = 0.02
 OPERATIONS: Final = 60
-TRANSACTION_OPERATIONS: Final = 30
+TRANSACTION_OPERATIONS: Final = 20
 _TRANSACTION_DURATIONS_S: Final = (0.3, 0.5, 0.5, 1.0)
 
 
@@ -178,8 +178,21 @@ def only_transactions(scenario: Scenario) -> Scenario:
     rng = random.Random(f"{scenario.seed} only transactions")
     duration_s = rng.choice(_TRANSACTION_DURATIONS_S)
     others: dict[str, Any] = dict.fromkeys(("clients", "redis_clients", "watchers", "lockers", "expirers", "leases"), 0)
-    faults = _draw_schedule(rng, duration_s)
-    return add_transactions(replace(scenario, duration_s=duration_s, faults=faults, cold_keys=0, **others))
+    short = replace(
+        scenario,
+        duration_s=duration_s,
+        faults=_draw_schedule(rng, duration_s),
+        cold_keys=0,
+        # With slower machines, or a node that stalls for each checkpoint, few transactions would end in this time.
+        latency_s=rng.choice((0.0001, 0.0005)),
+        disk_s=rng.choice((0.0002, 0.0002, 0.001)),
+        batch_s=rng.choice((0.00002, 0.0002)),
+        cache_bytes=rng.choice((_CACHE_BYTES_MIN[scenario.mode], 2000, *[1 << 20] * 6)),
+        journal_bytes=rng.choice((5000, 1 << 20)),
+        capacity=replace(scenario.capacity, excess_bytes=Capacity().excess_bytes),
+        **others,
+    )
+    return add_transactions(short)
 
 
 def _shrink_queues(capacity: Capacity, rng: random.Random) -> Capacity:

@@ -15,7 +15,7 @@ from paxoskv.sim.system.transactions.calls import EXISTS, PREFIX, Action, Call, 
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.system.world import World
 
-_TIMEOUTS_S: Final = (0.02, 0.3, 2.0, 2.0, 2.0)
+_TIMEOUTS_S: Final = (0.02, 0.3, 0.3, 1.0, 1.0)
 _BURSTS: Final = (1, 1, 2, 3, 5)
 # The longest outlasts a hold.
 _THINKING_S: Final = (0.0, 0.003, 0.02, 0.08)
