@@ -42,7 +42,8 @@ class Committer:
         self._is_clients = bool(transaction.operation.retry) and not transaction.is_read_only
         """The client may resend the transaction, so even an outcome without writes must be stored."""
         self._retry = transaction.operation.retry if self._is_clients else b""
-        self._timestamp_min = 0
+        self._timestamp = 0
+        """After a refusal, the timestamp for the next id (R14). This node's clock may be ahead or behind."""
 
     def commit(self, attempt: Attempt, outcome: Outcome) -> Routine[Verdict]:
         """Try to make an attempt's outcome the transaction's."""
@@ -51,7 +52,7 @@ class Committer:
         own = Verdict(Result(outcome.status, outcome.value, 0), decision)
         if not self._is_clients:
             # The id only lets this node find out what became of its Commit.
-            timestamp = max(services.scheduler.wall_ms, self._timestamp_min)
+            timestamp = self._timestamp or services.scheduler.wall_ms
             self._retry = services.ids.issue(anchor, timestamp) if outcome.writes else b""
         resends = 0
         while True:
@@ -80,7 +81,7 @@ class Committer:
             elif resends or is_in_doubt(result):
                 return Verdict(_UNKNOWN)  # Whatever became of this Commit, an earlier one may have executed (X12).
             elif result.status == REFUSED and not self._is_clients:
-                self._timestamp_min = min(max(result.expires_at, result.version + 1), TIMESTAMP_MAX)
+                self._timestamp = min(max(result.expires_at, result.version + 1), TIMESTAMP_MAX)
                 return Verdict(None)
             else:
                 return Verdict(result)
