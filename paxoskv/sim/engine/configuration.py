@@ -25,6 +25,9 @@ _LITTLE_BACKLOG_BYTES: Final = {"paxos": 8000, "raft": 1000}
 _SWARM_SHARE: Final = 0.4
 _STALLING_SHARE: Final = 0.5
 _COLLECTING_SHARE: Final = 0.2
+# A counter shows less than a list, and its unanswered increments make the search for an order a subset-sum problem.
+_TRANSACTION_WORKLOADS: Final = ("append", "append", "append", "churn", "churn", "contended", "mixed", "register")
+_SLOW_ROUNDS_SHARE: Final = 0.1
 _TRIM_STALL_S_MAX: Final = 1.0
 
 
@@ -220,10 +223,14 @@ def add_rare_paths(configuration: Configuration) -> Configuration:
 def add_transactions(configuration: Configuration) -> Configuration:
     """Make a few clients mix transactions with all other operations on a few keys, and let coordinators fail."""
     rng = configuration.new_rng("transactions")
+    if rng.random() >= _SLOW_ROUNDS_SHARE:
+        # Waiters probe every 5 ms, so slow rounds cost many steps. These still outlast a probe's first timeout.
+        wire = replace(configuration.wire, delay_s_max=min(configuration.wire.delay_s_max, 0.006))
+        configuration = replace(configuration, wire=wire, commit_s_max=min(configuration.commit_s_max, 0.011))
     if configuration.mode == "paxos" and configuration.tombstones != 1 and rng.random() < _COLLECTING_SHARE:
         configuration = _draw_tombstone_gc(rng, configuration)
     is_collecting = configuration.tombstones == 1
-    workload = configuration.workload if is_collecting else rng.choice((*MIXES, "append", "append", "churn"))
+    workload = configuration.workload if is_collecting else rng.choice(_TRANSACTION_WORKLOADS)
     round_s = configuration.round_s
     configuration = replace(
         configuration,

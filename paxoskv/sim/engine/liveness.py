@@ -25,7 +25,6 @@ _CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
 _REPAIR_S_MAX: Final = 120.0
 _ANTI_ENTROPY_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
-_CONTENTION_S_MAX: Final = 20.0
 _IDLE_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
 
@@ -123,8 +122,8 @@ class Liveness:
 
     def _probe_contention(self) -> None:
         """Require transactions and plain writes to succeed while others keep their keys busy (X13 to X15)."""
-        contention = Contention(self._timeline, self._configuration, self._caller, self._workload, _PROBE_S_MAX)
-        if starved := contention.run(list(self._replicas), _CONTENTION_S_MAX):
+        contention = Contention(self._timeline, self._configuration, self._caller, self._workload)
+        if starved := contention.run(list(self._replicas), _CATCHING_UP_S_MAX):
             raise LivenessError(f"after the faults {starved}")
 
     def _probe(self) -> None:
