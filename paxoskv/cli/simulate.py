@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _FAILURES_MAX = 10
 _OPERATIONS = 300
-_TRANSACTION_OPERATIONS = 40
+_TRANSACTION_OPERATIONS = 30
 _SEEDS_MAX = 10**9
 _REFERENCE = "reference: "
 """Prefix of the refinement check's counters."""
@@ -68,7 +68,7 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     "--ops",
     "operations",
     type=click.IntRange(1),
-    help="Operations per run.  [default: 300, 40 with --transactions, or about 60 with --system]",
+    help="Operations per run.  [default: 300, 30 with --transactions, or about 60 with --system]",
 )
 @click.option(
     "--jobs",

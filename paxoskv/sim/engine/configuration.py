@@ -246,8 +246,10 @@ def add_transactions(configuration: Configuration) -> Configuration:
         sweep_pace=max(min(configuration.sweep_pace, 0.05), round_s),
         parked_messages=max(configuration.parked_messages, 8),
         # A transaction takes several rounds, and may wait for those of others.
-        timeout_s_min=max(configuration.timeout_s_min, round_s * rng.choice((3, 30, 30))),
-        timeout_s_max=max(configuration.timeout_s_max, round_s * 100, 0.2),
+        timeout_s_min=(round_s + 0.003) * rng.choice((2, 20, 20)),
+        timeout_s_max=(round_s + 0.003) * 60,
+        # Heartbeats would otherwise be most of a short run.
+        election_s=configuration.election_s and max(configuration.election_s, 0.05),
     )
     return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
 

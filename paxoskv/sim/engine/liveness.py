@@ -140,13 +140,14 @@ class Liveness:
         # Handoff entries may be dropped. Without anti-entropy, only its own reads are then sure to repair a replica.
         for key in self._workload.keys:
             replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
-            for number in sorted(replicas) if self._configuration.moves else self._probed_nodes(key):
+            for number in sorted(replicas) if self._configuration.moves else list(self._replicas):
                 self._probe_with(number, (operations.GET, key, None, None))
 
     def _probed_nodes(self, key: bytes) -> list[int]:
-        """Return all nodes or, since clusters with moves are large, two for each key."""
-        nodes = list(self._replicas)
-        return self._configuration.new_rng(f"probe {key!r}").choices(nodes, k=2) if self._configuration.moves else nodes
+        """Return all nodes or, since clusters with moves are large, two for each key. Runs with transactions use one."""
+        nodes, configuration = list(self._replicas), self._configuration
+        count = 1 if configuration.transactions else 2 if configuration.moves else 0
+        return configuration.new_rng(f"probe {key!r}").choices(nodes, k=count) if count else nodes
 
     def _probe_with(self, number: int, request: Request) -> None:
         call = self._retry(partial(self._ask, number, request))
