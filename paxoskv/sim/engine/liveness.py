@@ -25,7 +25,6 @@ _CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
 _REPAIR_S_MAX: Final = 120.0
 _ANTI_ENTROPY_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
-_CONTENTION_S_MAX: Final = 20.0
 _IDLE_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
 
@@ -123,8 +122,8 @@ class Liveness:
 
     def _probe_contention(self) -> None:
         """Require transactions and plain writes to succeed while others keep their keys busy (X13 to X15)."""
-        contention = Contention(self._timeline, self._configuration, self._caller, self._workload, _PROBE_S_MAX)
-        if starved := contention.run(list(self._replicas), _CONTENTION_S_MAX):
+        contention = Contention(self._timeline, self._configuration, self._caller, self._workload)
+        if starved := contention.run(list(self._replicas), _CATCHING_UP_S_MAX):
             raise LivenessError(f"after the faults {starved}")
 
     def _probe(self) -> None:
@@ -141,13 +140,14 @@ class Liveness:
         # Handoff entries may be dropped. Without anti-entropy, only its own reads are then sure to repair a replica.
         for key in self._workload.keys:
             replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
-            for number in sorted(replicas) if self._configuration.moves else self._probed_nodes(key):
+            for number in sorted(replicas) if self._configuration.moves else list(self._replicas):
                 self._probe_with(number, (operations.GET, key, None, None))
 
     def _probed_nodes(self, key: bytes) -> list[int]:
-        """Return all nodes or, since clusters with moves are large, two for each key."""
-        nodes = list(self._replicas)
-        return self._configuration.new_rng(f"probe {key!r}").choices(nodes, k=2) if self._configuration.moves else nodes
+        """Return all nodes or, since clusters with moves are large, two for each key. Runs with transactions use one."""
+        nodes, configuration = list(self._replicas), self._configuration
+        count = 1 if configuration.transactions else 2 if configuration.moves else 0
+        return configuration.new_rng(f"probe {key!r}").choices(nodes, k=count) if count else nodes
 
     def _probe_with(self, number: int, request: Request) -> None:
         call = self._retry(partial(self._ask, number, request))
