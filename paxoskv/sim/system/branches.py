@@ -5,11 +5,38 @@ The names are events of a node's log, counters of its engine, and counters of th
 
 from typing import Final
 
-from paxoskv.sim.system.scenario import COMMANDS, FAULTS
+from paxoskv.sim.system.scenario import COMMANDS, COORDINATOR_FAULTS, FAULTS
 
 EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
 """Counters of the runs in which a check did not apply."""
+TRANSACTION_BRANCHES: Final = (
+    *[f"fault {kind}" for kind in COORDINATOR_FAULTS],
+    # Counters of the transaction layer.
+    "transaction commits",
+    "transaction aborts",
+    "transaction snapshots",
+    "transaction holds",
+    "transaction conflicts",
+    "transaction refused_writes",
+    "transaction locked_reads",
+    "transaction recoveries",
+    "transaction evictions",
+    # What clients see.
+    "transaction error outcome-unknown",
+    "transaction error unavailable",
+    "atomic committed",
+    "atomic refused",
+    "snapshot read",
+    "transact committed",
+    "transact repeated",
+    "fenced write committed",
+    "fenced write refused",
+    "redis exec",
+    "redis exec conflict",
+    "redis mset",
+)
 _BOTH_MODES: Final = (
+    *TRANSACTION_BRANCHES,
     *[f"fault {kind}" for kind in (*FAULTS, *COMMANDS, "ambush")],
     # Storage and memory.
     "checkpoint",

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import errno
+import math
 import random
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -140,9 +141,12 @@ class Nemesis:
 
     async def _pick_coordinator(self, rng: random.Random) -> Server:
         """Wait for a node to run a transaction, and return at a random point of its rounds."""
-        while not (busy := [each for each in self._cluster.servers if each.node and _is_coordinating(each.node)]):
-            await asyncio.sleep(_COORDINATOR_POLL_S)
-        server, scenario = rng.choice(busy), self._world.scenario
+
+        def coordinators() -> list[Server]:
+            return [each for each in self._cluster.servers if each.node and _is_coordinating(each.node)]
+
+        await self._world.wait_until(coordinators, math.inf, _COORDINATOR_POLL_S)
+        server, scenario = rng.choice(coordinators()), self._world.scenario
         round_s = 2 * scenario.latency_s + scenario.disk_s + 2 * scenario.batch_s
         await asyncio.sleep(_ROUNDS * round_s * rng.random())
         self._world.log("nemesis", f"picks {server.host.name}")

@@ -22,7 +22,7 @@ from paxoskv.core.retry import WriteIds
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.view import View
 from paxoskv.server.checkpointer import Checkpointer
-from paxoskv.sim.system.scenario import Scenario, draw
+from paxoskv.sim.system.scenario import TRANSACTION_OPERATIONS, Scenario
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
 
@@ -43,6 +43,12 @@ class Case:
     """The failures that count as catching it."""
     needs: Callable[[Scenario], object]
     mode: str = "paxos"
+    transactions: bool = False
+
+    @property
+    def simulations(self):
+        options = {"operations": TRANSACTION_OPERATIONS} if self.transactions else {}
+        return SystemSimulations(self.mode, transactions=self.transactions, **options)
 
     def __str__(self):
         return f"{self.name}, {self.mode}"
@@ -155,6 +161,59 @@ LEASE_CASES = [
         ),
     )
 ]
+TRANSACTION_CASES = [
+    Case(name, {where: new}, kinds, needs, mode, transactions=True)
+    for name, where, new, kinds, needs, mode in (
+        (
+            "transact does not validate its reads",
+            "client.transactions.transact:Transact._finish",
+            ("in workspace.reads.items()", "in ()"),
+            ("illegal",),
+            lambda scenario: scenario.nodes == 1,
+            "paxos",
+        ),
+        (
+            "a fenced write does not check its lock",
+            "client.coordination.fence:Fence.condition",
+            ("return condition", "return None"),
+            ("lock",),
+            lambda scenario: scenario.fencers and scenario.nodes == 1,
+            "paxos",
+        ),
+        (
+            "a resent transaction gets a new id (X10)",
+            "transactions.committer:Committer.__init__",
+            ("bool(transaction.operation.retry)", "False"),
+            ("duplicate", "indefinite", "illegal"),
+            lambda scenario: has(scenario, "pause-coordinator", "isolate-coordinator") and scenario.nodes == 3,
+            "raft",
+        ),
+        (
+            "a snapshot reads once (X9)",
+            "transactions.coordinator:Coordinator._read_without_locks",
+            ("again = yield from self._read_quiet(keys, deadline)", "again = found"),
+            ("illegal",),
+            lambda scenario: scenario.cache_bytes == 1,
+            "paxos",
+        ),
+        (
+            "a read ignores the anchor's decision (X8)",
+            "transactions.reads:Reads._read_through",
+            ("if not anchor_lock.decision:", "if True:"),
+            ("illegal",),
+            lambda scenario: scenario.nodes == 3,
+            "raft",
+        ),
+        (
+            "a read leaves a stray guard (X16)",
+            "transactions.blockers:Blockers.monitor",
+            lambda self, key: None,
+            ("liveness",),
+            lambda scenario: has(scenario, "kill-coordinator") and scenario.nodes == 1,
+            "raft",
+        ),
+    )
+]
 CASES = [
     OWN_CLOCK,
     replace(OWN_CLOCK, mode="raft"),
@@ -224,6 +283,7 @@ CASES = [
         lambda scenario: scenario.watchers and scenario.workload == "churn",
     ),
     *LEASE_CASES,
+    *TRANSACTION_CASES,
     Case(
         "deleting a prefix ignores failures",
         {"client.prefix_deletion:PrefixDeletion._fail": lambda self, error: None},
@@ -235,7 +295,7 @@ CASES = [
 
 def find(case):
     """Return the first scenario that catches the mutant, and its failure."""
-    scenarios = filter(case.needs, (draw(seed, case.mode) for seed in itertools.count()))
+    scenarios = filter(case.needs, map(case.simulations.configuration, itertools.count()))
     with case.planted():
         for scenario in itertools.islice(scenarios, RUNS_MAX):
             failure = simulate(scenario).failure
@@ -253,7 +313,7 @@ def test_a_random_seed_catches_the_mutant_and_passes_without_it(case):
 def test_a_shrunk_run_is_smaller_and_still_fails():
     scenario, failure = find(OWN_CLOCK)
     with OWN_CLOCK.planted():
-        smaller = change(scenario, SystemSimulations("paxos").shrink(scenario.seed, failure.kind, lambda count: None))
+        smaller = change(scenario, OWN_CLOCK.simulations.shrink(scenario.seed, failure.kind, lambda count: None))
         assert simulate(smaller).failure.kind == failure.kind
     assert has(smaller, "wrong-clock")
     assert len(smaller.faults) < len(scenario.faults)

@@ -34,6 +34,17 @@ def test_a_run_passes_and_answers_calls(mode):
 
 
 @pytest.mark.extended
+@both_modes
+def test_runs_with_only_transactions_pass_and_commit(mode):
+    arguments = f"simulate --system --transactions --mode {mode} --seeds 0:3 --jobs 1 --json"
+    result = CliRunner().invoke(main, arguments.split())
+    summary = json.loads(result.stdout)
+    assert (result.exit_code, summary["failures"]) == (0, [])
+    assert summary["marks"]["transaction commits"] > 10
+    assert not summary["marks"]["lock acquired"]
+
+
+@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("text", [INJECTED_FAILURE, "unexpected failure"])
 def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure(monkeypatch, text):
@@ -64,12 +75,13 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode):
 
 @pytest.mark.slow
 @both_modes
-def test_a_seed_replays_exactly_in_another_process(mode, tmp_path):
+@pytest.mark.parametrize("flag", ["--no-transactions", "--transactions"])
+def test_a_seed_replays_exactly_in_another_process(mode, flag, tmp_path):
     """String hashes, object addresses and the credentials in the environment differ between the processes."""
     busiest = max(range(20), key=lambda seed: len({fault.kind for fault in draw(seed, mode).faults}))
     logs = []
     for environment in ({"PYTHONHASHSEED": "1"}, {"PYTHONHASHSEED": "2", "PAXOSKV_USER": "a", "PAXOSKV_PASSWORD": "b"}):
-        command = ["simulate", "--system", "--mode", mode, "--seeds", str(busiest), "--log", str(tmp_path / "log")]
+        command = ["simulate", "--system", flag, "--mode", mode, "--seeds", str(busiest), "--log", tmp_path / "log"]
         subprocess.run([sys.executable, "-m", "paxoskv", *command], env=os.environ | environment, check=True)
         logs.append((tmp_path / "log").read_text().splitlines())
     assert logs[0] == logs[1]

@@ -1,4 +1,4 @@
-"""The workload of native clients on the keys that transactions use: `atomic`, `snapshot`, `transact`, and plain calls."""
+"""The native client's workload: `atomic`, `snapshot`, `transact`, and plain calls on the same keys."""
 
 import asyncio
 import contextlib
@@ -48,7 +48,8 @@ class TransactionClient:
         try:
             await self._draw_call(self._rng.choice(_TIMEOUTS_S))
         except PaxosKVError as error:
-            assert error.retryable or not error.definite, f"a transaction is valid, but was refused: {error!r}"
+            if error.definite and not error.retryable:
+                raise
             self._world.marks[f"transaction error {error.code}"] += 1
             self._world.log(self._name, f"a transaction raises {error!r}")
 
@@ -121,7 +122,7 @@ def _add(builder: Atomic, action: Action) -> None:
 
 
 class _Transact:
-    """One call of `transact`. Each run of its function is recorded as a transaction that is conditional on its reads."""
+    """One call of `transact`. Each run of its function counts as a transaction that is conditional on its reads."""
 
     def __init__(self, world: World, name: str, workload: TransactionWorkload, rng: random.Random) -> None:
         self._world = world
