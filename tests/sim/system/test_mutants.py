@@ -66,6 +66,11 @@ def has(scenario, *kinds):
     return any(fault.kind in kinds for fault in scenario.faults)
 
 
+def ends_without_a_coordinator(scenario):
+    kills = [fault for fault in scenario.faults if fault.kind == "kill-coordinator"]
+    return any(fault.start_s + fault.duration_s > scenario.duration_s for fault in kills)
+
+
 def draw_ids_at_creation(self, *arguments):
     create_router(self, *arguments)
     self.early_ids = WriteIds(next(serials))
@@ -193,7 +198,7 @@ TRANSACTION_CASES = [
             "transactions.coordinator:Coordinator._read_without_locks",
             ("again = yield from self._read_quiet(keys, deadline)", "again = found"),
             ("illegal",),
-            lambda scenario: scenario.cache_bytes == 1,
+            lambda scenario: scenario.cache_bytes == 1 and scenario.transaction_clients == 3 and scenario.nodes > 1,
             "paxos",
         ),
         (
@@ -209,7 +214,7 @@ TRANSACTION_CASES = [
             "transactions.blockers:Blockers.monitor",
             lambda self, key: None,
             ("liveness",),
-            lambda scenario: has(scenario, "kill-coordinator") and scenario.nodes == 1,
+            lambda scenario: ends_without_a_coordinator(scenario) and scenario.nodes == 1,
             "raft",
         ),
     )

@@ -13,16 +13,16 @@ from paxoskv.core.errors import LockNotHeld, PaxosKVError
 from paxoskv.sim.system.world import World
 
 _LOCK: Final = b"fenced/lock"
-# The lock's key is the anchor only of the transactions on the second.
+# A run uses one of these, so that the anchor is either the log or the lock.
 _LOGS: Final = (b"fenced/a", b"fenced/z")
 KEYS: Final = (_LOCK, *_LOGS)
-_TTLS_S: Final = (0.15, 0.5)
+_TTLS_S: Final = (0.15, 3.0, 3.0)
 _TENURES: Final = 3
 _CALL_S: Final = 1.0
 
 
 async def write_fenced(world: World, kv: Client, rng: random.Random) -> None:
-    """Take the lock and append its fencing token to the logs, during the fault phase.
+    """Take the lock and append its fencing token to a log, during the fault phase.
 
     Half of the time, the lock is broken first, as by an operator. Its holder then still believes that it has it.
     """
@@ -40,7 +40,7 @@ async def write_fenced(world: World, kv: Client, rng: random.Random) -> None:
 
 
 async def _append(world: World, kv: Client, lock: Lock, rng: random.Random) -> None:
-    key, entry = rng.choice(_LOGS), b"%d " % lock.token
+    key, entry = _log_of(world), b"%d " % lock.token
 
     async def function(tx: Transaction) -> None:
         await asyncio.sleep(0.01 * rng.random())
@@ -60,7 +60,11 @@ async def _append(world: World, kv: Client, lock: Lock, rng: random.Random) -> N
 
 async def check_fenced(world: World, kv: Client) -> None:
     """Require that no holder has written after a later one. This depends on no clock. Raises PaxosKVError."""
-    for key in _LOGS:
-        for earlier, later in itertools.pairwise(map(int, ((await kv.get(key)).value or b"").split())):
-            if later < earlier:
-                world.fail("lock", f"the holder with token {later} has written {key!r} after the one with {earlier}")
+    key = _log_of(world)
+    for earlier, later in itertools.pairwise(map(int, ((await kv.get(key)).value or b"").split())):
+        if later < earlier:
+            world.fail("lock", f"the holder with token {later} has written {key!r} after the one with {earlier}")
+
+
+def _log_of(world: World) -> bytes:
+    return _LOGS[world.scenario.seed % len(_LOGS)]
