@@ -68,7 +68,7 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     "--ops",
     "operations",
     type=click.IntRange(1),
-    help="Operations per run.  [default: 300, 30 with --transactions, or about 60 with --system]",
+    help="Operations per run.  [default: 300, or 30 with --transactions; with --system, about 60 or 12]",
 )
 @click.option(
     "--jobs",
