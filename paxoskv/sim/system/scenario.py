@@ -50,7 +50,7 @@ _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 _CACHE_BYTES_MIN: Final = {"paxos": 1, "raft": 1000}
 _FAULT_S_MIN: Final = 0.02
 OPERATIONS: Final = 60
-TRANSACTION_OPERATIONS: Final = 20
+TRANSACTION_OPERATIONS: Final = 12
 _TRANSACTION_DURATIONS_S: Final = (0.3, 0.5, 0.5, 1.0)
 
 

@@ -22,12 +22,14 @@ from paxoskv.core.retry import WriteIds
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.view import View
 from paxoskv.server.checkpointer import Checkpointer
-from paxoskv.sim.system.scenario import TRANSACTION_OPERATIONS, Scenario
+from paxoskv.sim.system.scenario import Scenario
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 RUNS_MAX = 40
+TRANSACTION_OPERATIONS = 20
+"""More than the default, since the mutants of reads need several transactions to overlap."""
 SAFETY = ("illegal", "lost", "duplicate", "indefinite", "assertion")
 create_router, checkpoint, apply_batch = Router.__init__, Checkpointer._checkpoint, View.apply
 remove_claim = Claim._remove

@@ -13,9 +13,9 @@ from paxoskv.cli import main
 from paxoskv.core.errors import StorageError
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.engine import run
-from paxoskv.sim.system.branches import RARE_BRANCHES
+from paxoskv.sim.system.branches import RARE_BRANCHES, TRANSACTION_BRANCHES
 from paxoskv.sim.system.nodes import INJECTED_FAILURE
-from paxoskv.sim.system.scenario import Fault, draw
+from paxoskv.sim.system.scenario import TRANSACTION_OPERATIONS, Fault, draw
 from paxoskv.sim.system.seeds import SystemSimulations
 from paxoskv.sim.system.simulation import simulate
 
@@ -26,7 +26,7 @@ SEEDS_MAX = 250
 @pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
 def test_a_run_passes_and_answers_calls(mode):
     result = CliRunner().invoke(
-        main, ["simulate", "--system", "--mode", mode, "--seeds", "1:3", "--jobs", "1", "--json"]
+        main, ["simulate", "--system", "--no-transactions", "--mode", mode, "--seeds", "1:3", "--jobs", "1", "--json"]
     )
     summary = json.loads(result.stdout)
     assert (result.exit_code, summary["failures"]) == (0, [])
@@ -45,6 +45,16 @@ def test_runs_with_only_transactions_pass_and_commit(mode):
 
 
 @pytest.mark.extended
+def test_some_default_seeds_add_transactions_to_the_other_workloads():
+    simulations = SystemSimulations("raft")
+    seeds = [seed for seed in range(100) if simulations.configuration(seed).has_transactions]
+    assert 10 < len(seeds) < 30
+    report = simulations.simulate(min(seeds, key=lambda seed: len(simulations.configuration(seed).faults)))
+    assert report.failure is None
+    assert report.marks["transaction commits"] > 1
+
+
+@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("text", [INJECTED_FAILURE, "unexpected failure"])
 def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure(monkeypatch, text):
@@ -60,11 +70,17 @@ def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure(monkeypatc
 
 @pytest.mark.slow
 @both_modes
-def test_random_seeds_pass_and_reach_every_rare_branch(mode):
+@pytest.mark.parametrize("flag", ["--no-transactions", "--transactions"])
+def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
     totals = run.Totals()
-    unreached = set(RARE_BRANCHES[mode])
-    for report in map(SystemSimulations(mode).simulate, range(SEEDS_MAX)):
-        assert report.failure is None, f"paxoskv simulate --system --mode {mode} --seeds {report.seed}"
+    if flag == "--transactions":
+        simulations = SystemSimulations(mode, operations=TRANSACTION_OPERATIONS, transactions=True)
+        unreached = set(TRANSACTION_BRANCHES)
+    else:
+        simulations = SystemSimulations(mode, transactions=False)
+        unreached = set(RARE_BRANCHES[mode]).difference(TRANSACTION_BRANCHES)
+    for report in map(simulations.simulate, range(SEEDS_MAX)):
+        assert report.failure is None, f"paxoskv simulate --system {flag} --mode {mode} --seeds {report.seed}"
         totals.add(report)
         unreached.intersection_update(totals.unreached)
         if not unreached:

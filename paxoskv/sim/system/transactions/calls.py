@@ -134,7 +134,7 @@ class Call:
             if self.refused is None and action.kind not in ("get", "check"):
                 after[action.key] = action.key, action.token, version
             elif action.key not in after and (action.kind == "get" or self.refused is not None):
-                before.append((action.key, (tokens_of(value) or [None])[-1], version))
+                before.append((action.key, tokens_of(value)[-1] if value else None, version))
         return [*before, *after.values()]
 
 
