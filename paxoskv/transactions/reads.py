@@ -11,8 +11,19 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, PageBuilder, ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.transactions.blockers import Blockers
-from paxoskv.transactions.results import is_error
-from paxoskv.transactions.scheduler import Routine, Scheduler
+from paxoskv.transactions.results import UNANSWERED, is_error
+from paxoskv.transactions.scheduler import Routine, Scheduler, Task
+
+
+class _AnchorRead:
+    """One get of an anchor for all reads that need it in an iteration. It returns the whole decision."""
+
+    __slots__ = ("deadline", "found", "tasks")
+
+    def __init__(self) -> None:
+        self.deadline = 0.0
+        self.found: tuple[Guard, Result] | None = None
+        self.tasks: list[Task] = []
 
 
 class Reads:
@@ -23,6 +34,7 @@ class Reads:
         self._scheduler = scheduler
         self._blockers = blockers
         self._page_bytes = page_bytes
+        self._unsent: dict[bytes, _AnchorRead] = {}
 
     def start(self, operation: Operation, first: Result | None, awaits_decision: bool = False) -> None:
         """Answer a get. `first` is the engine's result for it, if it has one."""
@@ -74,7 +86,7 @@ class Reads:
         """Return the committed value of a locked key, or None to wait for the lock."""
         anchor_lock = lock
         if lock.anchor:
-            guard, result = guards.split((yield from self._get(lock.anchor, deadline)))
+            guard, result = yield from self._read_anchor(lock.anchor, deadline)
             if is_error(result):
                 return result
             if guard.lock is None or guard.lock.name != lock.anchor_name:
@@ -87,6 +99,23 @@ class Reads:
         if write is None or name != lock.name:
             return stored
         return Result(OK, None, 0) if write.value is None else Result(OK, write.value, name, write.expires_at)
+
+    def _read_anchor(self, anchor: bytes, deadline: float) -> Routine[tuple[Guard, Result]]:
+        scheduler = self._scheduler
+        shared = self._unsent.get(anchor)
+        if shared is None:
+            shared = self._unsent[anchor] = _AnchorRead()
+            scheduler.spawn(self._run_anchor_read(anchor, shared))
+        shared.deadline = max(shared.deadline, deadline)
+        shared.tasks.append(scheduler.current)
+        yield from scheduler.wait(lambda: shared.found, deadline)
+        return shared.found or (guards.UNGUARDED, UNANSWERED)
+
+    def _run_anchor_read(self, anchor: bytes, shared: _AnchorRead) -> Routine[None]:
+        del self._unsent[anchor]  # A read that joined from now on could miss a Commit that preceded it (X8).
+        shared.found = guards.split((yield from self._get(anchor, shared.deadline)))
+        for task in shared.tasks:
+            self._scheduler.wake(task)
 
     def _split(self, key: bytes, result: Result) -> tuple[Guard, Result]:
         """Separate the guard from a get's result. If there is one, a watch may be waiting for it to go (X16)."""

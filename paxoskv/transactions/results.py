@@ -31,9 +31,7 @@ ID_REUSED: Final = error(errors.BadRequest, "the operation id belongs to a diffe
 
 def definite(result: Result) -> Result:
     """Return the error for a client whose operation has had no effect, whatever became of the layer's own."""
-    return _UNANSWERED if is_in_doubt(result) else result
+    return UNANSWERED if is_in_doubt(result) else result
 
 
-_UNANSWERED: Final = error(
-    errors.Unavailable, "a key's replicas did not answer in time; nothing was changed, try again"
-)
+UNANSWERED: Final = error(errors.Unavailable, "a key's replicas did not answer in time; nothing was changed, try again")

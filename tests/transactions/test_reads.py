@@ -79,6 +79,36 @@ def test_a_read_does_not_take_a_later_lock_on_the_anchor_for_its_own():
     assert world.wait(read).result.value == b"new"
 
 
+def test_reads_of_many_locked_keys_share_one_read_of_the_decision():
+    world = World()
+    keys = [b"k%02d" % number for number in range(50)]
+    world.begin(1, *[put(key, key) for key in keys])
+    world.execute(world.intercept(1, Commit))
+    reads = [world.submit(2, get(key)) for key in keys[1:]]
+    world.run_until(lambda: world.pending(2, GET, keys[0]))
+    assert len(world.pending(2, GET, keys[0])) == 1
+    world.wait(*reads)
+    assert [read.result.value for read in reads] == keys[1:]
+
+
+@catches("X8", "earlier_anchor_read", "transactions.reads:Reads._run_anchor_read", "del self._unsent[anchor]", "pass")
+def test_a_read_does_not_share_a_read_of_the_anchor_that_began_before_it():
+    world = World(b=b"old")
+    transaction = world.begin(1, put(A, b"new"), put(B, b"new"))
+    commit = world.intercept(1, Commit)
+    earlier = world.submit(2, get(B))
+    anchor_read = world.intercept(2, GET, A)
+    world.execute(anchor_read)
+    world.complete(commit)
+    world.intercept(1, Release, B)
+    assert transaction.is_done
+    later = world.submit(2, get(B))
+    world.run(0.005)
+    world.complete(anchor_read)
+    world.wait(earlier, later)
+    assert (earlier.result.value, later.result.value) == (b"old", b"new")
+
+
 def test_a_snapshot_of_quiet_keys_writes_nothing():
     world = World(a=b"1", b=b"2")
     snapshot = world.begin(1, get(A), get(B))
