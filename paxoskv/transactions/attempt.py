@@ -24,6 +24,8 @@ READ_BYTES_MAX: Final = 2 * VALUE_BYTES_CEILING
 _WINDOW_MAX: Final = 256
 _WINDOW_MIN: Final = 8
 _FIRST_READS: Final = 32
+# What one round of locks may return at worst. An engine's output backlog limits only gets.
+_ROUND_BYTES_MAX: Final = 256 * 1024 * 1024
 _ATTEMPT_MAX: Final = 255
 
 
@@ -72,7 +74,8 @@ class Attempt:
                 claimed.append(keys[start])
             if start:
                 if self._transaction.reads:
-                    window = min(window, read_window(start, self.read_bytes))
+                    fitting = _ROUND_BYTES_MAX // services.value_bytes_max
+                    window = min(window, fitting, read_window(start, self.read_bytes))
                 for key in keys[start + 1 : start + window]:
                     if not services.claims.try_claim(key):
                         break

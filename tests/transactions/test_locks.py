@@ -2,9 +2,10 @@
 
 import pytest
 from harness.rules import Rules
-from harness.transactions import UNKNOWN, World, check, get, incr, put
+from harness.transactions import ROUND_TRIP_S, UNKNOWN, World, check, get, incr, put
 
 from paxoskv.core.guard_operations import Acquire, Commit, Release
+from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity
 from paxoskv.core.operations import ABORTED, CONDITION_FAILED, OK, PUT
 from paxoskv.core.transaction import Action
 
@@ -229,6 +230,17 @@ def test_the_decision_stays_while_a_release_has_an_unknown_outcome(node):
     world.run(0.2)
     world.unreachable.clear()
     assert world.settle() == {"a": b"1", "b": b"1"}
+
+
+def test_a_round_of_locks_is_bounded_in_bytes_however_small_the_earlier_values_were(monkeypatch):
+    monkeypatch.setattr("harness.transactions.VALUE_BYTES_MAX", VALUE_BYTES_CEILING)
+    world, rounds = World(), []
+    transaction = world.begin(1, *[get(b"k%03d" % number) for number in range(100)], incr(A))
+    while not transaction.is_done:
+        rounds.append(len(world.pending(1, Acquire)))
+        world.run(ROUND_TRIP_S / 4)
+    assert transaction.status == OK
+    assert 1 < max(rounds) <= Capacity().answer_bytes // VALUE_BYTES_CEILING
 
 
 test_each_mutant_is_caught = rules.mutant_test()
