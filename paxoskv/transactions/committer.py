@@ -97,7 +97,7 @@ class Committer:
         }
         encoded, write = guard.encode_decision(decision), outcome.writes.get(anchor)
         if len(encoded) + len(b"" if write is None else write.value or b"") > limit:
-            return self._prepare(attempt, too_large("write", limit))
+            return self._prepare(attempt, too_large("write", limit, self._transaction.remedy))
         stored = b""
         if self._is_clients:
             # One byte over the limit has the same effect as the whole value: the table keeps neither.

@@ -101,7 +101,7 @@ class Coordinator:
     ) -> Routine[Verdict]:
         """Even an outcome without writes is committed, which shows that its reads were one snapshot (X4)."""
         if attempt.read_bytes > READ_BYTES_MAX:
-            outcome: Outcome | None = too_large("read", READ_BYTES_MAX)
+            outcome: Outcome | None = too_large("read", READ_BYTES_MAX, transaction.remedy)
         else:
             outcome = yield from self._evaluate(transaction, attempt.states)
         return Verdict(KEY_BUSY) if outcome is None else (yield from committer.commit(attempt, outcome))

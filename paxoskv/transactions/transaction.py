@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxoskv.core import errors
 from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import Operation
+
+_SPLIT: Final = "split it into smaller ones"
 
 
 class KeyState(NamedTuple):
@@ -30,9 +32,9 @@ class Outcome:
     writes: Mapping[bytes, Write] = field(default_factory=dict)
 
 
-def too_large(verb: str, limit: int) -> Outcome:
+def too_large(verb: str, limit: int, remedy: str = _SPLIT) -> Outcome:
     """Return the outcome of a transaction that has exceeded a size limit."""
-    reason = f"a transaction may {verb} at most {limit} bytes; nothing was changed, split it into smaller ones"
+    reason = f"a transaction may {verb} at most {limit} bytes; nothing was changed, {remedy}"
     return Outcome(errors.BadRequest.status, reason.encode())
 
 
@@ -62,3 +64,5 @@ class Transaction:
     begins_hold: bool = False
     holds_only_if_needed: bool = False
     """See `core.transaction.Request`."""
+    remedy: str = _SPLIT
+    """The advice in an error for a size limit."""

@@ -241,7 +241,7 @@ def test_only_needed_values_count_towards_the_read_limit(monkeypatch):
         await client(mset("abcd", "v" * 60))
         monkeypatch.setattr(coordinator, "READ_BYTES_MAX", 100)
         refusal = await client.transact("APPEND a 1", "APPEND b 1")
-        assert refusal.startswith("-ERR a transaction may read at most 100 bytes: use smaller batches")
+        assert refusal.startswith("-ERR a transaction may read at most 100 bytes; nothing was changed, use smaller")
         # These share a key, and are too large to run as one batch.
         calls = [each.transact("INCR n", f"APPEND {key} 1") for each, key in zip(others, "abc", strict=True)]
         assert sorted(await asyncio.gather(*calls)) == [[1, 61], [2, 61], [3, 61]]

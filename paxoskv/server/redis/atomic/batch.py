@@ -72,7 +72,7 @@ class Batch:
                 return [result] * max(len(self._replies), 1)
             is_refused = result.status in (errors.BadRequest.status, errors.PermissionDenied.status)
             if not is_refused or len(self._jobs) == 1:
-                return [_with_remedy(result)]
+                return [result]
             del self._jobs[len(self._jobs) // 2 :]  # Any of them may be the cause, or only their total size.
 
     def completed(self, _token: None, result: Result) -> bool:
@@ -160,6 +160,7 @@ class Batch:
             self._request_evaluation,
             is_read_only,
             sum([job.size for job in jobs]),
+            remedy=REMEDY,
         )
         self._replies = []
         self._host.begin(transaction, needs, access)
@@ -189,11 +190,3 @@ def _result_of(reply: bytes | Refusal | None) -> Result:
     if isinstance(reply, Refusal):
         return Result(reply.status, f"{reply.reason}; nothing was changed".encode(), 0)
     return DEFERRED if reply is None else Result(OK, reply, 0)
-
-
-def _with_remedy(error: Result) -> Result:
-    """Replace the advice in the transaction layer's error for a size limit with that for Redis clients."""
-    if error.status != errors.BadRequest.status or not isinstance(error.value, bytes):
-        return error
-    reason, advice, _ = error.value.decode(errors="replace").partition("; nothing was changed, split")
-    return _result_of(Refusal(error.status, f"{reason}: {REMEDY}")) if advice else error
