@@ -106,6 +106,7 @@ class TransactionRequest:
         keys = request.keys()
         self.key = keys[0]
         self.is_read = not any([action.writes for action in request.actions])
+        self.has_hold = bool(request.hold)
         self._actions = request.actions
         self._encoded = transaction.encode(request)
         self._checked: tuple[int, int] | None = None

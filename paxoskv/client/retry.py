@@ -19,7 +19,7 @@ from paxoskv.client import answers
 from paxoskv.client.connection import LOST, UNSENT, Connection
 from paxoskv.client.hedging import READ, SAMPLE_EVERY, SCAN, TRANSACTION, WRITE
 from paxoskv.client.link import Link, node_timeout_ms
-from paxoskv.client.requests import Request
+from paxoskv.client.requests import Request, TransactionRequest
 from paxoskv.client.routing import Router
 from paxoskv.core import operations, retry
 from paxoskv.core.errors import OutcomeUnknown, OutOfLimits, PaxosKVError, Unavailable, ValueUnavailable
@@ -85,7 +85,9 @@ class Call:
         self._timeout = timeout
         self._deadline = 0.0
         self._is_read = request.is_read
-        self._window = router.transaction_window if request.request_class == TRANSACTION else router.key_window
+        # The transactions in that window may be waiting for this one's hold.
+        is_queued = type(request) is TransactionRequest and not request.has_hold
+        self._window = router.transaction_window if is_queued else router.key_window
         self._first = b""
         """The first copy's operation id, if the write has one."""
         self._attempts: list[_Attempt] = []

@@ -361,6 +361,18 @@ def test_a_slow_hold_is_hedged_late_and_the_commit_goes_to_the_node_that_has_it(
     scripted.run(script)
 
 
+def test_a_commit_with_a_hold_does_not_queue_behind_commits_that_wait_for_it():
+    async def script(stage, kv):
+        def add(tx):
+            tx.put("a", str(int(tx.get("a") or 0) + 1))
+
+        await kv.put_many({"a": "0", "b": "0"})
+        outcomes = await asyncio.gather(*[kv.transact(add, keys=["a", "b"]) for _ in range(40)], return_exceptions=True)
+        assert (outcomes, await values(kv, "a")) == ([None] * 40, [b"40"])
+
+    scripted.run(script)
+
+
 def test_concurrent_transfers_keep_their_sum_across_shards_and_a_killed_node():
     async def script(stage, kv):
         accounts = [f"account {number}" for number in range(4)]
