@@ -13,6 +13,7 @@ never get here: see `first_attempt`.
 
 import asyncio
 import contextlib
+import math
 from typing import Any, Final
 
 from paxoskv.client import answers
@@ -35,6 +36,7 @@ _BACKOFF_S_MAX: Final = 0.5
 # A refused write is not retried with less time than this left.
 _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
+_PROBE_S_MIN: Final = 0.025
 # How long to wait for the copy that executed a write, when another reports only that it did.
 _VALUE_S: Final = 1.0
 _NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
@@ -43,13 +45,14 @@ _NO_RESULTS: Final = "the transaction took effect once, but it was resent and it
 class _Attempt:
     """One copy of a request on one connection."""
 
-    __slots__ = ("call", "connection", "identifier", "link", "reply", "sent_at")
+    __slots__ = ("call", "connection", "identifier", "link", "probed_at", "reply", "sent_at")
 
     def __init__(self, call: "Call", link: Link, connection: Connection, now: float) -> None:
         self.call = call
         self.link = link
         self.connection = connection
         self.sent_at = now
+        self.probed_at = -math.inf
         self.identifier = 0
         self.reply: Reply = ()
 
@@ -309,6 +312,8 @@ class Call:
         left = self._deadline - now
         if not (self._first or self._is_read):
             return left
+        if self._is_patient(now):
+            return min(self._probe_s(), left)
         delay_s = self._router.hedging.delays_s[self._request.request_class] + self._request.extra_s
         if waited_s := now - self._attempts[0].sent_at:
             delay_s = max(delay_s, min(waited_s, _BACKOFF_S_MAX))
@@ -319,13 +324,11 @@ class Call:
         router, attempts = self._router, self._attempts
         if not (self._first or self._is_read) or router.closed or len(router.links) == 1:
             return
-        latest = attempts[-1]
-        is_patient = now < latest.sent_at + self._request.patience_s and not latest.link.is_unresponsive
+        if self._is_patient(now) and self._check_alive(attempts[-1], now):
+            return
         for attempt in attempts:
             if now - attempt.connection.heard_at > (now - attempt.sent_at) / 2:
                 attempt.link.suspect(attempt.connection)
-        if is_patient:
-            return
         link = router.pick(self._request.key, self._tried | {attempt.link for attempt in attempts}, self._is_read)
         if link is None or not (link.usable and link.has_room and self._can_carry(link)):
             self._tried = frozenset()
@@ -336,6 +339,25 @@ class Call:
             # While limits are being changed, nodes differ. That error would be definite, but a copy is in flight.
             with contextlib.suppress(OutOfLimits):
                 self._send(link, now)
+
+    def _is_patient(self, now: float) -> bool:
+        """Whether only a node's silence, and not its slowness, is a reason to hedge."""
+        return now < self._attempts[-1].sent_at + self._request.patience_s
+
+    def _probe_s(self) -> float:
+        """Return the time for a probe's round trip. A hedge delay is at least twice a latency."""
+        return max(min(self._router.hedging.delays_s) / 2, _PROBE_S_MIN)
+
+    def _check_alive(self, attempt: _Attempt, now: float) -> bool:
+        """Probe a quiet node. Suspect it and return False if it has not answered the previous probe."""
+        connection = attempt.connection
+        if connection.heard_at < attempt.probed_at:
+            attempt.link.suspect(connection)
+            return False
+        if now - connection.heard_at > self._probe_s() / 2:
+            attempt.probed_at = now
+            connection.probe()
+        return True
 
     def _can_carry(self, link: Link) -> bool:
         """Whether the node would recognize the request and its id. In an upgrade, some enable features earlier."""

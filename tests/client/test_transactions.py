@@ -373,6 +373,29 @@ def test_a_commit_with_a_hold_does_not_queue_behind_commits_that_wait_for_it():
     scripted.run(script)
 
 
+@pytest.mark.parametrize("waited_s", [0, 0.13])
+def test_a_hold_soon_leaves_a_node_that_is_paused(waited_s):
+    async def script(stage, kv):
+        def write(tx):
+            tx.put("a", "1")
+
+        for _ in range(15):  # The client learns the usual latency.
+            await kv.transact(write, keys=["a", "b"])
+        link, loop = kv._router.pick_ready(b"a", False), asyncio.get_running_loop()
+        with intercepted(lambda *arguments: None):
+            task = asyncio.create_task(kv.transact(write, keys=["a", "b"]))
+            await asyncio.sleep(0.001)
+        await asyncio.sleep(waited_s)
+        link.connection.probe()
+        await asyncio.sleep(0.003)
+        stage.cluster.servers[link.node - 1].process.loop.pause(2)
+        paused_at = loop.time()
+        await task
+        assert loop.time() - paused_at < 0.15
+
+    scripted.run(script)
+
+
 def test_concurrent_transfers_keep_their_sum_across_shards_and_a_killed_node():
     async def script(stage, kv):
         accounts = [f"account {number}" for number in range(4)]
