@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import json
+from types import SimpleNamespace
 
 import pytest
 from harness.backups import read_backup, run
@@ -10,11 +11,13 @@ from harness.mutants import Mutant, planted
 from sim.system import scripted
 
 from paxoskv.core import guard
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.guard_operations import Write
-from paxoskv.core.slots import key_slot
+from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.storage import journal
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.backup.decisions import Decided, Decisions
+from paxoskv.tools.backup.merge import Merge
 from paxoskv.tools.backup.survivor import Record
 from paxoskv.transactions.attempt import Attempt
 
@@ -142,3 +145,34 @@ def test_a_superseded_copy_of_a_decision_counts_only_if_its_commit_is_proved(ver
     newer, decisions = Record(b"a", 20, b"", version, 0), Decisions()
     decisions.collect({"one": older, "other": newer}, newer)
     assert (decisions.take(b"k") is not None, decisions.highest_version) == (is_applied, 70)
+
+
+class Replica:
+    """An undamaged survivor of three nodes."""
+
+    def __init__(self, node, mode, records):
+        self.node, self.recency, self._records = node, (1, node), records
+        self.storage = SimpleNamespace(identity=SimpleNamespace(mode=mode))
+        self.damage = SimpleNamespace(keys=(), has_unnamed=False)
+        self.cluster_map = ClusterMap.initial([Member(number) for number in (1, 2, 3)])
+
+    def usable_slots(self, newest, needs_spares):
+        return range(SLOTS)
+
+    def has_synced(self, slot):
+        return True
+
+    async def records(self, slots):
+        for record in self._records:
+            yield record
+
+
+@pytest.mark.parametrize("others", [[], [Record(b"k", 0, None, 0, 0)]], ids=["no record", "a promise"])
+@pytest.mark.parametrize(
+    ("mode", "survivors", "saved"), [("paxos", 1, [b"a", b"k"]), ("paxos", 2, [b"a"]), ("raft", 1, [b"a"])]
+)
+async def test_a_decision_does_not_revive_a_key_that_was_deleted_and_collected(mode, survivors, saved, others):
+    """One Paxos node of three may have missed the key's lock, so its lack of a record proves nothing."""
+    anchor = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": (70, Write(b"new"))}))
+    merge = Merge([Replica(node + 1, mode, [anchor, *others]) for node in range(survivors)], False)
+    assert [record.key async for record in merge.records() if record.value is not None] == saved
