@@ -94,7 +94,7 @@ def _warn_if_salvaged(header: Header) -> None:
 def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout: float, as_json: bool) -> None:
     """Save every key, with its value, expiry and version, to FILE. The cluster keeps serving.
 
-    The backup holds each transaction wholly or not at all, but is not a snapshot of other writes. If that cannot be
+    The backup holds each transaction wholly or not at all, but is not a snapshot of one moment. If that cannot be
     ensured, for example because a node is down, the command warns and marks FILE as consistent per key only.
 
     Users and their rights are not included. You need the read right for all keys. An existing FILE is replaced only

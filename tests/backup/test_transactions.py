@@ -257,6 +257,29 @@ def test_transactions_on_other_keys_than_those_just_read_are_left_out_without_a_
     assert (list(backup.entries), backup.total, backup.doubt, backup.delays) == ([FIRST, *FILLERS, LAST], 100, "", 0)
 
 
+def test_a_transaction_may_be_saved_without_an_earlier_one_on_other_keys(backup):
+    """The manual states this limit. Node 1 reports before both transactions, and node 2 after them."""
+
+    async def script(stage, kv):
+        take, committed = reports.Reports._take_from, asyncio.Event()
+
+        async def take_in_order(taker, node, delays):
+            if node != 1:
+                await committed.wait()
+            await take(taker, node, delays)
+            if not committed.is_set():
+                for index, keys in enumerate(("ab", "yz")):
+                    async with stage.connect(prefer=index) as pinned:
+                        await pinned.atomic().put(keys[0], "1").put(keys[1], "1").commit()
+                committed.set()
+
+        backup.patch(reports.Reports, "_take_from", take_in_order)
+        await backup.take(kv)
+
+    run(script)
+    assert (list(backup.entries), backup.doubt) == ([b"y", b"z"], "")
+
+
 def test_a_transaction_that_deletes_an_absent_key_removes_its_saved_value(backup):
     async def script(stage, kv):
         async def move():
