@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 from harness.mutants import Mutant, planted
-from sim.system.scripted import run
 
 from paxoskv.core import features
 from paxoskv.server.membership.cluster_state import ClusterState
+from sim.system.scripted import run
 
 pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
 
