@@ -43,7 +43,7 @@ class Committer:
         """The client may resend the transaction, so even an outcome without writes must be stored."""
         self._retry = transaction.operation.retry if self._is_clients else b""
         self._timestamp = 0
-        """After a refusal, the timestamp for the next id (R14). This node's clock may be ahead or behind."""
+        """After a refusal, the timestamp for this node's next id (R14). Its own clock may be ahead or behind."""
 
     def commit(self, attempt: Attempt, outcome: Outcome) -> Routine[Verdict]:
         """Try to make an attempt's outcome the transaction's."""
