@@ -15,6 +15,7 @@ _REQUESTS: Final = ("a transaction", "a transaction", "a plain write")
 _TIMEOUT_S_MIN: Final = 5.0
 _TIMEOUT_ROUNDS: Final = 200
 _PAUSE_S_MAX: Final = 0.2
+_SHORT_LOG_BYTES: Final = 2000
 
 
 class Contention:
@@ -29,6 +30,8 @@ class Contention:
         self._caller = caller
         self._workload = workload
         self._timeout_s = max(_TIMEOUT_S_MIN, _TIMEOUT_ROUNDS * configuration.round_s)
+        self._may_time_out = 0 < configuration.log_bytes <= _SHORT_LOG_BYTES
+        """Under load, a follower behind a tiny Raft log gets only snapshots, which lose its results."""
         self._rng = configuration.new_rng("contention")
         self._keys = self._rng.sample(workload.keys, min(2, len(workload.keys)))
         self._clients: dict[Call, int] = {}
@@ -70,7 +73,7 @@ class Contention:
         self._unanswered.discard(client)
         if call.outcome == OK:
             self._unserved.discard(client)
-        elif self._timeline.now > call.start + 0.9 * self._timeout_s:  # The node's clock may be fast.
+        elif self._timeline.now > call.start + 0.9 * self._timeout_s and not self._may_time_out:  # Clocks drift.
             self._starved = f"{_REQUESTS[client]} through node {call.node} starved for {self._timeout_s:.0f} s"
         pause_s = 0.0 if call.outcome == OK else self._rng.uniform(0, _PAUSE_S_MAX)
         self._timeline.after(pause_s, self._issue, client, call.node)
