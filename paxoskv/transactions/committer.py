@@ -11,6 +11,7 @@ from paxoskv.core import transaction as requests
 from paxoskv.core.guard import Decision
 from paxoskv.core.guard_operations import Commit
 from paxoskv.core.operations import ABORTED, COMMITTED, CONDITION_FAILED, OK, UNCHANGED
+from paxoskv.core.probes import Probe
 from paxoskv.core.result_table import OUTCOME_BYTES_MAX
 from paxoskv.core.results import Result
 from paxoskv.core.retry import REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
@@ -20,6 +21,9 @@ from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import Outcome, Transaction, too_large
 
+_FINDS_LOCK_GONE: Final = Probe("commit finds its lock gone", "transactions")
+_FINDS_OTHER_COPY: Final = Probe("commit finds the outcome of another copy", "transactions")
+_REPEATS: Final = Probe("commit in doubt is repeated", "transactions")
 _RESENDS_MAX: Final = 3
 _UNKNOWN: Final = error(errors.OutcomeUnknown, "the transaction may or may not have happened: its commit got no answer")
 
@@ -68,6 +72,7 @@ class Committer:
                 services.probes.announce_turn(result.expires_at, anchor)
                 return own
             if result.status == ABORTED:
+                _FINDS_LOCK_GONE.hit()
                 self._retry, resends = next_id(self._retry), 0
                 if result.version == request.name:
                     return Verdict(None)
@@ -78,6 +83,7 @@ class Committer:
                 return Verdict(None if is_in_doubt(result) else result)
             elif is_in_doubt(result) and resends < _RESENDS_MAX and self._has_time():
                 resends += 1
+                _REPEATS.hit()
             elif resends or is_in_doubt(result):
                 return Verdict(_UNKNOWN)  # Whatever became of this Commit, an earlier one may have executed (X12).
             elif result.status == REFUSED and not self._is_clients:
@@ -106,6 +112,7 @@ class Committer:
 
     def _result_of_other_copy(self, result: Result) -> Result:
         """Return the client's result, given what another copy of the transaction has stored (X10)."""
+        _FINDS_OTHER_COPY.hit()
         digest, stored = self._transaction.digest, result.value
         assert type(stored) is bytes
         if result.status == VALUE_UNAVAILABLE:

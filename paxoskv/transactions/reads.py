@@ -4,15 +4,21 @@ A locked key's value is in the key or, once the transaction has committed, in it
 which without waiting for the coordinator.
 """
 
+from typing import Final
+
 from paxoskv.core import guard as guards
 from paxoskv.core.guard import Guard, Lock
 from paxoskv.core.operations import GET, LOCKED, OK, Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, PageBuilder, ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.results import is_error
 from paxoskv.transactions.scheduler import Routine, Scheduler
+
+_USES_DECISION: Final = Probe("read returns a value from a decision", "transactions")
+_REPEATS: Final = Probe("read repeats after the anchor is released", "transactions")
 
 
 class Reads:
@@ -78,6 +84,7 @@ class Reads:
             if is_error(result):
                 return result
             if guard.lock is None or guard.lock.name != lock.anchor_name:
+                _REPEATS.hit()
                 # Any new value was stored before the anchor's lock went. A later lock began during this read.
                 return self._split(key, (yield from self._get(key, deadline)))[1]
             anchor_lock = guard.lock
@@ -86,6 +93,7 @@ class Reads:
         name, write = guards.decode_decision(anchor_lock.decision).get(key, (0, None))
         if write is None or name != lock.name:
             return stored
+        _USES_DECISION.hit()
         return Result(OK, None, 0) if write.value is None else Result(OK, write.value, name, write.expires_at)
 
     def _split(self, key: bytes, result: Result) -> tuple[Guard, Result]:

@@ -10,6 +10,7 @@ from paxoskv.core import guard, guard_operations
 from paxoskv.core.guard import Decision, Lock
 from paxoskv.core.guard_operations import Evict, GuardOperation, Release
 from paxoskv.core.operations import GUARD, LOCKED, OK, Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.transactions.probes import Probes
 from paxoskv.transactions.results import KEY_BUSY, definite, is_error, is_in_doubt
@@ -17,6 +18,7 @@ from paxoskv.transactions.scheduler import Routine, Scheduler, Task
 
 STEP_S_MAX: Final = 3.0
 """The timeout of an operation that no client waits for."""
+_FINISHES: Final = Probe("recovery finishes a decided transaction", "transactions")
 _SENDS_MAX: Final = 3
 
 
@@ -78,6 +80,7 @@ class Recovery:
         result = (yield from self._execute_all({anchor: Release(name)}, 0.0))[anchor]
         if result.status != LOCKED:
             return self._conclude(anchor, result)
+        _FINISHES.hit()
         assert type(result.value) is bytes
         failure = yield from self.submit_all(releases_of(guard.decode_decision(result.value)))
         return failure or (yield from self.submit_all({anchor: Release(name, is_finished=True)}))

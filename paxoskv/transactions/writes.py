@@ -15,6 +15,7 @@ from paxoskv.core.guard import UNGUARDED, Guard
 from paxoskv.core.guard_operations import Retry
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, GUARD, LOCKED, Operation, value_bytes
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.retry import next_id
 from paxoskv.transactions.blockers import Blockers
@@ -26,6 +27,7 @@ from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler, Task
 IsSameStream = Callable[[Operation, Operation], bool]
 """Whether a client relies on the order of these two writes."""
 
+_REFUSED_AGAIN: Final = Probe("waiting write is refused again", "transactions")
 _OVERTAKEN: Final = error(
     errors.Unavailable, "a later write overtook this one while a transaction held the key; nothing was changed"
 )
@@ -182,6 +184,7 @@ class Writes:
         waiting.held = [write for write in waiting.held if write not in finished]
         if len(finished) == len(writes):
             return True
+        _REFUSED_AGAIN.hit()
         # Held writes have now used their ids, so they can no longer be submitted as they came.
         sent = set(writes)
         waiting.refused += [write for write in waiting.held if write in sent]
