@@ -81,6 +81,11 @@ def decode(argument: bytes) -> GuardOperation:
     return _DECODER.decode(argument)
 
 
+def describe(argument: object) -> str:
+    """Name the operation in an argument, for traces."""
+    return type(try_decode(argument)).__name__.lower()
+
+
 def try_decode(argument: object) -> GuardOperation | None:
     """Decode an untrusted argument, or return None if it is malformed."""
     try:

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 from typing import Any
 
-from paxoskv.core.operations import KIND_NAMES
+from paxoskv.core import guard_operations
+from paxoskv.core.operations import GUARD, KIND_NAMES, Argument
 from paxoskv.core.text import text, words
 from paxoskv.paxos import messages, register
 from paxoskv.paxos.ballot import show_ballot, show_version
@@ -75,7 +76,7 @@ def message(sent: Message) -> list[Description]:
                 "batch": item.number,
                 "key": text(item.key),
                 "ballot": show_ballot(item.ballot),
-                "operations": [words(KIND_NAMES[forwarded.kind], forwarded.argument) for forwarded in item.operations],
+                "operations": [_operation(forwarded.kind, forwarded.argument) for forwarded in item.operations],
             }
             for item in sent.items
         ]
@@ -156,6 +157,10 @@ def keys(sent: Message) -> Iterator[bytes]:
     elif isinstance(sent, messages.Fetches | messages.Forwards | messages.Evaluations):
         for item in sent.items:
             yield item.key
+
+
+def _operation(kind: int, argument: Argument) -> str:
+    return words(KIND_NAMES[kind], guard_operations.describe(argument) if kind == GUARD else argument)
 
 
 def _refusal(number: int, refusal: Refusal) -> Description:

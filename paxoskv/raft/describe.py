@@ -4,8 +4,9 @@ from collections.abc import Iterator, Sequence
 from itertools import repeat
 from typing import Any
 
+from paxoskv.core import guard_operations
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.operations import KIND_NAMES
+from paxoskv.core.operations import GUARD, KIND_NAMES
 from paxoskv.core.text import shown, text, words
 from paxoskv.raft import messages
 from paxoskv.raft.engine import RaftEngine
@@ -121,5 +122,5 @@ def _keys(batches: Sequence[Batch]) -> Iterator[bytes]:
 def _operations(batch: Batch) -> Iterator[str]:
     conditions = batch.conditions or repeat(None)
     for kind, key, argument, condition in zip(batch.kinds, batch.keys, batch.arguments, conditions, strict=False):
-        line = words(KIND_NAMES[kind], key, argument)
+        line = words(KIND_NAMES[kind], key, guard_operations.describe(argument) if kind == GUARD else argument)
         yield line if condition is None else f"{line} if {shown(condition)}"

@@ -34,6 +34,8 @@ def test_reaching_the_state_limit_is_reported() -> None:
         (["--move-to", "1,2", "--ticks", "1"], "--move-to excludes"),
         (["--operations", "4: incr a"], "there is no node 4"),
         (["--operations", "incr a"], "is not an operation"),
+        (["--operations", "1: transaction a"], "is not an operation"),
+        (["--operations", "1: guard a"], "is not an operation"),
         (["--operations", "1: take a"], "kinds are get, put, delete, cas, incr, append, swap"),
     ],
 )

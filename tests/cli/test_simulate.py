@@ -73,7 +73,7 @@ def test_the_examples_in_the_help_run(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.chdir(tmp_path)
     text = CliRunner().invoke(main, ["simulate", "--help"]).stdout
     examples = re.findall(r"^ +paxoskv (simulate .*)$", text, re.MULTILINE)
-    assert len(examples) == 5
+    assert len(examples) == 6
     for example in examples:
         result = CliRunner().invoke(
             main, [*shlex.split(re.sub("0:1000?", "0:2", example)), "--ops", "10", "--jobs", "1"]

@@ -61,10 +61,11 @@ def simulated_reel(
     operations: int = 60,
     extra: Sequence[Event] = (),
     changes: Sequence[str] = (),
+    transactions: bool = False,
 ) -> Reel:
     """Return the trace of a simulation run with faults."""
     lines: list[str] = []
-    simulations = run.Simulations(mode, 3, operations, tuple(changes))
+    simulations = run.Simulations(mode, 3, operations, tuple(changes), transactions=transactions)
     run.simulate(simulations.configuration(seed), Trace(lines.append))
     return make_reel([*reading.parse((line + "\n" for line in lines), "a simulation"), *extra])
 
