@@ -29,6 +29,8 @@ from harness.raft_mutants import RAFT
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.configuration import Configuration, add_moves, draw
 
+from . import transaction_mutants
+
 # By mode and mutant: a seed (default 0), or separate seeds for the configuration and the schedule.
 SEEDS = Path(__file__).with_name("mutant_seeds.json")
 SEEDS_MAX = 20
@@ -67,8 +69,20 @@ def test_the_simulator_catches_each_raft_mutant(mutant: Mutant) -> None:
 @pytest.mark.parametrize("mutant", PAXOS_SLOW_JOURNAL, ids=str)
 @pytest.mark.slow
 def test_the_simulator_catches_each_mutant_that_needs_a_slow_journal(mutant: MethodMutant) -> None:
-    simulations = run.Simulations("paxos", None, 300, replicas=0 if mutant is KEEPS_DROPPED_TOMBSTONE else 3)
+    replicas = 0 if mutant is KEEPS_DROPPED_TOMBSTONE else 3
+    simulations = run.Simulations("paxos", None, 300, replicas=replicas, transactions=False)
     assert run.simulate(_find(mutant, "paxos", simulations.configuration)).failure is None
+
+
+@pytest.mark.parametrize(
+    ("mode", "mutant"),
+    [("paxos", each) for each in transaction_mutants.PAXOS] + [("raft", each) for each in transaction_mutants.RAFT],
+    ids=str,
+)
+@pytest.mark.slow
+def test_the_simulator_catches_each_transaction_mutant(mode: str, mutant: Mutant) -> None:
+    # A mutant that merely crashes the layer, or makes the history too hard, says nothing about the checks.
+    _find(mutant, mode, run.Simulations(mode, 3, 30, transactions=True).configuration, ("exception", "undecided"))
 
 
 def _candidates(drawn: int, schedule: int, count: int):
@@ -78,8 +92,10 @@ def _candidates(drawn: int, schedule: int, count: int):
         yield drawn + offset + 1, drawn + offset + 1
 
 
-def _find(mutant: Mutant | MethodMutant, mode: str, configure: Callable[[int], Configuration]) -> Configuration:
-    """Return a run that fails with the mutant."""
+def _find(
+    mutant: Mutant | MethodMutant, mode: str, configure: Callable[[int], Configuration], ignored: tuple[str, ...] = ()
+) -> Configuration:
+    """Return a run that fails with the mutant, unless with a kind of failure that is `ignored`."""
     recorded = json.loads(SEEDS.read_text())
     entry = recorded[mode].get(mutant.name, 0)
     first = (entry, entry) if isinstance(entry, int) else tuple(entry)
@@ -87,7 +103,8 @@ def _find(mutant: Mutant | MethodMutant, mode: str, configure: Callable[[int], C
     with planted(mutant):
         for drawn, schedule in _candidates(*first, SEEDS_MAX_TO_REWRITE if rewrites else SEEDS_MAX):
             configuration = replace(configure(drawn), seed=schedule)
-            if run.simulate(configuration).failure is not None:
+            failure = run.simulate(configuration).failure
+            if failure is not None and failure.kind not in ignored:
                 break
         else:
             pytest.fail("the simulator misses this mutant" if rewrites else "not caught; search on with REWRITE=1")

@@ -16,7 +16,7 @@ def stalling_runs(mode: str) -> Iterator[Configuration]:
     """Yield the swarm runs in which journals stall, since they reach the most. Every other seed has moves."""
     for seed in count():
         moves = seed % 2 == 1
-        simulations = run.Simulations(mode, None, 200, (), True, moves, 3 if moves and mode == "paxos" else 0)
+        simulations = run.Simulations(mode, None, 200, (), True, moves, 3 if moves and mode == "paxos" else 0, False)
         configuration = simulations.configuration(seed)
         if configuration.commit_stall_s:
             yield configuration

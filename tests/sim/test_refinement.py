@@ -43,7 +43,7 @@ def test_each_write_of_an_uncontended_run_is_checked_on_every_replica():
 @pytest.mark.extended
 def test_runs_with_moves_reach_every_extension_and_few_exemptions():
     extensions = ("initial ballots", "tombstones collected", "votes copied", "records purged")
-    simulations = run.Simulations("paxos", None, 120, replicas=3)
+    simulations = run.Simulations("paxos", None, 120, replicas=3, transactions=False)
     counts = Counter()
     for seed in SEEDS:
         counts += counts_of(simulations.configuration(seed))
@@ -102,7 +102,7 @@ def test_the_refinement_check_alone_catches_a_broken_rule(name: str, words: str)
 @pytest.mark.extended
 @pytest.mark.usefixtures("only_refinement")
 def test_the_refinement_check_alone_catches_a_move_that_copies_an_unchosen_vote():
-    simulations = run.Simulations("paxos", None, 120, moves=True)
+    simulations = run.Simulations("paxos", None, 120, moves=True, transactions=False)
     with planted(mutants.COPIES_UNCHOSEN):
         assert any(is_reported(simulations.configuration(seed), "from a minority") for seed in SEEDS)
 

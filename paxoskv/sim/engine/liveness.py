@@ -144,7 +144,7 @@ class Liveness:
                 self._probe_with(number, (operations.GET, key, None, None))
 
     def _probed_nodes(self, key: bytes) -> list[int]:
-        """Return all nodes or, since clusters with moves are large, two for each key. Runs with transactions use one."""
+        """Return all nodes. To save time, return two in the large clusters of moves, and one with transactions."""
         nodes, configuration = list(self._replicas), self._configuration
         count = 1 if configuration.transactions else 2 if configuration.moves else 0
         return configuration.new_rng(f"probe {key!r}").choices(nodes, k=count) if count else nodes

@@ -36,7 +36,7 @@ class Judgement(NamedTuple):
     """As `history.judge` returns it. The whole history counts as one key."""
 
     violation: str = ""
-    calls: list[int] = []  # noqa: RUF012 (never changed)
+    calls: list[int] = []
     undecided: int = 0
 
 

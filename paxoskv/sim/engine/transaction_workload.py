@@ -73,7 +73,7 @@ class TransactionWorkload:
         checks = [Action(CHECK, action.key, None, result.version) for action, result in seen]
         written = self._rng.sample(request.keys(), self._rng.randint(1, len(seen)))
         return transaction_calls.encode(
-            transaction.Request(checks + [*map(self._draw_write, written)], hold=request.hold)
+            transaction.Request([*checks, *map(self._draw_write, written)], hold=request.hold)
         )
 
     def _draw_actions(self, key: bytes) -> list[Action]:

@@ -1,0 +1,146 @@
+"""Random runs with transactions pass, and the checks of their histories reject what they should."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+from harness.mutants import planted
+
+from paxoskv.cli import main
+from paxoskv.core import operations, transaction
+from paxoskv.core.operations import APPEND, DELETE, GET, PUT
+from paxoskv.core.probes import probe_counts
+from paxoskv.core.results import Result
+from paxoskv.core.transaction import Action, Answer
+from paxoskv.sim.engine import run, transaction_calls, transaction_history
+from paxoskv.sim.engine.call import OK, Call
+from paxoskv.sim.engine.configuration import draw
+from paxoskv.sim.engine.trace import Trace
+from paxoskv.tools.film.reel import make_reel
+from paxoskv.wire.trace import reading
+
+from . import transaction_mutants
+
+MODES = ("paxos", "raft")
+RUNS_MAX = 150
+
+
+def configure(mode, seed, **options):
+    return run.Simulations(mode, 3, 30, transactions=True, **options).configuration(seed)
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.slow
+def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
+    unreached = {*probe_counts("transactions"), "layer holds", "layer snapshots", "layer evictions"}
+    for seed in range(RUNS_MAX):
+        report = run.simulate(configure(mode, seed, swarm=seed % 2 == 1, moves=seed % 8 == 7))
+        assert report.failure is None, f"seed {seed}"
+        unreached = {name for name in unreached if not report.marks[name]}
+        if seed >= 7 and not unreached:
+            break
+    assert not unreached
+
+
+def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged():
+    mixed, plain = run.Simulations("paxos", None, 300), run.Simulations("paxos", None, 300, transactions=False)
+    changed = [seed for seed in range(50) if mixed.configuration(seed) != plain.configuration(seed)]
+    assert 0 < len(changed) < 25
+    assert all(mixed.configuration(seed).transactions for seed in changed)
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.extended
+def test_a_trace_repeats_exactly_and_becomes_a_film(mode):
+    traces = [[], []]
+    for lines in traces:
+        assert run.simulate(configure(mode, 0), Trace(lines.append)).failure is None
+    assert traces[0] == traces[1]
+    events = list(reading.parse((line + "\n" for line in traces[0]), "a simulation"))
+    assert any(event["e"] == "call" and event["kind"] == "transaction" for event in events)
+    assert {"Probe", "ProbeReply"} <= {each["kind"] for event in events for each in event.get("messages", ())}
+    make_reel(events)
+
+
+@pytest.mark.extended
+@pytest.mark.interpreted
+def test_a_failure_names_its_seed_its_anomaly_and_a_replay_command():
+    [mutant] = [each for each in transaction_mutants.RAFT if each.name == "read ignores the decision"]
+    command = "simulate --mode raft --transactions --nodes 3 --change workload=append --change expiring=0 --jobs 1"
+    with planted(mutant):
+        for seed in range(RUNS_MAX):
+            done = CliRunner().invoke(main, [*command.split(), "--seeds", str(seed), "--no-shrink", "--json"])
+            if done.exit_code:
+                break
+        [failure] = json.loads(done.stdout)["failures"]
+        again = CliRunner().invoke(main, [*failure["replay"].split()[1:], "--no-shrink"])
+    assert "NOT strictly serializable: G-single" in failure["message"]
+    assert f"seed {seed}: illegal: {failure['message']}" in again.stdout
+
+
+def test_an_undecided_history_fails_the_run(monkeypatch):
+    monkeypatch.setattr(transaction_history, "_BUDGET", 1)
+    configuration = run.change(configure("raft", 0), ["workload=mixed", "operations=5", "nodes=1", "faults="])
+    assert run.simulate(configuration).failure.kind == "undecided"
+
+
+# Scripted histories.
+
+
+def call(start, finish, *steps):
+    """Return a transaction of (action, value, version) steps. Without a finish time it is unanswered."""
+    made = Call(int(start), 1, transaction_calls.encode(transaction.Request([step[0] for step in steps])), start)
+    if finish is not None:
+        made.finish, made.outcome, made.status = finish, OK, operations.OK
+        made.value = transaction.encode(Answer([Result(operations.OK, *step[1:]) for step in steps]))
+    return made
+
+
+def put(key, value, version):
+    return Action(PUT, key, value), None, version
+
+
+def get(key, value=None, version=0):
+    return Action(GET, key), value, version
+
+
+def violation(*calls, workload="mixed"):
+    found = transaction_history.judge(calls, replace(draw(0, faults=False), keys=2, workload=workload))
+    assert not found.undecided
+    return found.violation
+
+
+@pytest.mark.parametrize("finish", [9, None])
+def test_half_a_transaction_is_a_violation_although_each_key_is_linearizable(finish):
+    both = call(0, finish, put(b"a", b"1", 5), put(b"b", b"2", 6))
+    first = call(1, 2, get(b"a", b"1", 5))
+    assert not violation(both, first, call(3, 4, get(b"b", b"2", 6)))
+    assert "not strictly serializable" in violation(both, first, call(3, 4, get(b"b")))
+
+
+def test_write_skew_is_a_violation():
+    assert violation(call(0, 9, get(b"a"), put(b"b", b"1", 1)), call(1, 9, get(b"b"), put(b"a", b"2", 1)))
+
+
+@pytest.mark.parametrize(("version", "is_valid"), [(6, True), (5, False), (4, False)])
+def test_versions_must_rise_even_across_a_delete(version, is_valid):
+    delete = (Action(DELETE, b"a"), None, 0)
+    calls = call(0, 1, put(b"a", b"1", 5)), call(2, 3, delete), call(4, 5, put(b"a", b"2", version))
+    assert (not violation(*calls)) == is_valid
+    appends = call(0, 1, (Action(APPEND, b"a", b"1;"), 2, 5)), call(2, 3, (Action(APPEND, b"a", b"2;"), 4, version))
+    assert (not violation(*appends, workload="append")) == is_valid
+
+
+def test_an_expired_value_must_not_return():
+    write = call(0, 1, (Action(PUT, b"a", b"1", lifetime_ms=5), None, 5, 1000))
+    present = (Action(GET, b"a"), b"1", 5, 1000)
+    assert not violation(write, call(2, 3, present), call(4, 5, get(b"a")))
+    assert violation(write, call(2, 3, get(b"a")), call(4, 5, present))
+
+
+def test_a_pipeline_must_keep_its_order_even_if_a_write_is_unanswered():
+    first = Call(1, 1, (PUT, b"a", b"v1", None), 0, pipeline=1)
+    second = Call(2, 1, (PUT, b"a", b"v2", None), 0, 1, OK, operations.OK, version=5, pipeline=1)
+    assert not violation(first, second, call(2, 3, get(b"a", b"v2", 5)))
+    assert "(X20)" in violation(first, second, call(2, 3, get(b"a", b"v1", 6)))

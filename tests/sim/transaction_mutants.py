@@ -1,0 +1,181 @@
+"""Mutants of the transaction rules, each with the mode in which random seeds must catch it."""
+
+from harness.mutants import Mutant
+
+_GUARD = "paxoskv.core.guard:"
+_ATTEMPT = "paxoskv.transactions.attempt:Attempt."
+_COMMITTER = "paxoskv.transactions.committer:Committer."
+_COORDINATOR = "paxoskv.transactions.coordinator:Coordinator."
+_READS = "paxoskv.transactions.reads:Reads."
+_RECOVERY = "paxoskv.transactions.recovery:Recovery."
+_WRITES = "paxoskv.transactions.writes:Writes."
+_EVALUATE = "paxoskv.paxos.propose.evaluate:"
+
+PAXOS = (
+    Mutant("locked value expires", "X1", _EVALUATE + "Draft.expire", " and not guard.is_locked(tail.guard)", ""),
+    Mutant(
+        "locked key is collected",
+        "X1",
+        "paxoskv.paxos.register:is_tombstone",
+        "(KIND_MASK | HAS_GUARD)",
+        "KIND_MASK",
+        ("paxoskv.paxos.acceptor", "paxoskv.paxos.maintain.gc_scheduler", "paxoskv.paxos.vote_store"),
+    ),
+    Mutant(
+        "result inferred despite a guard", "X21", _EVALUATE + "_duplicate_result", "if tail.had_guard:", "if False:"
+    ),
+    Mutant(
+        "scan ignores guards",
+        "X8",
+        "paxoskv.paxos.register:has_guard",
+        "bool(encoded) and bool(encoded[0] & HAS_GUARD)",
+        "False",
+    ),
+)
+
+# The layer is the same in both modes, and Raft runs are shorter.
+RAFT = (
+    Mutant(
+        "write passes a lock", "X1", _GUARD + "apply", "guard.lock is not None or guard.ticket_of", "guard.ticket_of"
+    ),
+    Mutant("lock replaces a lock", "X1", _GUARD + "_acquire", "guard.lock is not None or ", ""),
+    Mutant("locked record expires", "X1", "paxoskv.raft.machine:_expire", " and not guard.is_locked(cell.guard)", ""),
+    Mutant(
+        "lock is named after the value",
+        "X2",
+        _GUARD + "_acquire",
+        "cell.guard = encode(",
+        "version = cell.modified + 1\n    cell.guard = encode(",
+    ),
+    Mutant("new value keeps the old version", "X2", _GUARD + "_install", "lock.name", "cell.modified or lock.name"),
+    Mutant(
+        "keys that are only read are not held",
+        "X3",
+        _ATTEMPT + "_lock_claimed",
+        "work[key, name] = self._task",
+        "work[key, name] = self._task\n"
+        "            if key != self._anchor and not any(each.writes and each.key == key for each in "
+        "__import__('paxoskv.core.transaction').core.transaction.decode_request("
+        "self._transaction.operation.argument).actions):\n"
+        "                yield from services.recovery.submit_all({key: Release(name)})",
+    ),
+    Mutant(
+        "commit needs no lock",
+        "X4",
+        _GUARD + "_commit",
+        "lock = guard.lock",
+        "lock = guard.lock or Lock(request.name, 1, 0, b'', 0)",
+    ),
+    Mutant(
+        "outcome without writes is not committed",
+        "X4",
+        _COMMITTER + "commit",
+        "resends = 0\n",
+        "resends = 0\n    if not outcome.writes and not self._is_clients: return Verdict(own.result)\n",
+    ),
+    Mutant(
+        "recovery skips the anchor",
+        "X5",
+        _RECOVERY + "remove_lock",
+        "yield from self._await_resolution(lock.anchor, lock.anchor_name, deadline)",
+        "None",
+    ),
+    Mutant(
+        "recovery aborts a decided lock",
+        "X5",
+        _GUARD + "_release",
+        "lock.decision and not request.is_finished",
+        "False",
+    ),
+    Mutant("abort does not start at the anchor", "X5", _ATTEMPT + "abort", "self.has_sent_commit and", "False and"),
+    Mutant("release removes any lock", "X6", _GUARD + "_release", " or lock.name != request.name", ""),
+    Mutant(
+        "anchor is released first",
+        "X7",
+        _ATTEMPT + "finish",
+        "    if not decision:",
+        "    yield from self._services.recovery.submit_all({self._anchor: Release(self.name, is_finished=True)})\n"
+        "    if not decision:",
+    ),
+    Mutant("failed release counts as done", "X7", _RECOVERY + "_conclude", "return definite(result)", "return None"),
+    Mutant("read ignores the decision", "X8", _READS + "_read_through", "write is None or name != lock.name", "True"),
+    Mutant(
+        "read does not repeat",
+        "X8",
+        _READS + "_read_through",
+        "self._split(key, (yield from self._get(key, deadline)))[1]",
+        "stored",
+    ),
+    Mutant(
+        "snapshot reads once",
+        "X9",
+        _COORDINATOR + "_read_without_locks",
+        "again = yield from self._read_quiet(keys, deadline)",
+        "again = found",
+    ),
+    Mutant("snapshot accepts a locked key", "X9", _COORDINATOR + "_read_quiet", "seen.lock is not None or ", ""),
+    Mutant(
+        "snapshot accepts an absent key",
+        "X9",
+        _COORDINATOR + "_read_quiet",
+        "type(result.value) is not bytes:\n                return None\n            size += len(result.value)",
+        "False:\n                return None",
+    ),
+    Mutant("commit has no client id", "X10", _COMMITTER + "__init__", "bool(transaction.operation.retry)", "False"),
+    Mutant(
+        "another copy's commit counts as own", "X10", _COMMITTER + "commit", "result.version != request.name", "False"
+    ),
+    Mutant("refused write drops its id", "X11", _WRITES + "on_refused", "next_id(operation.retry)", "b''"),
+    Mutant(
+        "aborted commit takes a private id",
+        "X11",
+        _COMMITTER + "commit",
+        "next_id(self._retry), 0",
+        "self._retry and services.ids.issue(anchor, services.scheduler.wall_ms), 0",
+    ),
+    Mutant(
+        "repeated commit is not marked", "X12", _COMMITTER + "commit", "as_resend(self._retry) if resends else ", ""
+    ),
+    Mutant(
+        "commit in doubt fails definitely",
+        "X12",
+        _COMMITTER + "commit",
+        "Verdict(_UNKNOWN)",
+        "Verdict(error(errors.Unavailable, ''))",
+    ),
+    Mutant(
+        "sweep ignores guards",
+        "X16",
+        "paxoskv.raft.cleanup:Cleanup._check_page",
+        "self._context.guarded.append(key)",
+        "pass",
+    ),
+    Mutant(
+        "waiting writes are reversed",
+        "X20",
+        _WRITES + "_send",
+        "waiting.refused + waiting.held\n",
+        "(waiting.refused + waiting.held)[::-1]\n",
+    ),
+    Mutant(
+        "overtaken write executes",
+        "X20",
+        _WRITES + "on_answered",
+        "self._is_same_stream(write.operation, operation)",
+        "False",
+    ),
+    Mutant(
+        "guard change keeps the record's version",
+        "X22",
+        "paxoskv.raft.machine:StateMachine._apply_guarded",
+        "cell.value, version, cell.expires_at",
+        "cell.value, version if cell.modified != modified else record.version or version, cell.expires_at",
+    ),
+    Mutant(
+        "guard change raises the user's version",
+        "X22",
+        "paxoskv.raft.machine:StateMachine._apply_guarded",
+        "not cell.guard and cell.version in (0, version)",
+        "not cell.guard",
+    ),
+)
