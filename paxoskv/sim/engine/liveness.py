@@ -130,10 +130,10 @@ class Liveness:
         """Read every key through every node, then write it through every node."""
         for key in self._workload.keys:
             for number in self._probed_nodes(key):
-                self._probe_with(number, (operations.GET, key, None, None))
+                self._probe_with(number, key, writes=False)
         for key in self._workload.keys:
             for number in self._probed_nodes(key):
-                self._probe_with(number, self._workload.write(key))
+                self._probe_with(number, key, writes=True)
         if self._configuration.scanners:
             for number in self._replicas:
                 self._probe_scan(number)
@@ -141,7 +141,7 @@ class Liveness:
         for key in self._workload.keys:
             replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
             for number in sorted(replicas) if self._configuration.moves else list(self._replicas):
-                self._probe_with(number, (operations.GET, key, None, None))
+                self._probe_with(number, key, writes=False)
 
     def _probed_nodes(self, key: bytes) -> list[int]:
         """Return all nodes. To save time, return two in the large clusters of moves, and one with transactions."""
@@ -149,13 +149,13 @@ class Liveness:
         count = 1 if configuration.transactions else 2 if configuration.moves else 0
         return configuration.new_rng(f"probe {key!r}").choices(nodes, k=count) if count else nodes
 
-    def _probe_with(self, number: int, request: Request) -> None:
-        call = self._retry(partial(self._ask, number, request))
-        if call.outcome != OK or (call.status != operations.OK and request[0] == operations.GET):
-            name = operations.KIND_NAMES[request[0]]
-            raise LivenessError(
-                f"after the faults a {name} of {request[1]!r} through node {number} ended as {call.outcome}"
-            )
+    def _probe_with(self, number: int, key: bytes, writes: bool) -> None:
+        get: Request = (operations.GET, key, None, None)
+        # Written values must be unique, so each try draws its own write.
+        call = self._retry(lambda: self._ask(number, self._workload.write(key) if writes else get))
+        if call.outcome != OK or (call.status != operations.OK and not writes):
+            name = operations.KIND_NAMES[call.request[0]]
+            raise LivenessError(f"after the faults a {name} of {key!r} through node {number} ended as {call.outcome}")
 
     def _probe_scan(self, number: int) -> None:
         """Scan all keys through one node and check that every page makes progress."""

@@ -44,7 +44,7 @@ def judge(calls: Sequence[Call], configuration: Configuration) -> Judgement:
     """Check a run's history."""
     keys = key_names(configuration.keys)
     history, call_numbers = _convert(calls, keys)
-    if configuration.workload == "append":
+    if configuration.workload == "append" and not configuration.expiring:
         found = _check_lists(history)
         found = found if found.violation else _check_list_versions(history) or found
     else:
