@@ -43,6 +43,12 @@ def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
     assert not unreached
 
 
+@pytest.mark.extended
+def test_a_single_replica_may_repeat_an_accept_under_the_next_step():
+    simulations = run.Simulations("paxos", None, 30, swarm=True, replicas=3, transactions=True)
+    assert simulations.simulate(1014).failure is None
+
+
 def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged():
     mixed, plain = run.Simulations("paxos", None, 300), run.Simulations("paxos", None, 300, transactions=False)
     changed = [seed for seed in range(50) if mixed.configuration(seed) != plain.configuration(seed)]

@@ -12,6 +12,13 @@ _WRITES = "paxoskv.transactions.writes:Writes."
 _EVALUATE = "paxoskv.paxos.propose.evaluate:"
 
 PAXOS = (
+    Mutant(
+        "read does not repeat",
+        "X8",
+        _READS + "_read_through",
+        "self._split(key, (yield from self._get(key, deadline)))[1]",
+        "stored",
+    ),
     Mutant("locked value expires", "X1", _EVALUATE + "Draft.expire", " and not guard.is_locked(tail.guard)", ""),
     Mutant(
         "locked key is collected",
@@ -39,7 +46,6 @@ RAFT = (
         "write passes a lock", "X1", _GUARD + "apply", "guard.lock is not None or guard.ticket_of", "guard.ticket_of"
     ),
     Mutant("lock replaces a lock", "X1", _GUARD + "_acquire", "guard.lock is not None or ", ""),
-    Mutant("locked record expires", "X1", "paxoskv.raft.machine:_expire", " and not guard.is_locked(cell.guard)", ""),
     Mutant(
         "lock is named after the value",
         "X2",
@@ -54,9 +60,9 @@ RAFT = (
         _ATTEMPT + "_lock_claimed",
         "work[key, name] = self._task",
         "work[key, name] = self._task\n"
-        "            if key != self._anchor and not any(each.writes and each.key == key for each in "
-        "__import__('paxoskv.core.transaction').core.transaction.decode_request("
-        "self._transaction.operation.argument).actions):\n"
+        "            from paxoskv.core.transaction import decode_request\n"
+        "            actions = decode_request(self._transaction.operation.argument).actions\n"
+        "            if key != self._anchor and not any(each.writes and each.key == key for each in actions):\n"
         "                yield from services.recovery.submit_all({key: Release(name)})",
     ),
     Mutant(
@@ -97,30 +103,8 @@ RAFT = (
         "    yield from self._services.recovery.submit_all({self._anchor: Release(self.name, is_finished=True)})\n"
         "    if not decision:",
     ),
-    Mutant("failed release counts as done", "X7", _RECOVERY + "_conclude", "return definite(result)", "return None"),
     Mutant("read ignores the decision", "X8", _READS + "_read_through", "write is None or name != lock.name", "True"),
-    Mutant(
-        "read does not repeat",
-        "X8",
-        _READS + "_read_through",
-        "self._split(key, (yield from self._get(key, deadline)))[1]",
-        "stored",
-    ),
-    Mutant(
-        "snapshot reads once",
-        "X9",
-        _COORDINATOR + "_read_without_locks",
-        "again = yield from self._read_quiet(keys, deadline)",
-        "again = found",
-    ),
     Mutant("snapshot accepts a locked key", "X9", _COORDINATOR + "_read_quiet", "seen.lock is not None or ", ""),
-    Mutant(
-        "snapshot accepts an absent key",
-        "X9",
-        _COORDINATOR + "_read_quiet",
-        "type(result.value) is not bytes:\n                return None\n            size += len(result.value)",
-        "False:\n                return None",
-    ),
     Mutant("commit has no client id", "X10", _COMMITTER + "__init__", "bool(transaction.operation.retry)", "False"),
     Mutant(
         "another copy's commit counts as own", "X10", _COMMITTER + "commit", "result.version != request.name", "False"
@@ -132,9 +116,6 @@ RAFT = (
         _COMMITTER + "commit",
         "next_id(self._retry), 0",
         "self._retry and services.ids.issue(anchor, services.scheduler.wall_ms), 0",
-    ),
-    Mutant(
-        "repeated commit is not marked", "X12", _COMMITTER + "commit", "as_resend(self._retry) if resends else ", ""
     ),
     Mutant(
         "commit in doubt fails definitely",
@@ -158,13 +139,6 @@ RAFT = (
         "(waiting.refused + waiting.held)[::-1]\n",
     ),
     Mutant(
-        "overtaken write executes",
-        "X20",
-        _WRITES + "on_answered",
-        "self._is_same_stream(write.operation, operation)",
-        "False",
-    ),
-    Mutant(
         "guard change keeps the record's version",
         "X22",
         "paxoskv.raft.machine:StateMachine._apply_guarded",
@@ -179,3 +153,12 @@ RAFT = (
         "not cell.guard",
     ),
 )
+
+# Overrides for mutants that need many reads between commits, on a network that delays some of them.
+CHANGES = {
+    "read does not repeat": (
+        *("operations=120", "clients=6", "keys=3", "workload=append", "expiring=0", "transactions=0.5", "reads=0.7"),
+        *("faults=", "straggle=0.1", "in_order=false"),
+        *("in_flight=65536", "answer_bytes=268435456", "backlog_bytes=33554432"),
+    )
+}

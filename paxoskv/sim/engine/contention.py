@@ -12,7 +12,8 @@ from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.workload import Request, Workload
 
 _REQUESTS: Final = ("a transaction", "a transaction", "a plain write")
-_TIMEOUT_S_MIN: Final = 5.0
+# After slow disks, an engine may need seconds for each of a transaction's five rounds.
+_TIMEOUT_S_MIN: Final = 25.0
 _TIMEOUT_ROUNDS: Final = 200
 _PAUSE_S_MAX: Final = 0.2
 _SHORT_LOG_BYTES: Final = 2000

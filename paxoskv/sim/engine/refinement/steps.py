@@ -58,6 +58,7 @@ class Search:
                 writes = [w for w in submitted.get(origin, ()) if after < w.number <= number and w.exposed > horizon]
                 self._writes[origin] = sorted(writes, key=lambda write: write.number)
                 self._origin_at[version.step] = origin
+        self._last_write = max(self._origin_at, default=self._last)
 
     @property
     def writes(self) -> list[Operation]:
@@ -67,7 +68,7 @@ class Search:
     def __iter__(self) -> Iterator[tuple[Step, ...]]:
         self._tries, self.is_cut_short = 0, False
         # Leading steps may change nothing, as in an identity write. Each write can add an expiry.
-        earliest = max(self._first, self._last - 2 * len(self.writes))
+        earliest = max(self._first, self._last_write - 2 * len(self.writes))
         for step in range(earliest, min(self._origin_at, default=self._last + 1) + 1):
             yield from self._extend(self._parent, step, ())
 
@@ -76,9 +77,15 @@ class Search:
         if self._tries > _TRIES_MAX:
             self.is_cut_short = True
             return
+        # Trailing steps may change nothing too: a single replica repeats an Accept that its own acceptor has ignored.
+        if (
+            step > self._last_write
+            and register.lineage == self._goal.lineage
+            and _matches(register.value, self._goal.value)
+        ):
+            yield steps
+            return
         if step > self._last:
-            if register.lineage == self._goal.lineage and _matches(register.value, self._goal.value):
-                yield steps
             return
         version = Version(self._ballot, step)
         for origin, write in self._candidates(register, step):
