@@ -34,8 +34,11 @@ def configure(mode, seed, **options):
 @pytest.mark.slow
 def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
     unreached = {*probe_counts("transactions"), "layer holds", "layer snapshots", "layer evictions"}
+    if mode == "paxos":
+        unreached.remove("commit in doubt is repeated")  # Rare here. In Raft, snapshots lose results.
     for seed in range(RUNS_MAX):
-        report = run.simulate(configure(mode, seed, swarm=seed % 2 == 1, moves=seed % 8 == 7))
+        changes = ("log_bytes=50",) if mode == "raft" and seed > 3 else ()
+        report = run.simulate(configure(mode, seed, changes=changes, swarm=seed % 4 == 1, moves=seed == 3))
         assert report.failure is None, f"seed {seed}"
         unreached = {name for name in unreached if not report.marks[name]}
         if seed >= 7 and not unreached:

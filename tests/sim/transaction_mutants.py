@@ -154,11 +154,20 @@ RAFT = (
     ),
 )
 
-# Overrides for mutants that need many reads between commits, on a network that delays some of them.
+# Overrides for mutants that default runs need many seeds for.
 CHANGES = {
+    "recovery skips the anchor": (
+        "workload=append",
+        "expiring=0",
+        "clients=6",
+        "keys=4",
+        "transactions=0.5",
+        "reads=0.1",
+        "hot=0",
+    ),
     "read does not repeat": (
         *("operations=120", "clients=6", "keys=3", "workload=append", "expiring=0", "transactions=0.5", "reads=0.7"),
         *("faults=", "straggle=0.1", "in_order=false"),
         *("in_flight=65536", "answer_bytes=268435456", "backlog_bytes=33554432"),
-    )
+    ),
 }

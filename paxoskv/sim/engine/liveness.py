@@ -177,15 +177,21 @@ class Liveness:
         return self._caller.scan(self._caller.new_process(0), number, ScanOperation(start, None, False), _PROBE_S_MAX)
 
     def _retry(self, ask: Callable[[], Call]) -> Call:
-        # Raft probes are retried: installing a snapshot can lose an operation's result, and a lagging node rejects
-        # clients.
         call = self._wait(ask())
         # Bound the time rather than the attempts, because immediate rejections would use up attempts too quickly.
         until = self._timeline.now + _CATCHING_UP_S_MAX
-        while call.outcome != OK and self._mode.leads is not None and self._timeline.now < until:
+        while call.outcome != OK and self._is_excused(call) and self._timeline.now < until:
             self._timeline.run(self._timeline.now + _PROBE_PAUSE_S)
             call = self._wait(ask())
         return call
+
+    def _is_excused(self, call: Call) -> bool:
+        """Whether a healthy cluster may fail this call."""
+        if self._mode.leads is not None:
+            return True  # Installing a snapshot can lose an operation's result, and a lagging node rejects clients.
+        # The layer's own reads can use up a tiny limit, and the node then rejects a call without delay.
+        is_rejected = call.finish is not None and call.finish < call.start + _PROBE_S_MAX / 2
+        return is_rejected and self._configuration.transactions > 0
 
     def _wait(self, call: Call) -> Call:
         self._timeline.run(self._timeline.now + _PROBE_S_MAX + 1, lambda: not self._caller.is_pending(call))
