@@ -29,7 +29,7 @@ IsSameStream = Callable[[Operation, Operation], bool]
 
 _REFUSED_AGAIN: Final = Probe("waiting write is refused again", "transactions")
 _OVERTAKEN: Final = error(
-    errors.Unavailable, "a later write overtook this one while a transaction held the key; nothing was changed"
+    errors.Overloaded, "a later write overtook this one while a transaction held the key; nothing was changed"
 )
 
 

@@ -6,7 +6,8 @@ import subprocess
 import sys
 
 import pytest
-from harness.backups import read_backup, run, write_backup
+from harness.backups import read_backup, read_header, run, write_backup
+from harness.native import wait_until
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
@@ -68,6 +69,7 @@ def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, 
             cluster.start(node)
             cluster.wait_ready(node)
         check_round_trip(cluster, tmp_path / "backup", lambda name, path: run(cluster, name, path))
+        assert read_header(tmp_path / "backup").atomic, "a cluster with an older member has no transactions"
         # Blocks go to every node, whichever one has stored the claim.
         entries = [(b"%03d" % number, b"", 1, 0) for number in range(60)]
         for endpoint in cluster.endpoints[:2] if upgraded else ():
@@ -119,6 +121,20 @@ def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_pat
         run(cluster, "put", "saved", "value")
         run(cluster, "backup", path)
     assert list(read_backup(path)[0]) == [b"saved"]
+    assert read_header(path).atomic
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [LATEST])
+def test_the_latest_release_refuses_only_a_backup_that_is_marked_as_consistent_per_key(release, tmp_path):
+    whole = write_backup(tmp_path / "whole", [(b"key", b"", 1, 0)])
+    marked = write_backup(tmp_path / "marked", [(b"key", b"", 1, 0)], atomic=False)
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
+        assert "format 2" in run_on_release(release, cluster, "restore", marked).stderr
+        assert "consistent per key only" in run(cluster, "restore", marked).stderr
+        assert list(contents(cluster)) == [b"key"]
+        delete_all_keys(cluster)
+        assert run_on_release(release, cluster, "restore", whole).stdout == "restored 1 key\n"
 
 
 @pytest.mark.extended
@@ -159,16 +175,53 @@ def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [LATEST])
-def test_the_latest_release_starts_on_current_data_directories(release, mode, tmp_path):
-    with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
+def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
+    with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
+        for node in (1, 2):
+            cluster.stop(node)
+            cluster.start(node)
+            cluster.wait_ready(node)
         run(cluster, "restore", write_backup(tmp_path / "backup", [(b"restored", b"value", 1, 0)]))
         write_keys(cluster)
         run(cluster, "put", "journaled", "value", "--ttl", "1h")
         expected = contents(cluster)
+        for node in (1, 2):
+            assert cluster.stop(node) == 0
+            release.start_node(cluster, node)
+            cluster.wait_ready(node)
+        cluster.stop(3)  # The answers must come from the directories that went back.
+        assert contents(cluster) == expected
+        assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", [LATEST])
+def test_a_backup_is_the_only_way_back_once_transactions_are_on(release, tmp_path):
+    def assert_refused():
+        assert cluster.stop(1) == 0
+        release.start_node(cluster, 1)
+        assert cluster.nodes[1].process.wait(120) == 3
+        assert "uses features which this release does not support (transactions)" in cluster.nodes[1].log_tail
+        cluster.kill(1)
+        upgrade(cluster)
+
+    with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
+        run(cluster, "put", "before", "value")
         stop_cleanly(cluster)
-        with release.running(cluster):
-            assert contents(cluster) == expected
-            assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
+        upgrade(cluster)
+        wait_until(lambda: "transactions users" in run(cluster, "status").stdout)
+        assert_refused()
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            kv.atomic().put("a", "1").put("b", "2").delete("before").commit()
+        expected = contents(cluster)
+        assert_refused()
+        assert contents(cluster) == expected
+        run(cluster, "backup", tmp_path / "backup")
+    with release.running(new_cluster(tmp_path / "older", nodes=1)) as cluster:
+        assert run_on_release(release, cluster, "restore", tmp_path / "backup").returncode == 0
+        restored = contents(cluster)
+    assert {key: value for key, (value, _) in restored.items()} == {b"a": b"1", b"b": b"2"}
+    assert all(restored[key][1] > version for key, (_, version) in expected.items())
 
 
 @pytest.mark.slow

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.clients.reservations import Reservations
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.lifecycle.exits import Superseded
@@ -53,7 +52,6 @@ class Peers:
         self._cluster = cluster
         self._on_map_change = on_map_change
         self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
-        self.reservations = Reservations(context.id, self.send_heartbeats)
         self.queue_listener: Callable[[int, Ask | Place], None] = lambda node, message: None
         self.address_listener: Callable[[], None] = lambda: None
         """Called when a peer has announced a new client address."""
@@ -62,6 +60,8 @@ class Peers:
         self.newest_file_epoch = config.epoch
         """The highest file epoch of this node or a peer."""
         self.is_waiting_to_join = storage.membership.joining
+        self.removed_handshakes = 0
+        """Handshakes with removed nodes, which may still commit transactions that no backup hears of (X18)."""
         self._hello = peer.PeerHello(
             mode=config.mode,
             cluster=config.cluster,
@@ -136,6 +136,7 @@ class Peers:
             for node in self._links.close_departed():
                 self.listener.disconnect(node)
                 self.heartbeats.pop(node, None)
+            self._enable_features()  # A node that is left alone gets no heartbeats.
 
     def close(self) -> None:
         """Close all connections."""
@@ -163,13 +164,14 @@ class Peers:
                 pinned=membership.pinned,
                 progress=progress,
                 vitals=self._context.vitals,
-                reserved_keys=self.reservations.announced_keys(),
                 cluster_map=b"" if node in members else self._hello.cluster_map,
             )
             link.send_if_writable(framing.pack(heartbeat))
 
     def _enable_features(self) -> None:
-        self._cluster.enable_common_features([link.capabilities for link in self.member_links().values() if link.up])
+        """Enable what all members support. A removed node counts until it stops, so that it can finish its requests."""
+        if set(self.reachable()).issuperset(self._context.cluster_map.ids):
+            self._cluster.enable_common_features([link.capabilities for link in self.links.values() if link.up])
 
     # Reachability.
 
@@ -226,6 +228,10 @@ class Peers:
     async def _join(self) -> None:
         founding = self.registry.is_new_cluster
         first = self.maps.first_map.encode()
+        if founding:
+            self._cluster.enable_common_features([link.capabilities for link in self.member_links().values()])
+        # A new cluster has its features from its first write on.
+        await self._cluster.store()
         await self._storage.remember(lambda membership: membership.joined(founding).pin(first))
         self._driver.engine.joined(founding, self._context.now())
         self._driver.wake()
@@ -257,6 +263,8 @@ class Peers:
             self.follow_map()
         self.registry.own = self.hello()
         self.registry.check(hello, expected)
+        if hello.node not in self._context.cluster_map.ids:
+            self.removed_handshakes += 1
         self._links.open(hello.node, hello.address, overrides_file=bool(hello.ticket))
         if hello.node not in self.links:
             raise ProtocolError(f"node {hello.node} advertises no valid peer address")
@@ -341,7 +349,6 @@ class Peers:
         self._cluster.record_heartbeat(hello, heartbeat)
         self.heartbeats[node] = heartbeat
         self.maps.record_heartbeat(heartbeat)
-        self.reservations.update(node, heartbeat.reserved_keys)
         self._enable_features()
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
         self._context.clocks.record_heartbeat(node, heartbeat.wall_ms, heartbeat.clock)

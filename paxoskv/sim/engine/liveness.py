@@ -224,7 +224,7 @@ class Liveness:
     def _unsettled(self) -> str | None:
         """Describe a difference between replicas or a remnant of a transaction, or return None."""
         for number, replica in self._replicas.items():
-            if replica.transactions.in_flight or not replica.transactions.is_bypassed([]):
+            if replica.transactions.in_flight or replica.transactions.is_active:
                 return f"the transaction layer of node {number} still has work: {replica.transactions.status()}"
         return self._difference(self._mode.state) or self._leftover_guard()
 
