@@ -61,10 +61,11 @@ def simulated_reel(
     operations: int = 60,
     extra: Sequence[Event] = (),
     changes: Sequence[str] = (),
+    transactions: bool = False,
 ) -> Reel:
     """Return the trace of a simulation run with faults."""
     lines: list[str] = []
-    simulations = run.Simulations(mode, 3, operations, tuple(changes))
+    simulations = run.Simulations(mode, 3, operations, tuple(changes), transactions=transactions)
     run.simulate(simulations.configuration(seed), Trace(lines.append))
     return make_reel([*reading.parse((line + "\n" for line in lines), "a simulation"), *extra])
 
@@ -90,6 +91,16 @@ def test_scenario_has_title_description_and_captions(page: Page, show: Show, nam
         assert "undefined" not in text
         assert "null" not in text
         assert "NaN" not in text
+
+
+def test_a_simulation_with_transactions_has_complete_captions(page: Page, show: Show) -> None:
+    show(simulated_reel(0, "raft", operations=10, transactions=True))
+    captions = page.run(
+        "Array.from(film.reels[0].groups).map((start, at, all) =>"
+        " caption(film.reels[0], start, all[at + 1] ?? film.reels[0].length).text)"
+    )
+    assert any("is making progress" in text for text in captions)
+    assert not [text for text in captions if "undefined" in text]
 
 
 def test_a_transaction_shows_its_steps_and_locks(page: Page, show: Show) -> None:

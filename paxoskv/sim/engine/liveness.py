@@ -130,10 +130,10 @@ class Liveness:
         """Read every key through every node, then write it through every node."""
         for key in self._workload.keys:
             for number in self._probed_nodes(key):
-                self._probe_with(number, (operations.GET, key, None, None))
+                self._probe_with(number, key, writes=False)
         for key in self._workload.keys:
             for number in self._probed_nodes(key):
-                self._probe_with(number, self._workload.write(key))
+                self._probe_with(number, key, writes=True)
         if self._configuration.scanners:
             for number in self._replicas:
                 self._probe_scan(number)
@@ -141,21 +141,21 @@ class Liveness:
         for key in self._workload.keys:
             replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
             for number in sorted(replicas) if self._configuration.moves else list(self._replicas):
-                self._probe_with(number, (operations.GET, key, None, None))
+                self._probe_with(number, key, writes=False)
 
     def _probed_nodes(self, key: bytes) -> list[int]:
-        """Return all nodes or, since clusters with moves are large, two for each key. Runs with transactions use one."""
+        """Return all nodes. To save time, return two in the large clusters of moves, and one with transactions."""
         nodes, configuration = list(self._replicas), self._configuration
         count = 1 if configuration.transactions else 2 if configuration.moves else 0
         return configuration.new_rng(f"probe {key!r}").choices(nodes, k=count) if count else nodes
 
-    def _probe_with(self, number: int, request: Request) -> None:
-        call = self._retry(partial(self._ask, number, request))
-        if call.outcome != OK or (call.status != operations.OK and request[0] == operations.GET):
-            name = operations.KIND_NAMES[request[0]]
-            raise LivenessError(
-                f"after the faults a {name} of {request[1]!r} through node {number} ended as {call.outcome}"
-            )
+    def _probe_with(self, number: int, key: bytes, writes: bool) -> None:
+        get: Request = (operations.GET, key, None, None)
+        # Written values must be unique, so each try draws its own write.
+        call = self._retry(lambda: self._ask(number, self._workload.write(key) if writes else get))
+        if call.outcome != OK or (call.status != operations.OK and not writes):
+            name = operations.KIND_NAMES[call.request[0]]
+            raise LivenessError(f"after the faults a {name} of {key!r} through node {number} ended as {call.outcome}")
 
     def _probe_scan(self, number: int) -> None:
         """Scan all keys through one node and check that every page makes progress."""
@@ -177,15 +177,21 @@ class Liveness:
         return self._caller.scan(self._caller.new_process(0), number, ScanOperation(start, None, False), _PROBE_S_MAX)
 
     def _retry(self, ask: Callable[[], Call]) -> Call:
-        # Raft probes are retried: installing a snapshot can lose an operation's result, and a lagging node rejects
-        # clients.
         call = self._wait(ask())
         # Bound the time rather than the attempts, because immediate rejections would use up attempts too quickly.
         until = self._timeline.now + _CATCHING_UP_S_MAX
-        while call.outcome != OK and self._mode.leads is not None and self._timeline.now < until:
+        while call.outcome != OK and self._is_excused(call) and self._timeline.now < until:
             self._timeline.run(self._timeline.now + _PROBE_PAUSE_S)
             call = self._wait(ask())
         return call
+
+    def _is_excused(self, call: Call) -> bool:
+        """Whether a healthy cluster may fail this call."""
+        if self._mode.leads is not None:
+            return True  # Installing a snapshot can lose an operation's result, and a lagging node rejects clients.
+        # The layer's own reads can use up a tiny limit, and the node then rejects a call without delay.
+        is_rejected = call.finish is not None and call.finish < call.start + _PROBE_S_MAX / 2
+        return is_rejected and self._configuration.transactions > 0
 
     def _wait(self, call: Call) -> Call:
         self._timeline.run(self._timeline.now + _PROBE_S_MAX + 1, lambda: not self._caller.is_pending(call))
@@ -218,7 +224,7 @@ class Liveness:
     def _unsettled(self) -> str | None:
         """Describe a difference between replicas or a remnant of a transaction, or return None."""
         for number, replica in self._replicas.items():
-            if replica.transactions.in_flight or not replica.transactions.is_bypassed([]):
+            if replica.transactions.in_flight or replica.transactions.is_active:
                 return f"the transaction layer of node {number} still has work: {replica.transactions.status()}"
         return self._difference(self._mode.state) or self._leftover_guard()
 

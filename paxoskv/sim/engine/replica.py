@@ -330,7 +330,7 @@ class Replica:
             request = transaction.decode_request(operation.argument)
             self.transactions.begin(program.build(operation, request, self.wall_ms(), VALUE_BYTES_MAX))
         else:
-            self._queue(self.transactions.admit([operation]))
+            self._queue(self.transactions.admit([operation]) if self.transactions.is_active else [operation])
         self._schedule()
         return True
 
@@ -377,7 +377,7 @@ class Replica:
         engine = self.engine
         now = self.clock()
         # New transactions start first, so that their operations join this iteration.
-        answers = self._run_transactions([], ()) if self.transactions.has_work else []
+        answers = self._run_transactions([], ()) if self.transactions.is_active and self.transactions.has_work else []
         engine.wall(self.wall_ms())
         if self._committed:
             sequence, self._committed = self._committed, 0
@@ -505,7 +505,8 @@ class Replica:
         if self.engine is None:
             return
         deadline = self.engine.deadline()
-        if (layer_deadline := self.transactions.deadline()) < (math.inf if deadline is None else deadline):
+        layer = self.transactions
+        if layer.is_active and (layer_deadline := layer.deadline()) < (math.inf if deadline is None else deadline):
             deadline = layer_deadline
         if deadline is None:
             return

@@ -36,7 +36,7 @@ class Judgement(NamedTuple):
     """As `history.judge` returns it. The whole history counts as one key."""
 
     violation: str = ""
-    calls: list[int] = []  # noqa: RUF012 (never changed)
+    calls: list[int] = []
     undecided: int = 0
 
 
@@ -44,7 +44,7 @@ def judge(calls: Sequence[Call], configuration: Configuration) -> Judgement:
     """Check a run's history."""
     keys = key_names(configuration.keys)
     history, call_numbers = _convert(calls, keys)
-    if configuration.workload == "append":
+    if configuration.workload == "append" and not configuration.expiring:
         found = _check_lists(history)
         found = found if found.violation else _check_list_versions(history) or found
     else:
