@@ -13,7 +13,7 @@ from paxoskv.core.limits import VALUE_BYTES_CEILING
 from paxoskv.core.operations import GET, GUARD, LOCKED, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.transactions.probes import PLACE, UNNAMED
-from paxoskv.transactions.results import KEY_BUSY, is_error, is_in_doubt
+from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import KeyState, Transaction
@@ -84,6 +84,8 @@ class Attempt:
                 yield from services.reports.await_delay()
             if (failure := (yield from self._lock_claimed(start))) is not None:
                 return failure
+            if not services.may_retain(self.read_bytes):
+                return OVERLOADED
             if len(self.states) == len(claimed):
                 window = min(2 * window, _WINDOW_MAX)
                 continue

@@ -192,6 +192,8 @@ class Coordinator:
                 size += len(result.value)
             if size > READ_BYTES_MAX:
                 return None
+            if not self._services.may_retain(size):
+                return [OVERLOADED]
         return found
 
 

@@ -80,7 +80,17 @@ class TransactionLayer:
         self._writes = Writes(node, scheduler, claims, probes, blockers, capacity, is_same_stream)
         ids = WriteIds(rng.getrandbits(SEED_BITS))
         services = Services(
-            scheduler, claims, probes, blockers, recovery, self.reports, ids, counters, value_bytes_max, wake
+            scheduler,
+            claims,
+            probes,
+            blockers,
+            recovery,
+            self.reports,
+            ids,
+            counters,
+            value_bytes_max,
+            capacity.answer_bytes,
+            wake,
         )
         self._coordinator = Coordinator(services, self._reads, capacity)
         self._inbox: list[tuple[int, Notes]] = []

@@ -23,6 +23,7 @@ _STALL_S_MIN: Final = 0.1
 _DOUBLINGS_MAX: Final = 5
 # How long an unanswered probe counts against a peer.
 _SILENCE_S: Final = 0.5
+_FRESH_S: Final = 0.25
 # Keeps a message far below the size of a frame.
 _NOTES_BYTES_MAX: Final = 256 * 1024
 _ITEM_BYTES: Final = 16
@@ -49,6 +50,11 @@ class _Peer:
         self.asked_at = float("-inf")
         self.silent_since: float | None = None
         """When the oldest unanswered probe was sent."""
+
+    def estimate_s(self, now: float) -> float:
+        """Return the round-trip time. Without probes it fades, or each pause would lengthen the wait for the next."""
+        idle_s = now - self.measured_at
+        return self.round_trip_s if idle_s < _FRESH_S else self.round_trip_s * _FRESH_S / idle_s
 
 
 class Probes:
@@ -95,7 +101,7 @@ class Probes:
         probe.tasks.append(scheduler.current)
         # A failed node may block many keys, and is waited for only once.
         since = now if attempt else peer.silent_since
-        reply_s = min(max(_REPLY_S_MIN, _ROUND_TRIPS * peer.round_trip_s) * _factor(attempt), _REPLY_S_MAX)
+        reply_s = min(max(_REPLY_S_MIN, _ROUND_TRIPS * peer.estimate_s(now)) * _factor(attempt), _REPLY_S_MAX)
         yield from scheduler.wait(lambda: probe.reply is not None or stop(), min(since + reply_s, deadline))
         if self._asked.get((node, key, name)) is probe:
             probe.tasks.remove(scheduler.current)
@@ -131,8 +137,9 @@ class Probes:
         now = self._scheduler.now
         peer.silent_since = None
         if peer.measured_at <= sent_at <= now:
-            sample_s = min(now - sent_at, 2 * max(peer.round_trip_s, _REPLY_S_MIN / _ROUND_TRIPS))
-            peer.round_trip_s = max(sample_s, peer.round_trip_s + (sample_s - peer.round_trip_s) / 4)
+            known_s = peer.estimate_s(sent_at)
+            sample_s = min(now - sent_at, 2 * max(known_s, _REPLY_S_MIN / _ROUND_TRIPS))
+            peer.round_trip_s = max(sample_s, known_s + (sample_s - known_s) / 4)
             peer.measured_at = now
 
     def _notes_for(self, node: int, key: bytes) -> Notes:

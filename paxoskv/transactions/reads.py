@@ -28,6 +28,7 @@ class _AnchorRead:
         self.found: tuple[Guard, Result] | None = None
         self.tasks: list[Task] = []
 
+
 _USES_DECISION: Final = Probe("read returns a value from a decision", "transactions")
 _REPEATS: Final = Probe("read repeats after the anchor is released", "transactions")
 

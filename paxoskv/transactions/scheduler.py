@@ -22,7 +22,7 @@ _STALE_TIMERS_MAX: Final = 4096
 class Task:
     """A running routine."""
 
-    __slots__ = ("attempt", "behind", "busy_since", "is_ready", "routine", "wake_at")
+    __slots__ = ("attempt", "behind", "busy_since", "is_ready", "read_bytes", "routine", "wake_at")
 
     def __init__(self, routine: Routine[None]) -> None:
         self.routine = routine
@@ -32,6 +32,7 @@ class Task:
         """When it began to wait for the engine or for an evaluation. Waiting for another node's lock does not count."""
         self.behind: Sequence[Task] = ()
         """While it waits for another task of this node, that task is first here."""
+        self.read_bytes = 0
         self.attempt = 0
         """The number of earlier attempts, if it runs a transaction."""
 
@@ -69,6 +70,8 @@ class Scheduler:
         self.latency_s = 0.0
         """A moving average of the time that the engine needs for a batch."""
         self.task_count = 0
+        self.read_bytes = 0
+        """The size of the values that all transactions have read and still need."""
         self._current: Task | None = None
         self._timers: list[tuple[float, int, Task]] = []
         self._timer_number = 0
@@ -105,6 +108,7 @@ class Scheduler:
                     self.ready.remove(task)
                 task.is_ready, task.wake_at = True, NEVER  # An ended task is never queued again.
                 self.task_count -= 1
+                self.read_bytes -= task.read_bytes
             elif wake_at <= self.now:
                 self.wake(task)
             elif wake_at != task.wake_at:
@@ -176,6 +180,12 @@ class Scheduler:
         batch.results[operation] = result
         if len(batch.results) == batch.size:
             self.wake(batch.task)
+
+    def retain(self, read_bytes: int) -> None:
+        """Set the size of the values that the current task keeps."""
+        task = self.current
+        self.read_bytes += read_bytes - task.read_bytes
+        task.read_bytes = read_bytes
 
     def answer(self, operation: Operation, result: Result) -> None:
         """Answer a client's operation."""

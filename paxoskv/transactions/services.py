@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
 from paxoskv.core.retry import WriteIds
 from paxoskv.transactions.blockers import Blockers
@@ -10,6 +11,8 @@ from paxoskv.transactions.probes import Probes
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
 from paxoskv.transactions.scheduler import Scheduler
+
+_SMALL_BYTES: Final = 8 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,4 +29,11 @@ class Services:
     """Operation ids for transactions whose client sends none."""
     counters: dict[str, int]
     value_bytes_max: int
+    read_bytes_max: int
+    """Limit on the values that all of this node's transactions keep."""
     wake_driver: Callable[[], None]
+
+    def may_retain(self, read_bytes: int) -> bool:
+        """Count the current transaction's values. Returns False if it must give up; small ones never have to."""
+        self.scheduler.retain(read_bytes)
+        return read_bytes <= _SMALL_BYTES or self.scheduler.read_bytes - read_bytes <= self.read_bytes_max

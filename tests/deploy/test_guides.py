@@ -23,6 +23,7 @@ NOT_RUN = {
     ("deploy", r"^useradd "): "changes the machine's users",
     ("replace-a-node", r"^chown "): "needs the user from useradd",
     ("monitor", r"^(node \d|degraded|healthy|warning)\b|^\d{4}-\d\d-\d\dT"): "is output",
+    ("upgrade", r"^transactions: off "): "is output",
 }
 FOLLOWED = []
 

@@ -49,7 +49,7 @@ def test_each_cited_label_is_defined():
         for path, text in read_files(*CITING_FILES).items()
         for label in re.findall(rf"\b{LABEL}\b", text)
         # The transaction checker has its own names: G for Adya's anomalies, and T for transactions.
-        if not (label[0] in "GT" and re.search("check.*transaction", str(path)))
+        if not (label[0] in "GT" and re.search("(check|verify).*transaction|transaction_check", str(path)))
     }
     assert citations
     defined = find_definitions()

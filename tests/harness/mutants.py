@@ -398,7 +398,7 @@ PAXOS = (
         "B8",
         _READER + "_answer",
         "if expires_at and expires_at <= self._context.wall_ms",
-        "if expires_at and expires_at <= self._context.wall_ms and not guard.is_locked(guarded):\n"
+        "if expires_at and expires_at <= self._context.wall_ms and not _is_locked(register):\n"
         "            value, version, expires_at = None, 0, 0\n"
         "        if False",
     ),

@@ -4,6 +4,7 @@ import pytest
 from harness.rules import Rules
 from harness.transactions import ROUND_TRIP_S, UNKNOWN, World, check, get, incr, put
 
+from paxoskv.core.errors import Overloaded
 from paxoskv.core.guard_operations import Acquire, Commit, Release
 from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity
 from paxoskv.core.operations import ABORTED, CONDITION_FAILED, OK, PUT
@@ -241,6 +242,23 @@ def test_a_round_of_locks_is_bounded_in_bytes_however_small_the_earlier_values_w
         world.run(ROUND_TRIP_S / 4)
     assert transaction.status == OK
     assert 1 < max(rounds) <= Capacity().answer_bytes // VALUE_BYTES_CEILING
+
+
+@pytest.mark.parametrize("locks", [False, True])
+def test_a_node_refuses_large_reads_while_its_transactions_keep_too_many_bytes(locks, monkeypatch):
+    monkeypatch.setattr("harness.transactions.Capacity", lambda: Capacity(answer_bytes=25_000))
+    groups = [[b"%d-%d" % (number, part) for part in range(20)] for number in range(5)]
+    world = World(**{key.decode(): bytes(500) for keys in groups for key in keys})
+
+    def begin(keys):
+        writes = [incr(keys[0] + b"-count")] if locks else []
+        return world.begin(1, *map(get, keys), *writes, evaluation_s=0.01, wants_results=False)
+
+    large, small = [begin(keys) for keys in groups], begin([b"absent", groups[0][0]])
+    world.wait(small, *large)
+    assert ({call.status for call in large}, small.status) == ({OK, Overloaded.status}, OK)
+    assert world.wait(begin(groups[-1])).status == OK
+    world.settle()
 
 
 test_each_mutant_is_caught = rules.mutant_test()

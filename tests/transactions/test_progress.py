@@ -268,6 +268,21 @@ def test_a_lost_result_during_recovery_does_not_fail_the_waiter(kind, key, has_e
     assert_prompt(world.wait(waiter))
 
 
+def test_repeated_pauses_do_not_lengthen_the_wait():
+    world, waits = World(), []
+    for _ in range(8):
+        transaction = world.begin(1, incr(A), incr(B))
+        commit = world.intercept(1, Commit, A)
+        world.pause(1)
+        waits.append(world.wait(world.submit(2, incr(B, 0))).seconds)
+        world.run(1)
+        world.resume(1)
+        world.complete(commit)
+        world.wait(transaction)
+        world.run(1)
+    assert max(waits) < 1.5 * waits[0] < DELAY_S_MAX
+
+
 @catches("X15", "no_doubling", "transactions.probes:_factor", "1 << min(attempt, _DOUBLINGS_MAX)", "1", 0.3, 0.0005)
 @pytest.mark.parametrize(("evaluation_s", "note_delay_s"), [(0.3, 0.0005), (0.08, 0.04), (0.08, inf)])
 def test_a_slow_attempt_eventually_commits(evaluation_s, note_delay_s):

@@ -17,7 +17,7 @@ catches = rules.catches
 
 def locked_by_node_1():
     world = World()
-    world.begin(1, incr(A), append(B, b"T"))
+    world.begin(1, incr(A), append(B, b"t"))
     return world, world.intercept(1, Commit)
 
 
@@ -34,7 +34,7 @@ def test_a_write_in_flight_does_not_overtake_a_refused_one():
     world.complete(commit)
     world.run_until(lambda: world.guard(B).lock is None)
     world.complete(second)
-    assert world.settle()["b"] == b"T12"
+    assert world.settle()["b"] == b"t12"
 
 
 @catches("X20", "any_ticket", APPLY, "Place(origin, request.ticket) not in guard.queue", "not guard.ticket_of(origin)")
@@ -49,7 +49,7 @@ def test_a_retry_does_not_overtake_a_write_whose_refusal_is_in_flight():
     world.complete(commit)
     world.run_until(lambda: world.pending(2, Retry))
     world.complete(second)
-    assert world.settle()["b"] == b"T123"
+    assert world.settle()["b"] == b"t123"
 
 
 @catches("X20", "held_first", WRITES + "_send", "waiting.refused + waiting.held", "waiting.held + waiting.refused")
@@ -59,7 +59,7 @@ def test_a_new_write_waits_behind_a_refused_one():
     world.run(0.01)
     pipeline(world, b"2")
     world.complete(commit)
-    assert world.settle()["b"] == b"T12"
+    assert world.settle()["b"] == b"t12"
 
 
 @catches("X20", "overtaken_write_executes", WRITES + "on_answered", "is_overtaken |=", "is_overtaken &=", "connection")
@@ -71,10 +71,10 @@ def test_a_write_fails_if_a_later_one_of_its_connection_has_executed(stream):
     world.complete(first)
     world.pause(2)
     world.complete(commit)
-    world.transact(3, append(B, b"U"))  # It removes node 2 from the queue.
+    world.transact(3, append(B, b"u"))  # It removes node 2 from the queue.
     world.complete(second)
     world.resume(2)
-    expected = (b"TU2", errors.Overloaded.status) if stream == "connection" else (b"TU21", OK)
+    expected = (b"tu2", errors.Overloaded.status) if stream == "connection" else (b"tu21", OK)
     assert (world.settle()["b"], earlier.status) == expected
     assert later.status == OK
 

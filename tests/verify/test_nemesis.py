@@ -1,15 +1,16 @@
 """Fault injection and healing on a fake cluster."""
 
 import time
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
 from paxoskv.check import Result, Verdict
-from paxoskv.check.history import History
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
+from paxoskv.tools.verify.key_history import KeyReport
 from paxoskv.tools.verify.lock_history import LockHistory
 from paxoskv.tools.verify.nemesis import Nemesis
 from paxoskv.tools.verify.run import Plan, Recording, Report
@@ -62,9 +63,9 @@ def test_an_unhealed_fault_prevents_the_verdict_ok() -> None:
         result = Result(found, [], 0, 0)
         plan = Plan(cast(Any, None))
         recording = Recording(
-            plan, "paxos", History(), {}, 0.0, 0, list(unmended), [], False, time.monotonic(), LockHistory()
+            plan, "paxos", cast(Any, None), [], {}, 0.0, 0, list(unmended), [], False, time.monotonic(), LockHistory()
         )
-        return Report(recording, result, {}, 0.0, None).verdict
+        return Report(recording, KeyReport(result, {}, Path()), 0.0, None).verdict
 
     assert verdict(Verdict.OK) is Verdict.OK
     assert verdict(Verdict.OK, "node 1 is not ready") is Verdict.UNKNOWN
