@@ -13,7 +13,7 @@ pytestmark = pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", mark
 TABLE = "paxoskv.core.result_table:ResultTable."
 COPIES = "paxoskv.core.retry:WriteCopies."
 MUTANTS = (
-    Mutant("unmarked resend", "R1", COPIES + "resend", r'b"\1"', r'b"\0"'),
+    Mutant("unmarked resend", "R1", COPIES + "resend", "as_resend(self._first)", "self._first"),
     Mutant("no lookup", "R3", TABLE + "check", "if stored is not None:", "if False:"),
     Mutant("no watermark for resends", "R4", TABLE + "check", "self.evicted if retry", "_ZERO if retry"),
     Mutant("no watermark for first copies", "R4", TABLE + "check", "else self.evicted_resent", "else _ZERO"),
