@@ -34,6 +34,8 @@ class Hedging:
         """By class: how long to wait before hedging."""
         self.replies = 0
         """Successful replies so far."""
+        self.fastest_s = 0.0
+        """The lowest latency of any class, which bounds the round trip to the nearest node. 0 before the first."""
         self._means = [_LATENCY_S_FIRST] * len(_DELAYS_S_MIN)
         self._deviations = [0.0] * len(_DELAYS_S_MIN)
         self._tokens = _BURST
@@ -42,6 +44,7 @@ class Hedging:
 
     def record_latency(self, request_class: int, seconds: float) -> None:
         """Add a sample. It is capped, so that one outage does not delay the reaction to the next."""
+        self.fastest_s = min(self.fastest_s or seconds, seconds)
         error = min(seconds, 2 * self.delays_s[request_class]) - self._means[request_class]
         self._means[request_class] += error / 8
         self._deviations[request_class] += (max(error, 0.0) - self._deviations[request_class]) / 8

@@ -88,9 +88,10 @@ class Call:
         self._timeout = timeout
         self._deadline = 0.0
         self._is_read = request.is_read
-        # The transactions in that window may be waiting for this one's hold.
-        is_queued = type(request) is TransactionRequest and not request.has_hold
-        self._window = router.transaction_window if is_queued else router.key_window
+        self._window = router.key_window
+        if type(request) is TransactionRequest:
+            # The calls in either window may be waiting for this one's hold.
+            self._window = None if request.has_hold else router.transaction_window
         self._first = b""
         """The first copy's operation id, if the write has one."""
         self._attempts: list[_Attempt] = []
@@ -346,7 +347,8 @@ class Call:
 
     def _probe_s(self) -> float:
         """Return the time for a probe's round trip. A hedge delay is at least twice a latency."""
-        return max(min(self._router.hedging.delays_s) / 2, _PROBE_S_MIN)
+        hedging = self._router.hedging
+        return max(min(hedging.delays_s) / 2, 1.5 * hedging.fastest_s, _PROBE_S_MIN)
 
     def _check_alive(self, attempt: _Attempt, now: float) -> bool:
         """Probe a quiet node. Suspect it and return False if it has not answered the previous probe."""

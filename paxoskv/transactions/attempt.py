@@ -50,6 +50,7 @@ class Attempt:
         self._claimed: list[bytes] = []
         self._task = services.scheduler.current
         self._task.attempt = min(number, _ATTEMPT_MAX)
+        services.scheduler.retain(0)
 
     @property
     def name(self) -> int:

@@ -51,10 +51,13 @@ class _Peer:
         self.silent_since: float | None = None
         """When the oldest unanswered probe was sent."""
 
-    def estimate_s(self, now: float) -> float:
-        """Return the round-trip time. Without probes it fades, or each pause would lengthen the wait for the next."""
-        idle_s = now - self.measured_at
-        return self.round_trip_s if idle_s < _FRESH_S else self.round_trip_s * _FRESH_S / idle_s
+    def estimate_s(self, now: float, latency_s: float) -> float:
+        """Return the round-trip time. Without probes it fades, or each pause would lengthen the wait for the next.
+
+        It stops at the engine's latency, which shows that the peers are distant, whichever of them pauses.
+        """
+        idle_s = max(now - self.measured_at, _FRESH_S)
+        return max(self.round_trip_s * _FRESH_S / idle_s, min(self.round_trip_s, latency_s))
 
 
 class Probes:
@@ -101,7 +104,8 @@ class Probes:
         probe.tasks.append(scheduler.current)
         # A failed node may block many keys, and is waited for only once.
         since = now if attempt else peer.silent_since
-        reply_s = min(max(_REPLY_S_MIN, _ROUND_TRIPS * peer.estimate_s(now)) * _factor(attempt), _REPLY_S_MAX)
+        round_trip_s = peer.estimate_s(now, scheduler.latency_s)
+        reply_s = min(max(_REPLY_S_MIN, _ROUND_TRIPS * round_trip_s) * _factor(attempt), _REPLY_S_MAX)
         yield from scheduler.wait(lambda: probe.reply is not None or stop(), min(since + reply_s, deadline))
         if self._asked.get((node, key, name)) is probe:
             probe.tasks.remove(scheduler.current)
@@ -137,7 +141,7 @@ class Probes:
         now = self._scheduler.now
         peer.silent_since = None
         if peer.measured_at <= sent_at <= now:
-            known_s = peer.estimate_s(sent_at)
+            known_s = peer.estimate_s(sent_at, self._scheduler.latency_s)
             sample_s = min(now - sent_at, 2 * max(known_s, _REPLY_S_MIN / _ROUND_TRIPS))
             peer.round_trip_s = max(sample_s, known_s + (sample_s - known_s) / 4)
             peer.measured_at = now

@@ -35,5 +35,10 @@ class Services:
 
     def may_retain(self, read_bytes: int) -> bool:
         """Count the current transaction's values. Returns False if it must give up; small ones never have to."""
-        self.scheduler.retain(read_bytes)
-        return read_bytes <= _SMALL_BYTES or self.scheduler.read_bytes - read_bytes <= self.read_bytes_max
+        scheduler = self.scheduler
+        scheduler.retain(0)
+        # One that gives up stops counting at once. Otherwise all could give up because of each other.
+        if read_bytes > _SMALL_BYTES and scheduler.read_bytes > self.read_bytes_max:
+            return False
+        scheduler.retain(read_bytes)
+        return True

@@ -261,4 +261,13 @@ def test_a_node_refuses_large_reads_while_its_transactions_keep_too_many_bytes(l
     world.settle()
 
 
+def test_transactions_that_grow_together_do_not_all_give_up(monkeypatch):
+    monkeypatch.setattr("harness.transactions.Capacity", lambda: Capacity(answer_bytes=25_000))
+    groups = [[b"%d-a" % number, b"%d-b" % number] for number in range(8)]
+    world = World(**{key.decode(): bytes(10_000) for keys in groups for key in keys})
+    calls = [world.begin(1, *map(get, keys), incr(keys[1] + b"-count"), wants_results=False) for keys in groups]
+    world.wait(*calls)
+    assert {call.status for call in calls} == {OK, Overloaded.status}
+
+
 test_each_mutant_is_caught = rules.mutant_test()
