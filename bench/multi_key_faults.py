@@ -65,7 +65,8 @@ async def _hold(pinned: Client, address: str, keys: list[bytes]) -> tuple[Hold, 
     """Have the node lock the keys. Also returns a time before which the hold does not lapse."""
     for _ in range(_HOLD_TRIES):
         began = time.perf_counter()
-        hold, _entries = await begin_hold(pinned, keys, (), (), 5.0)
+        hold, _entries = await begin_hold(pinned, keys, (), (), 5.0, False)
+        assert hold is not None
         if hold.link.address == address and time.perf_counter() < began + 0.8 * HOLD_S:
             return hold, began + HOLD_S
         release_hold(hold)

@@ -109,6 +109,10 @@ def _read(text: str | None, file: BinaryIO | None) -> bytes:
 
 def _parse(data: bytes) -> list[_Step]:
     """Decode and validate a transaction, so that bad input needs no connection."""
+    if not data.strip():
+        raise click.UsageError(
+            "the transaction is empty; give its JSON as an argument, with --file or on standard input"
+        )
     try:
         actions = json.loads(data, object_pairs_hook=_without_duplicates)
     except (ValueError, RecursionError) as error:

@@ -16,7 +16,7 @@ FEW_KEYS: Final = 16
 KEY_S: Final = 0.001
 SAMPLE_EVERY: Final = 8
 
-_DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.05)
+_DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
 # The estimate before any reply, high enough not to hedge every first call across regions.
 _LATENCY_S_FIRST: Final = 0.05
 # Enough for an application's calls in flight when a node fails. Under sustained overload, hedges add at most

@@ -72,12 +72,12 @@ class Coordinator:
             services.counters["snapshots"] += 1
             self._answer(transaction, result)
             return
-        committer, number = Committer(services, transaction), 0
+        committer, number, timeout = Committer(services, transaction), 0, KEY_BUSY
         while self._scheduler.now < transaction.operation.deadline:
             attempt = Attempt(services, transaction, number)
             number += 1
             if (failure := (yield from attempt.lock_all())) is not None:
-                verdict = Verdict(None if is_in_doubt(failure) else failure)
+                verdict, timeout = Verdict(None if is_in_doubt(failure) else failure), definite(failure)
             elif not transaction.begins_hold or attempt.read_bytes > READ_BYTES_MAX:
                 verdict = yield from self._evaluate_and_commit(transaction, attempt, committer)
             elif (held := (yield from self._read_held(transaction, attempt))) is None:
@@ -94,7 +94,7 @@ class Coordinator:
             yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision)
             if verdict.result is not None:
                 return
-        self._answer(transaction, KEY_BUSY)
+        self._answer(transaction, timeout)
 
     def _evaluate_and_commit(
         self, transaction: Transaction, attempt: Attempt, committer: Committer

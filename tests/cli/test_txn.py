@@ -77,7 +77,7 @@ def test_a_failed_action_is_named_and_nothing_changes(paxoskv, action, code, err
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        (b"", "not valid JSON"),
+        (b"", "is empty"),
         (b'[{"op": "get",]', "line 1 column"),
         (b'["\xff"]', "not valid JSON"),
         pytest.param(b"[" * 100_000, "not valid JSON", id="nested"),

@@ -56,7 +56,8 @@ def test_every_action_needs_its_rights(connect):
 def test_one_forbidden_key_refuses_the_whole_transaction(connect, user, key):
     connection, allowed = connect(user), Action(op.PUT, b"a/whole", b"1")
     for action in (Action(op.GET, key), Action(op.PUT, key, b"1"), Action(CHECK, key), Action(CHECK, key, None, 0)):
-        assert run(connection, allowed, action).status == DENIED
+        refusal = run(connection, allowed, action)
+        assert (refusal.status, refusal.value[:10]) == (DENIED, b"action 1: ")
     assert run(connection, Action(CHECK, key), hold=1, begins_hold=True).status == DENIED
     assert connection.run(op.GET, b"a/whole").value is None
 

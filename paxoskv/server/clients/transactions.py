@@ -31,8 +31,11 @@ def admit_transaction(
         return refusal(errors.BadRequest, f"malformed transaction: {malformed}")
     if reason := _check_request(operation, request):
         return refusal(errors.BadRequest, reason)
-    if refused := policy.check_operations([_equivalent(action, session) for action in request.actions], session):
-        return refused[0][1]
+    equivalents = [_equivalent(action, session) for action in request.actions]
+    if refused := policy.check_operations(equivalents, session):
+        first, error = refused[0]
+        assert type(error.value) is bytes
+        return Result(error.status, b"action %d: %b" % (equivalents.index(first), error.value), 0)
     if any([action.lifetime_ms is not None for action in request.actions]) and not context.clocks.knows_time():
         return refusal(errors.Unavailable, TIME_UNKNOWN)
     return program.build(operation, request, context.wall_ms(), value_bytes_max)
