@@ -154,7 +154,14 @@ def test_a_malformed_transaction_is_refused_and_the_connection_stays_usable(conn
 @pytest.mark.parametrize(
     "mutant",
     [
-        Mutant("only the first action", "", f"{MODULE}:admit_transaction", "actions], s", "actions[:1]], s", IMPORTERS),
+        Mutant(
+            "only the first action",
+            "",
+            f"{MODULE}:admit_transaction",
+            "in request.actions]\n    if refused",
+            "in request.actions[:1]]\n    if refused",
+            IMPORTERS,
+        ),
         Mutant(
             "a check needs no read right",
             "",
