@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
-from paxoskv.core import errors
+from paxoskv.core import errors, features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import ERROR_STATUS_MIN, OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
@@ -119,8 +119,12 @@ class Dispatcher:
 
     @property
     def has_transactions(self) -> bool:
-        """Whether the cluster has enabled transactions."""
-        return self.policy.check_transactions() is None
+        """Whether the cluster has enabled transactions, or `awaits_transactions`."""
+        return self.policy.check_transactions() is None or self.awaits_transactions()
+
+    def awaits_transactions(self) -> bool:
+        """Whether transactions are about to be enabled, as in a cluster that is being founded."""
+        return self._cluster.awaits(features.TRANSACTIONS)
 
     @property
     def leader_hint(self) -> int:

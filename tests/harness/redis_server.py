@@ -69,6 +69,9 @@ class Host:
     def knows_time(self) -> bool:
         return self.is_time_known
 
+    def awaits_transactions(self) -> bool:
+        return False
+
     def awaits_time(self) -> bool:
         return False
 

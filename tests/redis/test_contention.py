@@ -285,6 +285,23 @@ def test_only_one_key_is_atomic_until_the_cluster_enables_transactions(monkeypat
     run_with_clients(script, via=(1,))
 
 
+def test_a_transaction_waits_for_a_cluster_that_is_being_founded():
+    async def script(stage, _kv):
+        first, *others = stage.cluster.servers
+        first.start()
+        await asyncio.sleep(0.5)
+        client = Client(*await asyncio.open_connection(*Address.parse(first.client_address)))
+        replies = asyncio.create_task(client("MSET a 1 b 1", "MULTI", "INCR a", "INCR b", "EXEC"))
+        await asyncio.sleep(0.2)
+        for server in others:
+            server.start()
+        assert await replies == ["+OK", "+OK", "+QUEUED", "+QUEUED", [2, 2]]
+        assert first.node.driver.transactions.counters["commits"] == 2
+        client.writer.close()
+
+    run(script, is_formed=False)
+
+
 EXPIRY_KEPT = Mutant(
     "expired_value_kept",
     "A transaction deletes the values that it has treated as expired.",

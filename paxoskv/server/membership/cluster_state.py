@@ -87,6 +87,11 @@ class ClusterState:
         """Whether the id is on this node's disk."""
         return _ID in self._storage.metadata
 
+    def awaits(self, feature: str) -> bool:
+        """Whether a feature is off only until it is stored, or until this new node has met its cluster."""
+        is_new = self._storage.membership.joining and not self.id
+        return (is_new or feature in self._agreed_features) and feature not in self.features
+
     def check_peer(self, hello: peer.PeerHello, cluster_id: str, features: Collection[str]) -> None:
         """Raise ProtocolError unless a peer that reports this id and these enabled features is compatible."""
         own = self._context.id

@@ -65,7 +65,7 @@ class Host(Protocol):
 
     @property
     def has_transactions(self) -> bool:
-        """Whether the cluster has enabled transactions, which `begin` needs. That is permanent."""
+        """Whether the cluster has enabled transactions, which `begin` needs, or `awaits_transactions`."""
 
     def announced_map(self) -> ClusterMap:
         """Build the cluster map for clients, with the addresses that the members have announced."""
@@ -90,6 +90,9 @@ class Host(Protocol):
 
     def knows_time(self) -> bool:
         """Whether a TTL may be added to `wall_ms`."""
+
+    def awaits_transactions(self) -> bool:
+        """Whether `begin` must wait although `has_transactions` is true. Poll every TIME_POLL_S."""
 
     def awaits_time(self) -> bool:
         """Whether the time is unknown, but may be known in a moment. Poll every TIME_POLL_S."""

@@ -72,17 +72,18 @@ class Stage:
                 server.start()
 
 
-def run(script, mode="paxos", nodes=3, replicas=0, **options):
-    """Run `script(stage, kv)`. `options` are those of the client."""
+def run(script, mode="paxos", nodes=3, replicas=0, is_formed=True, **options):
+    """Run `script(stage, kv)`. `options` are those of the client. Unless `is_formed`, the script starts the nodes."""
     world = World(replace(draw(0, mode, nodes=nodes, replicas=replicas), **ROOMY), None)
     stage, finished = Stage(world, Cluster(world)), []
 
     async def main(loop):
-        for server in stage.cluster.servers:
-            server.start()
-        assert await world.wait_until(stage.cluster.has_formed, 10)
-        await asyncio.sleep(2)
-        async with asyncio.timeout(600), stage.connect(**options) as kv:
+        if is_formed:
+            for server in stage.cluster.servers:
+                server.start()
+            assert await world.wait_until(stage.cluster.has_formed, 10)
+            await asyncio.sleep(2)
+        async with asyncio.timeout(600), stage.connect(**options) if is_formed else contextlib.nullcontext() as kv:
             await script(stage, kv)
         finished.append(True)
         world.scheduler.is_stopped = True

@@ -148,6 +148,8 @@ class Batch:
 
     async def _transact(self) -> Result:
         """Run the jobs as one transaction, and evaluate each of its attempts."""
+        while self._host.awaits_transactions() and self._host.now() < self._deadline:  # noqa: ASYNC110
+            await asyncio.sleep(TIME_POLL_S)
         jobs, keys = self._jobs, keys_of(self._jobs)
         access, is_read_only = jobs[0].access, all([job.is_read_only for job in jobs])
         needs = [] if jobs[0].puts else [Operation(GET, key) for key in keys]
