@@ -119,8 +119,8 @@ class Dispatcher:
 
     @property
     def has_transactions(self) -> bool:
-        """Whether the cluster has enabled transactions, or `awaits_transactions`."""
-        return self.policy.check_transactions() is None or self.awaits_transactions()
+        """Whether the cluster has enabled transactions."""
+        return self.policy.check_transactions() is None
 
     def awaits_transactions(self) -> bool:
         """Whether transactions are about to be enabled, as in a cluster that is being founded."""

@@ -157,11 +157,11 @@ class Coordinator:
         else:
             found = yield from self._read_quiet(keys, deadline)
             if found is not None and not is_error(found[-1]):
-                again = yield from self._read_quiet(keys, deadline)
+                versions = _versions(found)
+                found = None  # Only one pass's values are counted as retained.
+                found = yield from self._read_quiet(keys, deadline)
                 # Versions never repeat, so every key had this value at a moment between the two passes.
-                if again is None or is_error(again[-1]) or _versions(again) == _versions(found):
-                    found = again
-                else:
+                if found is not None and not is_error(found[-1]) and _versions(found) != versions:
                     found = None
         if found is None:
             return None

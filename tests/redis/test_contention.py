@@ -302,6 +302,19 @@ def test_a_transaction_waits_for_a_cluster_that_is_being_founded():
     run(script, is_formed=False)
 
 
+@pytest.mark.interpreted
+def test_an_mset_that_waits_for_transactions_in_vain_sets_its_keys(monkeypatch):
+    async def script(stage, client):
+        node = node_of(stage, 1)
+        node.dispatcher.policy._has_transactions = False
+        monkeypatch.setattr("paxoskv.core.features.TRANSACTIONS", "never enabled")
+        monkeypatch.setattr(node.cluster, "awaits", lambda feature: True)
+        assert await client("MSET a 1 b 2", "MGET a b") == ["+OK", ["1", "2"]]
+        assert "transactions are not enabled" in await client.transact("INCR a", "INCR b")
+
+    run_with_clients(script, via=(1,))
+
+
 EXPIRY_KEPT = Mutant(
     "expired_value_kept",
     "A transaction deletes the values that it has treated as expired.",

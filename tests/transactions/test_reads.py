@@ -116,7 +116,13 @@ def test_a_snapshot_of_quiet_keys_writes_nothing():
     assert snapshot.values == [b"1", b"2"]
 
 
-@catches("X9", "read_once", COORDINATOR + "_read_without_locks", "again = yield from", "again = found or")
+@catches(
+    "X9",
+    "read_once",
+    COORDINATOR + "_read_without_locks",
+    "if found is not None and not is_error(found[-1]):",
+    "if False:",
+)
 @catches("X9", "any_version", "transactions.coordinator:_versions", "result.version for", "0 for")
 def test_a_snapshot_notices_transfers_between_its_reads():
     world = World(a=b"5", b=b"5")

@@ -65,7 +65,7 @@ class Host(Protocol):
 
     @property
     def has_transactions(self) -> bool:
-        """Whether the cluster has enabled transactions, which `begin` needs, or `awaits_transactions`."""
+        """Whether the cluster has enabled transactions, which `begin` needs. That is permanent."""
 
     def announced_map(self) -> ClusterMap:
         """Build the cluster map for clients, with the addresses that the members have announced."""
@@ -92,7 +92,7 @@ class Host(Protocol):
         """Whether a TTL may be added to `wall_ms`."""
 
     def awaits_transactions(self) -> bool:
-        """Whether `begin` must wait although `has_transactions` is true. Poll every TIME_POLL_S."""
+        """Whether transactions are disabled, but may be enabled in a moment. Poll every TIME_POLL_S."""
 
     def awaits_time(self) -> bool:
         """Whether the time is unknown, but may be known in a moment. Poll every TIME_POLL_S."""

@@ -198,7 +198,7 @@ TRANSACTION_CASES = [
         (
             "a snapshot reads once (X9)",
             "transactions.coordinator:Coordinator._read_without_locks",
-            ("again = yield from self._read_quiet(keys, deadline)", "again = found"),
+            ("if found is not None and not is_error(found[-1]):", "if False:"),
             ("illegal",),
             lambda scenario: scenario.cache_bytes == 1 and scenario.transaction_clients == 3 and scenario.nodes > 1,
             "paxos",

@@ -27,7 +27,10 @@ from paxoskv.transactions.results import is_error, is_in_doubt
 
 _GRACE_S: Final = 1.0
 """Extra time for an attempt that starts just before a deadline."""
+_FEATURE_S_MAX: Final = 1.0
+"""How long to wait for transactions that are about to be enabled."""
 _CONFLICTS_BEFORE_LOCKING: Final = 2
+_PARTLY_SET: Final = Result(errors.OutcomeUnknown.status, b"only some of the keys may have been set", 0)
 _TIMED_OUT: Final = Refusal(errors.Overloaded.status, "a key or the script worker is busy")
 _STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
 _ABSENT: Final = KeyState(None, 0, 0)
@@ -64,6 +67,11 @@ class Batch:
             return [_result_of(_TIMED_OUT)]
         if len(self._jobs[0].program.keys) < 2 and (results := await self._commit_optimistically()):
             return results
+        host, until = self._host, self._host.now() + _FEATURE_S_MAX
+        while host.awaits_transactions() and host.now() < until and not host.stopping:  # noqa: ASYNC110
+            await asyncio.sleep(TIME_POLL_S)
+        if self._jobs[0].puts and not host.has_transactions:
+            return [await self._put_each(self._jobs[0])]
         while True:
             result = await self._transact()
             if not is_error(result):
@@ -134,6 +142,20 @@ class Batch:
             return Operation(DELETE, self._key, condition=read.version)
         return Operation(PUT, self._key, state.value, read.version, expiry=state.expires_at)
 
+    async def _put_each(self, job: Job) -> Result:
+        """Run an MSET that has waited for transactions in vain, like any MSET without them."""
+        puts = [Operation(PUT, key, put.value, None, self._deadline, (self, None)) for key, put in job.puts.items()]
+        self._host.submit(puts, job.access)
+        failures: list[Result] = []
+        for _ in puts:
+            result = await self._events.get()
+            assert isinstance(result, Result)
+            if is_error(result):
+                failures.append(result)
+        if not failures:
+            return _result_of(replies.OK)
+        return failures[0] if len(failures) == len(puts) and not any(map(is_in_doubt, failures)) else _PARTLY_SET
+
     async def _execute(self, operation: Operation, deadline: float) -> Result:
         if self._host.stopping:
             return _STOPPING
@@ -148,8 +170,6 @@ class Batch:
 
     async def _transact(self) -> Result:
         """Run the jobs as one transaction, and evaluate each of its attempts."""
-        while self._host.awaits_transactions() and self._host.now() < self._deadline:  # noqa: ASYNC110
-            await asyncio.sleep(TIME_POLL_S)
         jobs, keys = self._jobs, keys_of(self._jobs)
         access, is_read_only = jobs[0].access, all([job.is_read_only for job in jobs])
         needs = [] if jobs[0].puts else [Operation(GET, key) for key in keys]

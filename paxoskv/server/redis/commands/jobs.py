@@ -25,9 +25,13 @@ def size_of(words: list[bytes]) -> int:
     return sum(map(len, words)) + _WORD_OVERHEAD_BYTES * len(words)
 
 
+def _expects_transactions(session: Session) -> bool:
+    return session.host.has_transactions or session.host.awaits_transactions()
+
+
 def check_key_count(session: Session, count: int) -> None:
     """Raise CommandError unless a job may have this many distinct keys."""
-    if count > 1 and not session.host.has_transactions:
+    if count > 1 and not _expects_transactions(session):
         raise CommandError(NOT_ENABLED)
     if count > KEYS_MAX:
         raise CommandError(TOO_MANY_KEYS)
@@ -67,7 +71,7 @@ def start_command(session: Session, name: bytes, arguments: Arguments) -> Single
 
 def try_atomic_puts(session: Session, pairs: Arguments) -> Plan | None:
     """Return the call that sets several keys atomically, or None if that is needless or impossible."""
-    if session.is_isolated or len(pairs) > 2 * KEYS_MAX or not session.host.has_transactions:
+    if session.is_isolated or len(pairs) > 2 * KEYS_MAX or not _expects_transactions(session):
         return None
     values = dict(zip(pairs[::2], pairs[1::2], strict=True))
     size = sum([write_bytes(key, value) for key, value in values.items()])
