@@ -36,8 +36,8 @@ _SO_NOSIGPIPE: Final = 0x1022  # From macOS's <sys/socket.h>. The socket module 
 class _Bell:
     """A pipe that becomes readable at the end of a loan. It stays open for as long as anyone may wait for it."""
 
-    def __init__(self) -> None:
-        self._ends: tuple[int, ...] = ()
+    # Not set in `__init__`, which a signal handler's exception could cut short.
+    _ends: tuple[int, ...] = ()
 
     def fileno(self) -> int:
         self._ends = self._ends or os.pipe()

@@ -111,7 +111,9 @@ def test_a_signal_ends_all_descendants_before_the_lock_is_released(cluster, kv, 
 
 
 def test_each_further_sigterm_stops_the_step_that_a_shell_waits_for(cluster, name, fifo):
-    listener = "sh -c 'trap \"echo signalled >&3; exit\" TERM; echo ready >&3; while sleep 0.05; do :; done' &"
+    # The second signal may arrive before the listener has exited, and must not be reported too.
+    handler = "trap : TERM; echo signalled >&3; exit"
+    listener = f"sh -c 'trap \"{handler}\" TERM; echo ready >&3; while sleep 0.05; do :; done' &"
     script = fifo.script("trap : TERM;", listener, *[IN_OTHER_GROUP.replace(" &", ";")] * 2, "exit 1")
     with running(cluster, "lock", name, "--", *script) as holder:
         fifo.wait_ready(2)

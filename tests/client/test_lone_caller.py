@@ -367,6 +367,8 @@ def ring(*_):
         raise TimeoutError
 
 signal.signal(signal.SIGALRM, ring)
+# Python prints an exception that a handler raises inside a finalizer.
+sys.unraisablehook = lambda raised: raised.exc_type is TimeoutError or sys.__unraisablehook__(raised)
 for number in range(600):
     try:
         try:
