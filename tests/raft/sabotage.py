@@ -280,7 +280,7 @@ class _TakesOldChunks(Follower):
         message.index = 2**40
         for key, blob in zip(message.keys, message.records, strict=True):
             record = self._machine.records.resident.get(key)
-            value, version, _ = records.parse(blob)
+            value, version, *_ = records.parse(blob)
             if record is not None:
                 record.version = min(record.version, version - 1)
                 record.value = value

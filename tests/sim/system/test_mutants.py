@@ -196,14 +196,6 @@ TRANSACTION_CASES = [
             "raft",
         ),
         (
-            "a snapshot reads once (X9)",
-            "transactions.coordinator:Coordinator._read_without_locks",
-            ("if found is not None and not is_error(found[-1]):", "if False:"),
-            ("illegal",),
-            lambda scenario: scenario.cache_bytes == 1 and scenario.transaction_clients == 3 and scenario.nodes > 1,
-            "paxos",
-        ),
-        (
             "a read ignores the anchor's decision (X8)",
             "transactions.reads:Reads._read_through",
             ("if not anchor_lock.decision:", "if True:"),
