@@ -44,6 +44,7 @@ class Attempt:
         """The locked keys. Between rounds they are a prefix of the transaction's keys."""
         self.read_bytes = 0
         self.has_sent_commit = False
+        self.has_met_conflict = False
         self._services = services
         self._transaction = transaction
         self._anchor = transaction.keys[0]
@@ -70,6 +71,7 @@ class Attempt:
         while len(self.states) < len(keys) and self.read_bytes <= READ_BYTES_MAX:
             start = len(self.states)
             if len(claimed) == start:
+                self.has_met_conflict |= keys[start] in services.claims.by_key
                 if not (yield from services.claims.claim(keys[start], deadline)):
                     return KEY_BUSY
                 claimed.append(keys[start])
@@ -120,7 +122,7 @@ class Attempt:
                 self.read_bytes += len(value or b"")
                 work[key, name] = self._task
             elif result.status == LOCKED:
-                refused = min(refused, position)
+                refused, self.has_met_conflict = min(refused, position), True
             else:
                 failure = result
                 if is_in_doubt(result):

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from paxoskv.core import guard
+from paxoskv.core import errors, guard
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
@@ -88,13 +88,21 @@ class Coordinator:
             else:
                 transaction, committer = successor, Committer(services, successor)
                 verdict = yield from self._evaluate_and_commit(transaction, attempt, committer)
+            timeout = self._explain(transaction, attempt, timeout)
             if verdict.result is not None:
-                self._answer(transaction, verdict.result)
+                self._answer(transaction, self._explain(transaction, attempt, verdict.result))
             services.counters["aborts" if verdict.decision is None else "commits"] += 1
             yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision)
             if verdict.result is not None:
                 return
         self._answer(transaction, timeout)
+
+    def _explain(self, transaction: Transaction, attempt: Attempt, result: Result) -> Result:
+        """Report a timeout after a conflict as contention. The replicas may have had almost no time to answer."""
+        is_timeout = (
+            result.status == errors.Unavailable.status and self._scheduler.now >= transaction.operation.deadline
+        )
+        return KEY_BUSY if is_timeout and attempt.has_met_conflict else result
 
     def _evaluate_and_commit(
         self, transaction: Transaction, attempt: Attempt, committer: Committer

@@ -285,34 +285,60 @@ def test_only_one_key_is_atomic_until_the_cluster_enables_transactions(monkeypat
     run_with_clients(script, via=(1,))
 
 
-def test_a_transaction_waits_for_a_cluster_that_is_being_founded():
+@pytest.mark.parametrize(("delay_s", "commits"), [(0.2, 2), (1.2, 1)])
+def test_a_transaction_waits_for_a_cluster_that_is_being_founded(delay_s, commits):
+    """After a second, the MSET sets its keys one by one."""
+
     async def script(stage, _kv):
         first, *others = stage.cluster.servers
         first.start()
         await asyncio.sleep(0.5)
         client = Client(*await asyncio.open_connection(*Address.parse(first.client_address)))
-        replies = asyncio.create_task(client("MSET a 1 b 1", "MULTI", "INCR a", "INCR b", "EXEC"))
-        await asyncio.sleep(0.2)
+        other = Client(*await asyncio.open_connection(*Address.parse(first.client_address)))
+        replies = asyncio.gather(client("MSET a 1 b 1"), other.transact("INCR c", "INCR d"))
+        await asyncio.sleep(delay_s)
         for server in others:
             server.start()
-        assert await replies == ["+OK", "+OK", "+QUEUED", "+QUEUED", [2, 2]]
-        assert first.node.driver.transactions.counters["commits"] == 2
+        assert await replies == [["+OK"], [1, 1]]
+        assert first.node.driver.transactions.counters["commits"] == commits
         client.writer.close()
+        other.writer.close()
 
     run(script, is_formed=False)
 
 
 @pytest.mark.interpreted
-def test_an_mset_that_waits_for_transactions_in_vain_sets_its_keys(monkeypatch):
-    async def script(stage, client):
+def test_msets_that_wait_for_transactions_in_vain_set_their_keys_in_time(monkeypatch):
+    async def script(stage, client, *others):
         node = node_of(stage, 1)
         node.dispatcher.policy._has_transactions = False
         monkeypatch.setattr("paxoskv.core.features.TRANSACTIONS", "never enabled")
         monkeypatch.setattr(node.cluster, "awaits", lambda feature: True)
+        async with asyncio.timeout(2):
+            assert await asyncio.gather(*[each("MSET a 0 b 0") for each in others]) == [["+OK"]] * len(others)
         assert await client("MSET a 1 b 2", "MGET a b") == ["+OK", ["1", "2"]]
         assert "transactions are not enabled" in await client.transact("INCR a", "INCR b")
 
-    run_with_clients(script, via=(1,))
+    run_with_clients(script, via=(1,) * 6)
+
+
+@both_modes
+@pytest.mark.interpreted
+def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quorum(mode, monkeypatch):
+    replies = []
+
+    async def write(client):
+        for number in range(25):
+            replies.extend(await client(f"MSET a {number} b {number} c 1"))
+
+    async def script(_stage, *clients):
+        await clients[0]("MSET a 0 b 0 c 0")
+        monkeypatch.setattr("paxoskv.server.redis.order.OPERATION_S_MAX", 0.02)
+        monkeypatch.setattr("paxoskv.server.redis.atomic.batch._GRACE_S", 0.0)
+        await asyncio.gather(*map(write, clients))
+
+    run_with_clients(script, mode)
+    assert {reply.split()[0] for reply in replies} - {"-UNKNOWN"} == {"+OK", "-TRYAGAIN"}
 
 
 EXPIRY_KEPT = Mutant(

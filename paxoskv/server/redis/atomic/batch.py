@@ -27,8 +27,8 @@ from paxoskv.transactions.results import is_error, is_in_doubt
 
 _GRACE_S: Final = 1.0
 """Extra time for an attempt that starts just before a deadline."""
-_FEATURE_S_MAX: Final = 1.0
-"""How long to wait for transactions that are about to be enabled."""
+_MSET_WAIT_S: Final = 1.0
+"""How long an MSET waits for transactions that are about to be enabled. Plain puts need the rest of its time."""
 _CONFLICTS_BEFORE_LOCKING: Final = 2
 _PARTLY_SET: Final = Result(errors.OutcomeUnknown.status, b"only some of the keys may have been set", 0)
 _TIMED_OUT: Final = Refusal(errors.Overloaded.status, "a key or the script worker is busy")
@@ -67,11 +67,12 @@ class Batch:
             return [_result_of(_TIMED_OUT)]
         if len(self._jobs[0].program.keys) < 2 and (results := await self._commit_optimistically()):
             return results
-        host, until = self._host, self._host.now() + _FEATURE_S_MAX
+        host, first = self._host, self._jobs[0]
+        until = first.submitted_at + _MSET_WAIT_S if first.puts else self._deadline
         while host.awaits_transactions() and host.now() < until and not host.stopping:  # noqa: ASYNC110
             await asyncio.sleep(TIME_POLL_S)
-        if self._jobs[0].puts and not host.has_transactions:
-            return [await self._put_each(self._jobs[0])]
+        if first.puts and not host.has_transactions:
+            return [await self._put_each(first)]
         while True:
             result = await self._transact()
             if not is_error(result):
@@ -144,8 +145,8 @@ class Batch:
 
     async def _put_each(self, job: Job) -> Result:
         """Run an MSET that has waited for transactions in vain, like any MSET without them."""
-        puts = [Operation(PUT, key, put.value, None, self._deadline, (self, None)) for key, put in job.puts.items()]
-        self._host.submit(puts, job.access)
+        puts = [Operation(PUT, key, put.value, None, job.deadline, (self, None)) for key, put in job.puts.items()]
+        self._host.submit(puts, job.access, is_counted=False)
         failures: list[Result] = []
         for _ in puts:
             result = await self._events.get()
