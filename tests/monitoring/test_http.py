@@ -60,6 +60,17 @@ def run(command, cluster, *arguments):
     return CliRunner().invoke(command, ["--endpoints", cluster.endpoints[0], *arguments])
 
 
+def run_until(texts, command, cluster, *arguments):
+    """Return the first result that has all these texts. A stall or an election causes other findings for a while."""
+
+    def attempt():
+        result = run(command, cluster, *arguments)
+        print(result.output)  # Shown if the wait times out.
+        return all(text in result.stdout for text in texts) and result
+
+    return wait_until(attempt)
+
+
 async def stall_disk(cluster, node, stalled):
     with contextlib.closing(await Connection.open(*cluster.config.node(node).client, 30, lambda *_: None)) as link:
         await link.inject_fault("disk-stall", stalled)
@@ -167,14 +178,15 @@ async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
     try:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
             await kv.put("k", "v")
+        wait_until(lambda: get(cluster, "/readyz", 3) == (503, "disk hangs\n"))
+        wait_until(lambda: get(cluster, "/readyz/node", 3) == (503, "disk hangs\n"))
+        wait_until(lambda: metric(cluster, "finding", kind="disk-hangs", severity="critical", member="3") == 1)
         wait_until(lambda: metric(cluster, "tolerated_failures") == 0)
-        assert get(cluster, "/readyz", 3) == (503, "disk hangs\n")
-        result = await asyncio.to_thread(run, health, cluster)
-        assert result.exit_code == 0
-        assert "node 3: disk hangs\ncritical: the disk of node 3 hangs\n" in result.stdout
-        assert "\ndegraded: 2 of 3 nodes available; tolerates no more failures" in result.stdout
-        assert get(cluster, "/readyz/node", 3) == (503, "disk hangs\n")
-        assert metric(cluster, "finding", kind="disk-hangs", severity="critical", member="3") == 1
+        texts = [
+            "node 3: disk hangs\ncritical: the disk of node 3 hangs\n",
+            "\ndegraded: 2 of 3 nodes available; tolerates no more failures",
+        ]
+        assert (await asyncio.to_thread(run_until, texts, health, cluster)).exit_code == 0
     finally:
         await stall_disk(cluster, 3, False)
 
