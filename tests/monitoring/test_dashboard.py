@@ -67,19 +67,19 @@ def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
     with running_cluster(tmp_path, 4, replicas=3, http=True) as cluster:
         open_dashboard(page, http_address(cluster, 1))
         assert sum(int(share.rstrip("%")) for share in texts(page, "#slots .muted")[1:]) == 300
-        with paxoskv.sync.connect(cluster.endpoints, prefer=1) as kv:
+        with paxoskv.sync.connect(cluster.endpoints, prefer=1, timeout=60) as kv:
             wait_until(lambda: kv.put("secret", "secret") and column(page, "Requests/s")[1].strip("0").isdigit())
-        assert float(texts(page, "#p99")[0].replace(",", "")) > 0
+            p99 = wait_until(lambda: kv.put("secret", "secret") and texts(page, "#p99")[0].strip(MISSING))
+        assert float(p99.replace(",", "")) > 0
         assert "secret" not in texts(page, "body")[0]
 
         cluster.kill(2)
         wait_for_banner(page, "degraded: node 2 is down")
-        assert texts(page, "#nodes span") == ["up", "down", "up", "up"]
-        assert texts(page, "#slots .fewer-copies")
-        assert not texts(page, "#slots .unavailable")
+        wait_until(lambda: texts(page, "#nodes span") == ["up", "down", "up", "up"])
+        wait_until(lambda: texts(page, "#slots .fewer-copies") and not texts(page, "#slots .unavailable"))
         cluster.kill(3)
         wait_for_banner(page, "no quorum")
-        assert texts(page, "#slots .unavailable")
+        wait_until(lambda: texts(page, "#slots .unavailable"))
         with redis.Redis(*cluster.config.node(1).client) as client:
             keys = map(str, itertools.count())
 
@@ -109,13 +109,11 @@ def test_dashboard_probes_and_health_work_on_a_secured_cluster(page, tmp_path):
             shlex.split(line)[1].split("=", 1) for line in (tmp_path / "client.env").read_text().splitlines()
         )
         open_dashboard(page, address)
-        assert texts(page, "#nodes span") == ["up"] * 3
+        wait_until(lambda: texts(page, "#nodes span") == ["up"] * 3)
         wait_until(lambda: [each[:2] for each in column(page, "Certificate expiry")] == ["20"] * 3)
         wait_until(lambda: fetch(address, "/readyz")[0] == 200)
-        result = CliRunner().invoke(
-            main, ["health", "--endpoints", f"127.0.0.1:{base + 1}", "--timeout", "30"], env=variables
-        )
-        assert "3 of 3 nodes available" in result.output
+        health = ["health", "--endpoints", f"127.0.0.1:{base + 1}", "--timeout", "30"]
+        wait_until(lambda: "3 of 3 nodes available" in CliRunner().invoke(main, health, env=variables).output)
         served = fetch(address, "/metrics")[1] + fetch(address, "/overview.json")[1]
         assert all(variables[name] not in served for name in ("PAXOSKV_USER", "PAXOSKV_PASSWORD"))
         process.terminate()
@@ -183,10 +181,12 @@ def show(page, lone_node):
         name = f"{overview['cluster']} {next(numbers)}"
         text = msgspec.json.encode(overview | {"cluster": name}).decode()
         page.run(f"window.fetch = async () => Response.json({text})")
-        wait_until(lambda: texts(page, "#cluster") == [name])
+        wait_until(lambda: page.run("window.pollNow?.()") or texts(page, "#cluster") == [name])
 
     page.size(1280, 800)
     open_dashboard(page, lone_node)
+    # Take over the page's timer, so that an update need not wait for it.
+    page.run("window.setTimeout = (poll, _, updatedAt) => { window.pollNow = () => poll(updatedAt); }")
     yield display
     assert page.complaints == []
 

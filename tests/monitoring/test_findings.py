@@ -1,6 +1,7 @@
 """Findings about certificates and restores reach the command line, the log, the probes and the metrics."""
 
 import json
+import re
 from datetime import timedelta
 
 import pytest
@@ -27,6 +28,11 @@ def health(cluster, *arguments):
     return result.exit_code, json.loads(result.stdout)
 
 
+def health_when(state, cluster, *arguments):
+    """Wait for a state, because a slow commit is reported as a hung disk for a moment."""
+    return wait_until(lambda: (found := health(cluster, *arguments))[1]["state"] == state and found)
+
+
 def kinds(verdict):
     """Leave out the free space, which depends on the machine."""
     return [each["kind"] for each in verdict["findings"] if each["kind"] != "disk-low"]
@@ -48,14 +54,16 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
     cluster.start_all()
     try:
         wait_until(lambda: get(cluster, "/readyz")[0] == 200)
-        code, verdict = health(cluster, "--strict")
-        assert (code, verdict["state"], kinds(verdict)) == (1, "healthy", ["certificate-expiring"])
+        code, verdict = health_when("healthy", cluster, "--strict")
+        assert (code, kinds(verdict)) == (1, ["certificate-expiring"])
         assert verdict["members"][0]["release"] == paxoskv.__version__
         assert verdict["members"][0]["disk_available_bytes"] > 0
         assert "\npaxoskv_certificate_expiry_timestamp_seconds " in get(cluster, "/metrics")[1]
         wait_until(lambda: "certificate expiring" in log.read_text())
 
-        issue(seconds=5)
+        issue(seconds=3)
+        if wait_until(lambda: re.search("certificates reloaded|has expired", log.read_text()))[0] == "has expired":
+            issue(seconds=20)  # The node was too slow to load the first one.
         wait_until(lambda: "certificate expired" in log.read_text())
         for path in ("/readyz", "/readyz/node"):
             assert get(cluster, path)[0] == 503
@@ -63,12 +71,12 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
             'paxoskv_finding{kind="certificate-expired",member="1",severity="critical"} 1'
             in get(cluster, "/metrics")[1]
         )
-        code, verdict = health(cluster)
-        assert (code, verdict["state"], kinds(verdict)) == (3, "unknown", ["tls-failed"])
+        code, verdict = health_when("unknown", cluster)
+        assert (code, kinds(verdict)) == (3, ["tls-failed"])
 
         issue(days=31)
         wait_until(lambda: not kinds(health(cluster)[1]))
-        assert get(cluster, "/readyz") == (200, "ok\n")
+        wait_until(lambda: get(cluster, "/readyz") == (200, "ok\n"))
         assert log.read_text().count('event="certificate expired"') == 1
     finally:
         cluster.stop_all()
@@ -82,5 +90,6 @@ async def test_an_unfinished_restore_is_reported_by_every_node(tmp_path, mode):
         for node in (1, 2, 3):
             wait_until(lambda node=node: "restore is unfinished" in get(cluster, "/readyz", node)[1])
             wait_until(lambda node=node: get(cluster, "/readyz/node", node)[0] == 200)
-        assert "\npaxoskv_restore_unfinished 1" in get(cluster, "/metrics")[1]
+        # The probe may know of the restore from a peer's heartbeat, but the metric is the node's own knowledge.
+        wait_until(lambda: "\npaxoskv_restore_unfinished 1" in get(cluster, "/metrics")[1])
         assert "restore-unfinished" in kinds(json.loads(get(cluster, "/overview.json")[1])["health"])

@@ -87,7 +87,11 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     def total(name, **labels):
         return sum(metric(cluster, name, node, **labels) for node in (1, 2, 3))
 
-    with paxoskv.sync.connect(cluster.endpoints) as kv, redis.Redis(*cluster.config.node(1).client) as other:
+    # With a second node, the client would hedge a slow request, and both copies would be counted.
+    with (
+        paxoskv.sync.connect(cluster.endpoints[0], timeout=60, discover=False) as kv,
+        redis.Redis(*cluster.config.node(1).client) as other,
+    ):
         kv.append("secret-key", "secret-value")
         other.append("secret-key", "!")
         with pytest.raises(paxoskv.NotAnInteger):
@@ -98,7 +102,7 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     assert total("requests_total", operation="scan") >= 1
     assert total("requests_total", operation="get") == 0, "readiness probes are not client requests"
     assert total("request_duration_seconds_bucket", operation="append", le="10.0") >= 2
-    assert total("commit_duration_seconds_count") >= 4
+    wait_until(lambda: total("commit_duration_seconds_count") >= 4)
     assert "secret" not in get(cluster, "/metrics")[1] + get(cluster, "/overview.json")[1]
 
 
@@ -109,20 +113,20 @@ def test_a_native_transaction_is_one_request_and_one_commit(cluster):
         names += [("request_duration_seconds_count", {"operation": "transaction"}), ("transaction_commits_total", {})]
         return [sum(metric(cluster, name, node, **labels) for node in (1, 2, 3)) for name, labels in names]
 
+    wait_until(lambda: all(metric(cluster, "feature_enabled", node, feature="transactions") == 1 for node in (1, 2, 3)))
     before = totals()
     with paxoskv.sync.connect(cluster.endpoints, timeout=60, retry_writes=False) as kv:
         kv.atomic().put("first", "1").put("second", "2").commit()
         [counters] = {frozenset(node["transactions"]) for node in kv.status()}
     assert [new - old for old, new in zip(before, totals(), strict=True)] == [1, 0, 0, 1, 1]
     assert {f"transactions.{name}" for name in counters} <= {path for _, path, _ in SCALARS}
-    assert metric(cluster, "feature_enabled", feature="transactions") == 1
 
 
 @pytest.mark.extended
 def test_metrics_report_every_members_clock(cluster):
     offset = re.compile(r"^paxoskv_(?:peer_)?clock_offset_seconds", re.MULTILINE)
     wait_until(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)
-    assert metric(cluster, "time_known", 1) == 1
+    wait_until(lambda: metric(cluster, "time_known", 1) == 1)
 
 
 @pytest.mark.extended
@@ -157,13 +161,17 @@ def test_bad_requests_and_idle_connections_do_not_block_probes(cluster):
 
 @pytest.mark.extended
 def test_one_endpoint_finds_all_members(cluster):
+    def healthy_reports():
+        [node] = json.loads(run(status, cluster, "--json").stdout)
+        found = [node.get("health"), json.loads(run(health, cluster, "--json").stdout)]
+        return all(each and each["state"] == "healthy" for each in found) and found
+
     for command in (health, status):
-        result = run(command, cluster)
+        result = run_until(["\nhealthy: "], command, cluster)
         assert result.exit_code == 0
         assert result.stdout.splitlines()[-1].startswith("healthy: 3 of 3 nodes available; tolerates 1 more failure")
     assert all(endpoint in result.stdout for endpoint in cluster.endpoints)
-    [node] = json.loads(run(status, cluster, "--json").stdout)
-    reports = [node["health"], json.loads(run(health, cluster, "--json").stdout)]
+    reports = wait_until(healthy_reports)
     # Every heartbeat measures the clocks again, so the two reports may differ in the offsets.
     offsets = [member.pop("clock_offset_s") for report in reports for member in report["members"]]
     assert all(offset is None or abs(offset) < 2 for offset in offsets)
@@ -198,12 +206,12 @@ def test_with_two_nodes_paused_the_third_is_live_but_not_ready(cluster):
     try:
         assert get(cluster, "/readyz")[0] == 503
         assert get(cluster, "/livez")[0] == 200
-        result = run(health, cluster, "--timeout", "1")
+        result = run_until(["node 1: ok\n"], health, cluster, "--timeout", "1")
         assert result.exit_code == 3
         assert "node 2: down\nnode 3: down\ncritical: all keys are unavailable without nodes 2 and 3\n" in result.stdout
         assert result.stdout.endswith("no quorum: 1 of 3 nodes available\n")
         assert get(cluster, "/readyz/node")[0] == 503
-        assert run(status, cluster, "--timeout", "1").exit_code == 0
+        assert run_until(["no quorum: 1 of 3"], status, cluster, "--timeout", "1").exit_code == 0
         wait_until(lambda: metric(cluster, "tolerated_failures") == -1)
     finally:
         for node in (2, 3):
@@ -221,7 +229,7 @@ def test_prometheus_scrapes_a_node(tmp_path):
         }
         config["rule_files"] = [str(PROMETHEUS / name) for name in config["rule_files"]]
         (tmp_path / "prometheus.yml").write_text(yaml.safe_dump(config))
-        with paxoskv.sync.connect(cluster.endpoints) as kv:
+        with paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
             kv.put("k", "v")
         address = f"127.0.0.1:{free_base_port(1) + 1}"
 
