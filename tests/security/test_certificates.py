@@ -288,7 +288,8 @@ class Pair:
 
 
 @pytest.fixture
-async def pair(tmp_path):
+async def pair(tmp_path, monkeypatch):
+    monkeypatch.setattr(server_tls, "_PROBE_S_MAX", 60)  # A probe that times out takes the peer to be down.
     pair = Pair(tmp_path)
     await pair.connect(*pair.nodes)
     await pair.connect(*reversed(pair.nodes))

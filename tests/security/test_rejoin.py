@@ -87,7 +87,8 @@ class Scene:
 
 
 @pytest.fixture
-def scene(tmp_path):
+def scene(tmp_path, monkeypatch):
+    monkeypatch.setattr(standby, "_TIMEOUT_S", 60)
     return Scene(tmp_path)
 
 
@@ -266,6 +267,10 @@ async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp
         for new in (4, 5):
             lose_volume(cluster, 3)
             await settled(kv, 1, 2, new)
+        # Nodes 2 and 5 are no quorum for the move, so they must have learned that it is over.
+        async with asyncio.timeout(60):
+            while any(node.get("membership", {}).get("moving", True) for node in await kv.status()):  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
         cluster.stop_all()
         cluster.start(2)
         cluster.start(3)

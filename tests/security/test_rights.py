@@ -13,7 +13,7 @@ import redis
 from harness.native import NativeConnection, node_in_thread, wait_until
 
 import paxoskv.sync
-from paxoskv.core import errors, retry
+from paxoskv.core import errors, features, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
 from paxoskv.core.watch.messages import Poll
@@ -71,6 +71,7 @@ def served(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(user_store, "POLL_S", 0.02)
         with node_in_thread(tmp_path_factory.mktemp("node")) as (node, address):
+            wait_until(lambda: features.TRANSACTIONS in node.cluster.features)
             with NativeConnection(address) as connection:
                 for name, rights in USERS.items():
                     connection.call(users.ADD, UserChange(name, "pw", rights))

@@ -9,7 +9,8 @@ import sys
 import pytest
 import redis
 from click.testing import CliRunner
-from harness.native import NativeConnection, node_in_thread, wait_until
+from harness.monitoring import wait_until
+from harness.native import NativeConnection, node_in_thread
 from harness.processes import running_cluster, started
 
 import paxoskv
@@ -35,12 +36,20 @@ def run(line, stdin=None, **environment):
     return CliRunner().invoke(main, shlex.split(line), input=stdin, env={"PAXOSKV_TIMEOUT": "30", **environment})
 
 
+def wait_until_login_is_required(node):
+    """Each node learns of the first user by its own poll."""
+    with NativeConnection(node.client, client_context(node.tls_dir / "ca.crt")) as anonymous:
+        wait_until(lambda: anonymous.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
+
+
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
     path = tmp_path_factory.mktemp("secure")
     command = [sys.executable, "-m", "paxoskv", "cluster", "--secure", "--dir", str(path), "--replicas", "3"]
     with started([*command, "--base-port", str(launcher.free_base_port(4))], stdout=subprocess.PIPE) as process:
         assert any("client.env" in line for line in process.stdout)
+        for node in config.load(path / "cluster.toml").nodes.values():
+            wait_until_login_is_required(node)
         yield path
         process.terminate()
         assert process.wait(60) == 0
@@ -73,7 +82,8 @@ async def test_all_clients_connect_with_client_env(folder, variables):
 def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
     shop = {"PAXOSKV_USER": "shop", "PAXOSKV_PASSWORD": "first-secret"}
     assert run("user add shop --read shop/", "first-secret\n").output == "added user shop\n"
-    assert "lacks the write right" in run("put shop/k v", **shop).output
+    refusal = wait_until(lambda: "wrong user name" not in (output := run("put shop/k v", **shop).output) and output)
+    assert "lacks the write right" in refusal
     assert run("user grant shop --write shop/").exit_code == 0
     wait_until(lambda: run("put shop/k v", **shop).exit_code == 0)
     assert run("user list").output == "admin  admin\nshop   read 'shop/', write 'shop/'\n"
@@ -94,9 +104,9 @@ def test_connection_errors_name_their_cause(folder, variables, tmp_path):
     anonymous = {"PAXOSKV_USER": None, "PAXOSKV_PASSWORD": None}
     assert "authentication required" in run("get k", **anonymous).output
     assert "authentication required" in run("status", **anonymous).output
-    assert "requires TLS" in run("get k --timeout 2", PAXOSKV_TLS_CA=None, **anonymous).output
+    wait_until(lambda: "requires TLS" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=None, **anonymous).output)
     other_ca = json.loads(run(f"certs --config {folder}/cluster.toml --dir {tmp_path} --json").stdout)["ca"]
-    assert "not signed by the trusted CA" in run("get k --timeout 2", PAXOSKV_TLS_CA=other_ca).output
+    wait_until(lambda: "not signed by the trusted CA" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=other_ca).output)
     with NativeConnection(config.load(folder / "cluster.toml").node(1).client) as plain:
         plain.socket.sendall(b"PING\r\n")
         assert plain.input.readline().startswith(b"-ERR this port requires TLS")
@@ -138,7 +148,10 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
         cluster.kill(3)
         wait_until(lambda: b"node 3 is down" in first.try_call(users.ADD, ROOT).payload)
         restart(3)
-        wait_until(lambda: first.try_call(users.ADD, ROOT).status != errors.Unavailable.status)
+        # An election can leave the outcome unknown. If the user was added, the next attempt needs a login.
+        wait_until(
+            lambda: first.try_call(users.ADD, ROOT).status in (operations.OK, errors.AuthenticationFailed.status)
+        )
         assert first.run(operations.GET, b"k").status == errors.AuthenticationFailed.status
         with connect(3) as other:
             assert other.try_call(users.LOGIN, ("root", "pw")).status in (operations.OK, errors.Unavailable.status)
