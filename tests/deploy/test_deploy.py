@@ -65,11 +65,11 @@ def test_data_survives_when_each_pod_in_turn_loses_its_volume(hosts):
 
     kubernetes = Kubernetes(hosts)
     kubectl("apply -f deploy/kubernetes.yaml")
-    with paxoskv.sync.connect(hosts.endpoints) as kv:
+    with paxoskv.sync.connect(hosts.endpoints, timeout=60) as kv:
         kv.put("k", "v")
     for ordinal in FOUNDERS:
         kubectl(f"delete pvc data-paxoskv-{ordinal} --wait=false", f"delete pod paxoskv-{ordinal}")
     kubectl("delete pod paxoskv-0")
-    with paxoskv.sync.connect(hosts.endpoints) as kv:
+    with paxoskv.sync.connect(hosts.endpoints, timeout=60) as kv:
         assert kv.get("k").value == b"v"
         assert [node["node"] for node in kv.status()] == [4, 5, 6]

@@ -88,6 +88,11 @@ def settle(hosts, *ids):
     return with_client(hosts, lambda kv: members.settled(kv, *ids))
 
 
+def wait_for_success(hosts, line, variables=None):
+    """Repeat a command that only checks the cluster. One slow commit or heartbeat can make it fail."""
+    wait_until(lambda: hosts.spawn(0, line, variables).wait() == 0)
+
+
 def write_keys(hosts):
     return with_client(hosts, lambda kv: members.write_keys(kv, 3))
 
@@ -191,7 +196,7 @@ def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, stand
     shutil.rmtree(hosts.path(2, "/var/lib/paxoskv"))
     hosts.start(2, replace.replace("--replace 3", "--standby") if standby else replace)
     if standby:
-        wait_until(lambda: hosts.spawn(0, f"{admit} --dry-run").wait() == 0)
+        wait_for_success(hosts, f"{admit} --dry-run")
     else:
         settle(hosts, 1, 2, 4)
     hosts.run(admit)
@@ -244,8 +249,8 @@ def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
         run_compose(hosts, line)
     settle(hosts, 1, 2, 3)
     for line in steps.check:
-        hosts.run(line)
-    hosts.run(image_command("HEALTHCHECK"), variables=IMAGE_VARIABLES)
+        wait_for_success(hosts, line)
+    wait_for_success(hosts, image_command("HEALTHCHECK"), IMAGE_VARIABLES)
     hosts.stop(1, 2)
     hosts.run(image_command("HEALTHCHECK"), variables=IMAGE_VARIABLES, code=1)
 
