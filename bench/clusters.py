@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -17,6 +18,8 @@ from paxoskv.tools.compare.system import Layout, System, node_folders
 
 MODES: Final = {"paxos": Leaderless, "raft": Raft}
 _CONNECT_S: Final = 60.0
+LONG_SAMPLE_S: Final = 5.0
+"""A shorter sample that is empty is taken again, twice as long. On a busy machine, a single call can outlast it."""
 
 AnySystem = TypeVar("AnySystem", bound=System)
 RunScenario = Callable[[Scenario, Mode, Pace, Load], list[Measurement]]
@@ -45,6 +48,8 @@ def scenario_runner() -> Iterator[RunScenario]:
                         warm,
                     )
                 )
+            if pace.seconds < LONG_SAMPLE_S and not all(each["operations"] or each["errors"] for each in samples):
+                return run(scenario, system, replace(pace, seconds=2 * pace.seconds), workload)
             return samples
 
         yield run

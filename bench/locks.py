@@ -27,7 +27,7 @@ import click
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from bench.clusters import running
+from bench.clusters import LONG_SAMPLE_S, running
 from bench.lock_load import Turn
 from bench.measuring import Figures, interleave, median_ratio, show
 from comparison.install import BUILD, REPOSITORY
@@ -162,6 +162,8 @@ def _run(target: _Target, clients: int, waiters: int, hold_s: float, seconds: fl
     if load.returncode:
         raise click.ClickException(f"the load process for {target.cluster.title} failed:\n{errors[-2000:]}")
     hand_overs, overtaken = summarize(json.loads(output), before[0], after[0])
+    if not hand_overs and seconds < LONG_SAMPLE_S:
+        return _run(target, clients, waiters, hold_s, 2 * seconds)
     elapsed_s, node_cpu_s, client_cpu_s, writes = (last - first for first, last in zip(before, after, strict=True))
     costs = {"writes": writes, "node CPU ms": 1000 * node_cpu_s, "client CPU ms": 1000 * client_cpu_s}
     return {
