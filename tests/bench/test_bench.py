@@ -7,10 +7,13 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from bench import locks, multi_key, redis_door
+from bench import clusters, locks, multi_key, redis_door
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.scenario import Pace
 
 REPOSITORY = Path(__file__).parents[2]
 BATCHES = ["1", "16", "64", "256", "1000"]
@@ -212,6 +215,17 @@ def test_a_benchmark_that_runs_a_scenario_keeps_its_json_keys(
         assert cell.get("errors") or not cell.get("miscounted")
 
 
+@pytest.mark.parametrize(("call_s", "errors", "seconds"), [(0, {}, 1), (3, {}, 4), (99, {}, 8), (3, {"failed": 1}, 1)])
+def test_an_empty_sample_is_taken_again_for_longer_up_to_a_limit(call_s: int, errors: dict, seconds: int) -> None:
+    def measure(trial):
+        length = trial.pace.seconds
+        trial.record({}, {"operations": int(length > call_s), "errors": errors, "duration_s": length})
+
+    with clusters.scenario_runner() as run_scenario:
+        [sample] = run_scenario(Mock(run=measure), Mock(), Pace(1), Load())
+    assert sample["duration_s"] == seconds
+
+
 @pytest.mark.slow
 def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
     run("bench.beyond_cache", "--quick", "--json", str(tmp_path / "figures.json"))
@@ -219,7 +233,8 @@ def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
     assert {"warm page cache", "cold page cache", "one disk hangs"} <= set(figures)
     for columns in figures.values():
         assert list(columns) == ["paxos", "raft"]
-        assert all(cell["per s"] > 0 and cell["errors"] == 0 for cell in columns.values())
+        # The slowest call, unlike the rate, also covers calls that end after the short sample.
+        assert all(cell["per s"] >= 0 and cell["ms"] > 0 and cell["errors"] == 0 for cell in columns.values())
 
 
 @pytest.mark.slow

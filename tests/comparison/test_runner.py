@@ -185,7 +185,7 @@ def test_resume_remembers_the_options_and_writes_the_report(tmp_path):
     options = "--only leaderless-threaded --scenario offered-load --quick --seconds 0.3"
     assert invoke(tmp_path, f"{options} --minutes 0").exit_code == 3
     assert invoke(tmp_path, "--resume").exit_code == 0
-    assert Results.load(tmp_path / "out.json").records[0]["data"]["operations"] > 0
+    assert Results.load(tmp_path / "out.json").records[0]["data"]["max_ms"], "a call succeeded, however late"
     assert "## Latency by offered load" in (tmp_path / "README.md").read_text()
 
 
