@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import signal
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -152,10 +153,13 @@ async def test_a_write_on_a_broken_connection_has_an_unknown_outcome(nodes: list
 
 @pytest.mark.parametrize("read_ratio", [0.0, 1.0])
 async def test_the_load_continues_after_timeouts(nodes: list[FakeNode], read_ratio: float) -> None:
-    async with running(plan_for(nodes, op="incr", timeout_s=0.3, read_ratio=read_ratio)) as generator:
+    clock = Clock()
+    async with running(plan_for(nodes, op="incr", timeout_s=0.3, read_ratio=read_ratio), clock) as generator:
         await until(lambda: seen(nodes) > 100)
         nodes[0].hang = True
         hanging = len(nodes[0].seen)
+        await until(lambda: len(nodes[0].seen) == hanging + 8)
+        clock.now += 1.0
         await until(lambda: bool(generator.outcome.errors))
         before = len(nodes[1].seen)
         await until(lambda: len(nodes[1].seen) > before + 1000)
@@ -168,10 +172,13 @@ async def test_the_load_continues_after_timeouts(nodes: list[FakeNode], read_rat
 
 
 async def test_a_reply_that_arrives_after_the_timeout_is_not_counted(nodes: list[FakeNode]) -> None:
-    async with running(plan_for(nodes[:1], op="incr", timeout_s=0.05)) as generator:
+    clock = Clock()
+    async with running(plan_for(nodes[:1], op="incr", timeout_s=0.05), clock) as generator:
         await until(lambda: seen(nodes) > 10)
         nodes[0].hold = True
-        # All eight clients must time out once. Some had a reply in flight when the node began to hold replies.
+        before = seen(nodes)
+        await until(lambda: seen(nodes) == before + 8)
+        clock.now += 1.0
         await until(lambda: generator.outcome.errors.total() >= 8)
         nodes[0].release()
         answered = seen(nodes)
@@ -202,7 +209,8 @@ async def test_keys_go_to_the_node_that_the_client_library_would_choose(nodes: l
     async with paxoskv.connect([node.address for node in nodes]) as kv:
         while not all(status["up"] for status in await kv.status()):
             pass
-        await asyncio.gather(*[kv.get(f"bench/{number}") for number in range(20)])
+        # Unlike a slow read, a write without an operation id is never also sent to a second node.
+        await asyncio.gather(*[kv.put(f"bench/{number}", "v") for number in range(20)])
     assert [{request.key for request in node.seen} for node in nodes] == generator_keys
 
 
@@ -486,14 +494,20 @@ async def test_an_unreachable_cluster_raises_not_reached(closed_port: int) -> No
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest.mark.extended
 def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: ThreadedNodes, processes: int) -> None:
-    plan = Plan(threaded.endpoints.split(","), clients=5, duration_s=0.7, keys=20, op="incr")
+    plan = Plan(threaded.endpoints.split(","), clients=5, duration_s=60.0, keys=20, op="incr")
     shown: list[int] = []
-    outcome = run(plan, processes, shown.append)
+
+    def show_and_stop(operations: int) -> None:
+        if operations > 100 >= max(shown, default=0):
+            signal.raise_signal(signal.SIGINT)
+        shown.append(operations)
+
+    outcome = run(plan, processes, show_and_stop)
     assert outcome.acknowledged_increments == counter_total(threaded.nodes) > 100
     assert 0 < outcome.operations <= outcome.acknowledged_increments
     assert shown == sorted(shown)
     assert shown[-1] > 0
-    assert outcome.operations >= shown[-1]
+    assert outcome.operations + outcome.late >= shown[-1], "progress includes replies that arrive after the end"
 
 
 @pytest.mark.extended
