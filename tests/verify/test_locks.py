@@ -3,14 +3,17 @@
 import asyncio
 import contextlib
 import json
+import operator
 import os
 import shlex
 import subprocess
 import sys
 import time
+from collections import Counter
 
 import pytest
 from click.testing import CliRunner
+from harness.members import until
 
 import paxoskv
 from paxoskv.cli import main
@@ -99,24 +102,39 @@ def expire_early(patch):
     patch.setattr(paxoskv.Client, "put", lambda *arguments, ttl, **options: put(*arguments, ttl=0.01, **options))
 
 
+def overfull(clients):
+    """Return the objects that have more holders than they admit."""
+    holders = Counter("semaphore" if isinstance(lock, paxoskv.Semaphore) else "lock" for lock in clients._held_at)
+    return {kind.encode() for kind, count in holders.items() if count > LIMITS[kind]}
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    ("plant", "caught"),
+    ("plant", "caught", "overlaps"),
     [
-        (None, []),
-        (ignore_conditions, [b"lock"]),
-        (admit_one_more, [b"semaphore"]),
-        (repeat_tokens, [b"lock", b"semaphore"]),
-        (expire_early, [b"lock", b"semaphore"]),
+        (None, [], False),
+        (ignore_conditions, [b"lock"], True),
+        (admit_one_more, [b"semaphore"], True),
+        (repeat_tokens, [b"lock", b"semaphore"], False),
+        (expire_early, [b"lock", b"semaphore"], True),
     ],
 )
-async def test_planted_faults_are_caught(cluster, plant, caught, monkeypatch, tmp_path):
+async def test_planted_faults_are_caught(cluster, plant, caught, overlaps, monkeypatch, tmp_path):
+    awaited, logical_s = set(caught), 0.0
+
+    def logical_time():
+        """Almost stand still, so that no hold ends, until each broken object has had too many holders."""
+        nonlocal logical_s
+        awaited.difference_update(overfull(clients))
+        logical_s += 1e-6 if awaited else 1.0
+        return logical_s
+
     monkeypatch.setattr(lockers, "_TTL_S", 30.0)
-    monkeypatch.setattr(lockers, "_SHORT_HOLD_S", 0.1 if plant is None else 0.5)
+    monkeypatch.setattr(lockers, "_SHORT_HOLD_S", 0.1)
     if plant is not None:
         plant(monkeypatch)
-    history = LockHistory()
-    clients = lockers.Lockers(cluster.endpoints, 1, os.urandom(4).hex().encode(), time.monotonic, history)
+    history, now = LockHistory(), logical_time if overlaps else time.monotonic
+    clients = lockers.Lockers(cluster.endpoints, 1, os.urandom(4).hex().encode(), now, history)
     async with asyncio.timeout(60), contextlib.aclosing(clients):
         await clients.begin()
     report = judged(history, tmp_path)
@@ -129,6 +147,9 @@ async def test_planted_faults_are_caught(cluster, plant, caught, monkeypatch, tm
 async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
     cluster, overstays, verdict, monkeypatch, tmp_path
 ):
+    def counted(name):
+        return [counts[name] for counts in history.counts.values()]
+
     monkeypatch.setattr(lockers, "_CUT_OFF_PROBABILITY", 1.0)
     monkeypatch.setattr(lockers, "_LONG_HOLD_PROBABILITY", 0.0)
     monkeypatch.setattr(lockers, "_CUT_OFF_S", 60.0)
@@ -138,10 +159,14 @@ async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
     clients = lockers.Lockers(cluster.endpoints, 1, os.urandom(4).hex().encode(), time.monotonic, history)
     async with asyncio.timeout(60), contextlib.aclosing(clients):
         await clients.begin()
-        await clients.run(time.monotonic() + 4, cuts_off_holders=True)
+        async with asyncio.TaskGroup() as tasks:
+            contending = tasks.create_task(clients.run(time.monotonic() + 600, cuts_off_holders=True))
+            await until(lambda: overfull(clients) if overstays else all(counted("lost")))
+            before = counted("during_faults")
+            await until(lambda: all(map(operator.gt, counted("during_faults"), before)))
+            contending.cancel()
     assert judged(history, tmp_path).verdict.value == verdict
     assert all(0 < counts["during_faults"] <= counts["acquired"] - 3 for counts in history.counts.values())
-    assert overstays or any(counts["lost"] for counts in history.counts.values())
 
 
 BROKEN_LOCK = """

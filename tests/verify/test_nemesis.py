@@ -1,7 +1,9 @@
 """Fault injection and healing on a fake cluster."""
 
+import asyncio
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -87,5 +89,7 @@ async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setitem(adversary._begin, nemesis.SLOW_LINK, fail)
     monkeypatch.setattr(nemesis, "_PAUSE_S", (0.0, 0.001))
-    await adversary.run(time.monotonic() + 0.05)
+    # Time stands still until the first error.
+    monkeypatch.setattr(nemesis, "time", SimpleNamespace(monotonic=lambda: len(adversary.unmended)))
+    await asyncio.wait_for(adversary.run(until=1), 60)
     assert "the nemesis itself failed: IndexError('of nothing')" in adversary.unmended[0]

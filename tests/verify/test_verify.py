@@ -5,19 +5,20 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 from check import reading_reports
 from click.testing import CliRunner
+from harness.native import wait_until
 from harness.processes import running_cluster, started
 
 import paxoskv.sync
 from paxoskv.cli import main
 from paxoskv.cli.verify import verify as verify_command
-from paxoskv.core.errors import ConfigurationError, NotReached
+from paxoskv.core.errors import ConfigurationError, NotReached, Unavailable
 from paxoskv.server import config
+from paxoskv.sim.workload import key_names
 from paxoskv.tools.film import make_reel
 from paxoskv.tools.local import launcher
 from paxoskv.tools.verify import run
@@ -64,23 +65,20 @@ def test_the_history_under_all_faults_is_linearizable(tmp_path: Path) -> None:
     assert make_reel(trace).events
 
 
-def _operations(path: Path) -> int:
-    """Return the first node's operation count, or 0 if it is not running yet."""
+def _is_under_load(path: Path) -> bool:
+    """Whether the clients have written a key. They begin after the first round of locks, which a pass needs."""
     try:
         with paxoskv.sync.connect(str(config.load(path).node(1).client)) as kv:
-            return int(kv.status()[0]["engine"]["operations"])
-    except (ConfigurationError, NotReached):
-        return 0
+            return any(kv.get(key).version for key in key_names(4))
+    except (ConfigurationError, NotReached, Unavailable):
+        return False
 
 
 @pytest.mark.extended
 def test_sigterm_writes_and_checks_the_partial_history(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "paxoskv", "verify", "--duration", "600", "--out", str(tmp_path / "out"), "--json"]
     with started([*command, "--faults", "pause"], stdout=subprocess.PIPE) as process:
-        until = time.monotonic() + 60
-        while _operations(tmp_path / "out" / "cluster" / "cluster.toml") < 100:
-            assert time.monotonic() < until
-            time.sleep(0.05)
+        wait_until(lambda: _is_under_load(tmp_path / "out" / "cluster" / "cluster.toml"))
         process.terminate()
         output, _ = process.communicate(timeout=60)
     assert process.returncode == 0
@@ -95,6 +93,7 @@ from paxoskv import check
 from paxoskv.check.formats import jsonl
 from paxoskv.cli import main
 from paxoskv.tools.local.launcher import LocalCluster
+from paxoskv.tools.verify import run
 
 def signal_in(owner, name, times=1):
     real = getattr(owner, name)
@@ -111,6 +110,7 @@ def endless(history, **options):
         pass
 
 check.check = endless
+run._CALM_S = 0
 eval(sys.argv[2])
 main(sys.argv[3:])
 """
