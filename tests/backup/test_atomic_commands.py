@@ -11,12 +11,14 @@ from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
 import paxoskv.sync
+from paxoskv.cli import backup
 from paxoskv.tools.backup import file, reports
 
 ACCOUNTS = [b"%02d" % number for number in range(12)]
 
 
-def test_a_file_of_an_older_release_is_restored_with_a_warning_unless_atomicity_is_required(tmp_path):
+def test_a_file_of_an_older_release_is_restored_with_a_warning_unless_atomicity_is_required(tmp_path, monkeypatch):
+    monkeypatch.setattr(backup, "_PROGRESS_INTERVAL_S", 600)  # A slow run would print its progress.
     path = write_backup(tmp_path / "backup", [], atomic=None)
     result = run(None, "restore", path, "--dry-run", "--json")
     assert json.loads(result.stdout)["atomic"] is None

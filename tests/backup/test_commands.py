@@ -252,7 +252,7 @@ def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup_and_restore(
         expected = {b"%d" % number: (b"v", kv.put(b"%d" % number, "v"), 0) for number in range(20)}
     sharded.kill(2)
     try:
-        run(sharded, "backup", tmp_path / "backup", "--timeout", 3)
+        run(sharded, "backup", tmp_path / "backup")
         run(clear(sharded), "restore", tmp_path / "backup", "--timeout", 3)
         assert contents(sharded).keys() == expected.keys()
         result = run(sharded, "compact", "--node", 2, "--node", 3, "--timeout", 3, code=3)

@@ -11,6 +11,9 @@ from harness.processes import running_cluster, started
 from harness.shared import delete_all_keys
 from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 
+from paxoskv.cli import backup
+from paxoskv.client import members
+
 pytestmark = pytest.mark.extended
 CTRL_C, CTRL_D = b"\x03", b"\x04"
 
@@ -53,7 +56,8 @@ def test_an_empty_backup_with_json_does_not_ask_and_keeps_the_target_of_a_link(c
     assert list(read_backup(tmp_path / "target.previous")[0]) == [b"key"]
 
 
-def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_keys(cluster, tmp_path):
+def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_keys(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(backup, "_PROGRESS_INTERVAL_S", 600)  # A slow backup would print its progress.
     delete_all_keys(cluster)
     path = tmp_path / "backup"
     intact = write_backup(path, [(b"key", b"", 1, 0)]).read_bytes()
@@ -69,7 +73,9 @@ def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_key
     assert len(list(tmp_path.iterdir())) == 3
 
 
-def test_fewer_copies_need_consent_on_a_terminal_and_cause_a_warning_in_a_script(cluster):
+def test_fewer_copies_need_consent_on_a_terminal_and_cause_a_warning_in_a_script(cluster, monkeypatch):
+    monkeypatch.setattr(members, "_DRY_RUN_WAIT_S", WAIT_S)  # After a move, a dry run needs every node's heartbeat.
+
     def replicas():
         return json.loads(run(cluster, "member", "list", "--json").stdout)["replicas"]
 

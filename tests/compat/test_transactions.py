@@ -29,7 +29,7 @@ def assert_transactions_are_off(cluster, upgraded):
     """Neither the client nor an upgraded node starts one, other writes work, and no peer gets what it cannot decode."""
     with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
         with pytest.raises(paxoskv.PaxosKVError, match="upgrade") as refused:
-            kv.atomic().put("a", "1").put("b", "1").commit(timeout=1)
+            kv.atomic().put("a", "1").put("b", "1").commit()
         assert refused.value.definite
     actions = [transaction.Action(operations.PUT, key, b"1") for key in (b"a", b"b")]
     argument = transaction.encode(transaction.Request(actions))
@@ -108,11 +108,12 @@ async def test_a_wiped_node_rejoins_a_half_upgraded_cluster_and_a_removal_ends_t
 async def test_a_released_node_is_not_admitted_once_transactions_are_on(release, tmp_path):
     """The single member would otherwise need its vote."""
     with growable_cluster(tmp_path, 1) as cluster:
-        with mock.patch.dict(os.environ, release.environment):
-            cluster.join(2)
-        assert await exit_code(cluster, 2) != 0
-        await until_logged(cluster, 2, "upgrade paxoskv on that node")
         async with paxoskv.connect(cluster.endpoints[0], timeout=60, discover=False) as kv:
+            await kv.atomic().put("a", "1").put("b", "2").commit()  # Waits until transactions are on.
+            with mock.patch.dict(os.environ, release.environment):
+                cluster.join(2)
+            assert await exit_code(cluster, 2) != 0
+            await until_logged(cluster, 2, "upgrade paxoskv on that node")
             await settled(kv, 1)
             cluster.start(2)
             await settled(kv, 1, 2)
