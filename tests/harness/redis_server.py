@@ -1,15 +1,20 @@
 """The Redis API on a real socket, with an in-memory engine whose results a test can delay or replace."""
 
 import asyncio
+import contextlib
 import socket
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import redis
+
+from harness.monitoring import wait_until
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.session import AccessControl, Session
+from paxoskv.server.redis.atomic.worker import respond
 from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.server.redis.session import Sessions
@@ -157,6 +162,29 @@ class Host:
 
     def status(self) -> dict[str, Any]:
         return {}
+
+
+class InProcessWorker:
+    """Evaluates at once. Starting a worker process can take longer than a command's deadline on a loaded machine."""
+
+    def evaluate(self, request):
+        future = asyncio.get_running_loop().create_future()
+        future.set_result(respond(request))
+        return future
+
+    async def close(self):
+        pass
+
+
+def start_script_worker(port, **options):
+    """Make a real node start its worker. On a loaded machine, the first script can time out meanwhile."""
+
+    def has_worker():
+        with contextlib.suppress(redis.exceptions.TryAgainError):
+            return client.eval("return 1", 0)
+
+    with redis.Redis(port=port, **options) as client:
+        wait_until(has_worker)
 
 
 class Server:
