@@ -1,22 +1,29 @@
 """Fixtures: a cluster, a server with a fake engine, and a real Redis for comparison."""
 
+import contextlib
 import os
 import shutil
-import socket
 import subprocess
-import time
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import NoReturn
 
 import pytest
 import redis
-from harness.redis_server import Host, Server
+from harness.monitoring import wait_until
+from harness.redis_server import Host, InProcessWorker, Server, start_script_worker
 from harness.shared import SharedCluster
+
+import paxoskv.sync
+from paxoskv.core import features
+from paxoskv.server.redis.atomic.executor import Executor
+from paxoskv.tools.local.launcher import free_ports
 
 
 @pytest.fixture
 async def server() -> AsyncIterator[Server]:
     server = Server(Host())
+    server.sessions.executor = Executor(InProcessWorker())
     await server.start()
     yield server
     await server.stop()
@@ -24,8 +31,14 @@ async def server() -> AsyncIterator[Server]:
 
 @pytest.fixture(scope="module", params=["paxos", "raft"])
 def ports(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> list[int]:
-    """The client ports of three nodes."""
-    return [node.client.port for node in shared_cluster(request.param).config.nodes.values()]
+    """The client ports of three nodes that are ready for transactions and scripts."""
+    cluster = shared_cluster(request.param)
+    with paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
+        wait_until(lambda: all(features.TRANSACTIONS in node.get("features", ()) for node in kv.status()))
+    ports = [node.client.port for node in cluster.config.nodes.values()]
+    with ThreadPoolExecutor(len(ports)) as pool:
+        list(pool.map(start_script_worker, ports))
+    return ports
 
 
 @pytest.fixture
@@ -49,9 +62,7 @@ def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     server = shutil.which("redis-server")
     if server is None:
         _skip_outside_ci("there is no redis-server to compare with; on Debian: apt-get install redis-server")
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = int(probe.getsockname()[1])
+    [port] = free_ports(1)  # Any outgoing connection could take an ephemeral port before Redis binds it.
     folder = tmp_path_factory.mktemp("redis")
     process = subprocess.Popen(
         [server, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", str(folder)],
@@ -59,14 +70,14 @@ def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     )
     try:
         with redis.Redis(port=port) as client:
-            deadline = time.monotonic() + 10
-            while True:
-                try:
-                    client.ping()
-                    break
-                except redis.ConnectionError:
-                    if time.monotonic() > deadline:
-                        raise
+
+            def is_ready() -> bool:
+                assert process.poll() is None, "redis-server exited"
+                with contextlib.suppress(redis.ConnectionError):
+                    return client.ping()
+                return False
+
+            wait_until(is_ready)
         yield port
     finally:
         process.terminate()

@@ -10,6 +10,7 @@ from paxoskv.core import errors
 from paxoskv.core.operations import PUT
 from paxoskv.core.results import Result
 from paxoskv.server.redis.atomic import batch, process
+from paxoskv.server.redis.atomic.executor import Executor
 
 # The compiled build inlines the timeout that patient_executor extends.
 pytestmark = pytest.mark.interpreted
@@ -26,7 +27,8 @@ async def client(server):
 
 
 @pytest.fixture(autouse=True)
-def patient_executor(monkeypatch):
+def patient_executor(server, monkeypatch):
+    server.sessions.executor = Executor(process.WorkerProcess())
     monkeypatch.setattr(batch, "_GRACE_S", 100.0)
 
 

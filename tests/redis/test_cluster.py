@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 from harness.processes import running_cluster
+from harness.redis_server import start_script_worker
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.slots import SLOTS
@@ -72,6 +73,7 @@ def test_a_cluster_client_routes_to_all_nodes(port, protocol):
         assert client.mget_nonatomic(list(VALUES)) == list(VALUES.values())
         assert client.cluster_keyslot("a{b}c") == client.keyslot("b")
         assert client.cluster_info()["cluster_slots_ok"] == str(SLOTS)
+        start_script_worker(client.get_node_from_key("key1").port)
         assert client.register_script("return redis.call('incr', KEYS[1])")(["key1"]) == 2
         assert client.pipeline(transaction=True).incr("key1").incr("key1").execute() == [3, 4]
         assert set(client.scan_iter()) == set(client.keys()) == VALUES.keys()

@@ -15,19 +15,6 @@ import pytest
 import redis
 import redis.asyncio
 import redis_lock
-from harness.monitoring import wait_until
-
-
-@pytest.fixture(scope="module", autouse=True)
-def started_workers(ports):
-    """On a loaded machine, a node's first script can time out while its worker starts."""
-
-    def has_worker(port):
-        with redis.Redis(port=port) as client, contextlib.suppress(redis.exceptions.TryAgainError):
-            return client.eval("return 1", 0)
-
-    with ThreadPoolExecutor(len(ports)) as pool:
-        wait_until(lambda: all(list(pool.map(has_worker, ports))))
 
 
 def through_all_nodes(ports, function, clients_per_node=3):

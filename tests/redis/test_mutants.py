@@ -4,8 +4,6 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.core.operations import GET
-from paxoskv.server.redis.atomic.executor import Executor
-from paxoskv.server.redis.atomic.worker import respond
 
 PIPELINE = "paxoskv.server.redis.pipeline:Pipeline."
 WRITE = "paxoskv.server.redis.atomic.batch:Batch._write"
@@ -74,19 +72,10 @@ SEVERAL_KEYS = {
 }
 
 
-class InProcessWorker:
-    async def evaluate(self, request):
-        return respond(request)
-
-    async def close(self):
-        pass
-
-
 @pytest.mark.interpreted
 @pytest.mark.parametrize("mutant", SEVERAL_KEYS, ids=str)
 async def test_the_mutant_is_caught_with_several_keys(server, mutant):
     server.host.has_transactions = True
-    server.sessions.executor = Executor(InProcessWorker())
     assert await keeps_the_value(server, SEVERAL_KEYS[mutant], rewrites=False)
     with planted(mutant):
         assert not await keeps_the_value(server, SEVERAL_KEYS[mutant], rewrites=False)

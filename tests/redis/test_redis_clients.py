@@ -324,6 +324,8 @@ def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
 ) -> None:
     """redis-py with its default settings, after the quorum is lost."""
     with running_cluster(tmp_path, mode=mode) as cluster:
+        with paxoskv.sync.connect(cluster.endpoints[0], discover=False, timeout=60) as kv:
+            kv.put("ready", "")  # The first election can outlast a Redis command's deadline.
         one, *others = list(cluster.config.nodes.values())
         relay = CountingRelay(one.client.port, b"$6\r\nINCRBY\r\n$1\r\nn\r\n")
         with contextlib.closing(relay), redis.Redis(port=relay.port) as client:
@@ -366,6 +368,16 @@ def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
                 assert client.set(f"k{number}", bytes(1_000_000))
 
 
+async def get_once_refused(endpoint: str) -> None:
+    """Wait for the node's refusal, and then read with a timeout too short for another."""
+    kv = paxoskv.connect(endpoint)
+    async with contextlib.AsyncExitStack() as stack, asyncio.timeout(60):
+        stack.push_async_callback(kv.close)
+        while (await kv.status())[0].get("cause") != "refused":  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await kv.get("k", timeout=0.01)
+
+
 @pytest.mark.extended
 @pytest.mark.usefixtures("few_files")
 def test_only_connections_over_the_file_limit_are_refused(tmp_path: Path) -> None:
@@ -383,9 +395,8 @@ def test_only_connections_over_the_file_limit_are_refused(tmp_path: Path) -> Non
                 line.sendall(b"PING\r\n")
                 refused += line.recv(100) == b"-ERR max number of clients reached\r\n"
         assert refused >= 150
-        refusal = pytest.raises(paxoskv.NotReached, match=r"close some, or use another node(?!; check)")
-        with refusal, paxoskv.sync.connect(f"127.0.0.1:{port}", timeout=2) as kv:
-            kv.get("k")
+        with pytest.raises(paxoskv.NotReached, match=r"close some, or use another node(?!; check)"):
+            asyncio.run(get_once_refused(f"127.0.0.1:{port}"))
         assert early.incr("n") == 1
         assert early.info("clients")["connected_clients"] <= allowed
         for line in lines:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from harness.native import NativeConnection, node_in_thread
+from harness.redis_server import start_script_worker
 
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.server.redis.commands import TABLE
@@ -30,6 +31,7 @@ def address(tmp_path_factory):
             for name, rights in USERS.items():
                 connection.call(users.ADD, users.UserChange(name, "pw", rights))
                 connection.call(users.LOGIN, ("root", "pw"))
+        start_script_worker(address[1], username="root", password="pw")
         yield address
 
 
