@@ -120,26 +120,32 @@ def test_a_silent_node_leaves_a_write_unknown(threaded: ThreadedNodes) -> None:
 
 
 def test_a_failed_connect_leaks_no_thread() -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(paxoskv.NotReached):
         paxoskv.sync.connect("127.0.0.1:1", timeout=0.05)
     with pytest.raises(paxoskv.BadRequest):
         paxoskv.sync.connect("127.0.0.1")
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 def test_after_close_calls_are_refused_and_closing_again_does_nothing(threaded: ThreadedNodes) -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     kv = connect(threaded)
     kv.close()
     kv.close()
     with pytest.raises(paxoskv.NotReached, match="the client is closed"):
         kv.put("k", "v")
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
-def test_close_fails_calls_of_other_threads_with_the_right_outcome(threaded: ThreadedNodes) -> None:
+def test_close_fails_calls_of_other_threads_with_the_right_outcome(
+    threaded: ThreadedNodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No call may wait forever on a stopped event loop."""
+    # Probes and hedges would count as calls, and a suspected node gets no writes.
+    monkeypatch.setattr("paxoskv.client.health._CHECK_S", 3600)
+    monkeypatch.setattr("paxoskv.client.hedging._DELAYS_S_MIN", (3600,) * 4)
+    monkeypatch.setattr("paxoskv.client.link.CONNECT_S", 60)
     threaded.do(switch("hang", True))
     kv = connect(threaded)
     calls: list[Callable[[], Any]] = [lambda: kv.put("k", "v"), lambda: kv.get("k"), kv.status] * 5
@@ -254,10 +260,10 @@ def test_ctrl_c_at_the_end_of_connect_leaks_no_thread(threaded: ThreadedNodes, m
         raise KeyboardInterrupt
 
     monkeypatch.setattr(loop_thread._Call, "wait", interrupted)
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(KeyboardInterrupt):
         connect(threaded)
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 @pytest.mark.parametrize("begun", [False, True])

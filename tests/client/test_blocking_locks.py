@@ -11,9 +11,14 @@ import paxoskv.sync
 DAY = 86_400
 
 
-@pytest.fixture(params=["sharded", "raft"])
-def kv(request, shared_cluster):
-    with paxoskv.sync.connect(shared_cluster(request.param).endpoints, timeout=30) as client:
+@pytest.fixture(scope="module", params=["sharded", "raft"])
+def cluster(request, shared_cluster):
+    return shared_cluster(request.param)
+
+
+@pytest.fixture
+def kv(cluster):
+    with paxoskv.sync.connect(cluster.endpoints, timeout=30) as client:
         yield client
 
 

@@ -17,6 +17,12 @@ from paxoskv.wire import framing, users
 from paxoskv.wire.security.users import Rights
 
 
+@pytest.fixture(autouse=True)
+def patient_handshake(monkeypatch):
+    """A first attempt that times out would have the cause "unreachable"."""
+    monkeypatch.setattr("paxoskv.client.link.CONNECT_S", 30)
+
+
 @pytest.fixture
 def real_node(tmp_path):
     with node_in_thread(tmp_path) as (_, address):

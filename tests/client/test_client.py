@@ -495,7 +495,7 @@ class Clock:
 
 
 @pytest.fixture
-async def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+async def clock(steady_clock: None, monkeypatch: pytest.MonkeyPatch) -> Clock:
     loop = asyncio.get_running_loop()
     clock = Clock(loop.time())
     monkeypatch.setattr(loop, "time", lambda: clock.now)

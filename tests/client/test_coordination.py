@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import signal
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from harness.processes import started
+from sim.system import scripted
 
 import paxoskv.sync
 from paxoskv.check import Model, ModelRecorder, assert_linearizable
@@ -206,10 +208,11 @@ def test_a_holder_paused_past_its_ttl_is_fenced_and_notified(cluster):
     history = ModelRecorder(FencedLock())
     with (
         started([sys.executable, "-c", PAUSED_HOLDER, cluster.endpoints[0]], stdout=subprocess.PIPE) as holder,
-        paxoskv.sync.connect(cluster.endpoints) as kv,
+        paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as kv,
     ):
         with history.call(client="paused", kind="acquire") as call:
             call.returned(int(holder.stdout.readline()))
+        assert os.WIFSTOPPED(os.waitpid(holder.pid, os.WUNTRACED)[1])
         lock = kv.lock("paused", timeout=WAIT_S)
         # Its lease ends at some time during the pause.
         with history.call(client="paused", kind="release") as expiry:
@@ -223,9 +226,10 @@ def test_a_holder_paused_past_its_ttl_is_fenced_and_notified(cluster):
 
 
 @pytest.mark.extended
-@one_mode
-async def test_a_lock_renews_itself_and_its_loss_cancels_the_block(kv):
-    async def hold():
+def test_a_lock_renews_itself_and_its_loss_cancels_the_block():
+    """In virtual time, where no stall can make the lock miss a renewal."""
+
+    async def hold(kv):
         async with kv.lock("l", ttl=2) as lock:
             with pytest.raises(paxoskv.LockTimeout):
                 await kv.lock("l", timeout=2.2).acquire()
@@ -236,10 +240,13 @@ async def test_a_lock_renews_itself_and_its_loss_cancels_the_block(kv):
             await asyncio.sleep(WAIT_S)
             pytest.fail("the block was not cancelled")
 
-    with pytest.raises(paxoskv.LockLost):
-        await hold()
-    assert not asyncio.current_task().cancelling()
-    assert (await kv.get("l")).value == b"taken over"
+    async def script(stage, kv):
+        with pytest.raises(paxoskv.LockLost):
+            await hold(kv)
+        assert not asyncio.current_task().cancelling()
+        assert (await kv.get("l")).value == b"taken over"
+
+    scripted.run(script, nodes=4, replicas=3)
 
 
 @one_mode
@@ -286,13 +293,14 @@ async def test_the_lock_and_leader_examples(kv):
         async with background(EXAMPLES["lead"](kv, "b b", job)):
             first.cancel()
             await until(lambda: len(runs) == 2)
-            assert await take(leaders) == b"b b"
+            # The observer may see the vacancy between the two terms.
+            assert (await take(leaders) or await take(leaders)) == b"b b"
     assert runs[0] < runs[1]
 
 
 @one_mode
 def test_the_blocking_client_has_the_same_features(cluster):
-    with paxoskv.sync.connect(cluster.endpoints) as kv:
+    with paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as kv:
         events, election = kv.watch("s"), kv.election("s/leader")
         assert next(events).value is None
         # The function and the iterator run on this thread, so they may use the client.

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from client.fake_node import FakeNode, ThreadedNodes
+from harness.native import wait_until
 
 import paxoskv
 import paxoskv.sync
@@ -232,6 +233,7 @@ async def test_a_hung_dns_lookup_uses_none_of_the_applications_threads(
         async with paxoskv.connect([f"slow.example:{first.port}", second.address]) as kv:
             for _ in range(5):
                 assert "slow.example" in (await kv.status(timeout=0.2))[0]["error"]
+            await asyncio.to_thread(wait_until, lambda: lookups)
             assert len(lookups) == 1
             assert lookups[0].daemon
             answers.set()

@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 from harness.monitoring import wait_until
 from harness.processes import running_cluster
+from sim.system import scripted
 
 import paxoskv.sync
 from paxoskv.cli import main
@@ -192,14 +193,20 @@ def test_missing_rights_and_a_changed_password_are_reported(tmp_path):
 
 
 @pytest.mark.extended
-async def test_renewals_do_not_send_the_value_and_a_watch_can_skip_them(cluster):
-    async with paxoskv.connect(cluster.endpoints, timeout=WAIT_S) as kv, kv.lease(ttl=3) as lease:
-        version = await lease.put("large", bytes(100_000))
-        kv.put = None  # Only a put carries a value.
-        async with kv.watch("large") as every, kv.watch("large", skip_renewals=True) as changes:
-            assert len((await changes.next(timeout=WAIT_S)).value) == 100_000
-            while (await every.next(timeout=WAIT_S)).version == version:
-                pass
-            assert await changes.next(timeout=0.1) is None
-            await lease.close()
-            assert (await changes.next(timeout=WAIT_S)).value is None
+@pytest.mark.parametrize("layout", [{"nodes": 4, "replicas": 3}, {"mode": "raft"}], ids=["sharded", "raft"])
+def test_renewals_do_not_send_the_value_and_a_watch_can_skip_them(layout):
+    """In virtual time, where no stall can make the lease miss a renewal."""
+
+    async def script(stage, kv):
+        async with kv.lease(ttl=3) as lease:
+            version = await lease.put("large", bytes(100_000))
+            kv.put = None  # Only a put carries a value.
+            async with kv.watch("large") as every, kv.watch("large", skip_renewals=True) as changes:
+                assert len((await changes.next(timeout=WAIT_S)).value) == 100_000
+                while (await every.next(timeout=WAIT_S)).version == version:
+                    pass
+                assert await changes.next(timeout=0.1) is None
+                await lease.close()
+                assert (await changes.next(timeout=WAIT_S)).value is None
+
+    scripted.run(script, **layout)

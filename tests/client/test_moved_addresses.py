@@ -52,7 +52,7 @@ async def test_a_learned_address_gets_the_password_only_after_showing_the_cluste
 
 
 @pytest.mark.parametrize(("host", "cause"), [("127.0.0.1", None), ("localhost", "tls")])
-async def test_the_certificate_must_name_the_new_host(tmp_path, host, cause):
+async def test_the_certificate_must_name_the_new_host(steady_clock, tmp_path, host, cause):
     async with TlsNode(tmp_path) as old, TlsNode(tmp_path) as other, TlsNode(tmp_path) as new:
         other.node = 2
         for node in (old, other):
