@@ -5,10 +5,13 @@ import os
 import signal
 import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cli.conftest import PROGRAM, Call, program
+from click.testing import Result
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
 
@@ -19,8 +22,32 @@ TRANSACTIONS = [*SHORT, "--driver", "client", "--transaction", "--clients", "2",
 DOCUMENTED_KEYS = {"ops_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "errors"}
 
 
+def measure(
+    paxoskv: Call, *arguments: str, enough: Callable[[dict[str, Any]], bool] = lambda found: found["operations"] > 0
+) -> Result:
+    """Run a benchmark for as long as its sample needs, since a stalled process can starve a short run.
+
+    A run that reports a failed operation or a wrong result is returned at once.
+    """
+    for duration in ("0.2", "1", "5", "25"):
+        result = paxoskv(*arguments, "--duration", duration)
+        if "--json" in arguments:
+            found = json.loads(result.stdout)
+            is_wrong = any(not found[name]["correct"] for name in ("counter", "total") if name in found)
+            if "error" in found or found["errors"] or is_wrong or enough(found):
+                break
+        elif "no operation succeeded" not in result.stderr or "WRONG" in result.stdout:
+            break
+    return result
+
+
+def has_many_operations(found: dict[str, Any]) -> bool:
+    return found["operations"] >= 30
+
+
 def test_json_has_the_documented_keys(paxoskv: Call) -> None:
-    result = paxoskv(*SHORT, "--read-ratio", "0.5", "--warmup", "0.1", "--json")
+    command = [*SHORT, "--read-ratio", "0.5", "--warmup", "0.1", "--json"]
+    result = measure(paxoskv, *command, enough=lambda found: len(found["coordinators"]) == 3)
     assert (result.exit_code, result.stderr) == (0, "")
     found = json.loads(result.stdout)
     assert found.keys() >= DOCUMENTED_KEYS
@@ -39,7 +66,7 @@ def test_the_timeout_is_read_from_the_environment(paxoskv: Call) -> None:
 
 @pytest.mark.extended
 def test_redirected_output_is_an_80_column_table_without_a_progress_bar(paxoskv: Call) -> None:
-    result = paxoskv(*SHORT, "--rate", "500", "--processes", "2")
+    result = measure(paxoskv, *SHORT, "--rate", "500", "--processes", "2")
     assert (result.exit_code, result.stderr) == (0, "")
     for name in ("operations/s", "latency p50 (ms)", "latency p99.9 (ms)", "longest gap (ms)", "errors", "through 127"):
         assert name in result.stdout
@@ -49,7 +76,7 @@ def test_redirected_output_is_an_80_column_table_without_a_progress_bar(paxoskv:
 
 
 def test_increments_of_one_key_add_up(paxoskv: Call) -> None:
-    result = paxoskv(*SHORT, "--op", "incr", "--distribution", "one-key", "--json")
+    result = measure(paxoskv, *SHORT, "--op", "incr", "--distribution", "one-key", "--json")
     assert result.exit_code == 0
     counter = json.loads(result.stdout)["counter"]
     assert counter["correct"] is True
@@ -64,12 +91,12 @@ def test_the_process_count_is_capped_at_the_client_count(paxoskv: Call) -> None:
 @pytest.mark.extended
 def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
     command = [*SHORT, "--op", "scan", "--prefix", "scanned/", "--scan-length", "20", "--processes", "2"]
-    result = paxoskv(*command, "--json")
+    result = measure(paxoskv, *command, "--json", enough=has_many_operations)
     assert (result.exit_code, result.stderr) == (0, "")
     found = json.loads(result.stdout)
     assert found["errors"] == {}
     assert 2 < found["keys_per_scan"] <= 20
-    table = paxoskv(*command).stdout
+    table = measure(paxoskv, *command).stdout
     assert "inserts and 95% scans" in table
     assert "keys per scan" in table
 
@@ -224,7 +251,7 @@ def test_an_unreadable_counter_is_not_reported_as_wrong() -> None:
     ],
 )
 def test_odd_options_work_or_are_refused(paxoskv: Call, options: list[str], code: int) -> None:
-    assert paxoskv(*SHORT, *options).exit_code == code
+    assert measure(paxoskv, *SHORT, *options).exit_code == code
 
 
 @pytest.mark.parametrize("processes", ["1", "2"])
@@ -240,7 +267,8 @@ def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
 
 @pytest.mark.parametrize("options", [("client",), ("client-each", "--warmup", "0.1"), ("client", "--rate", "200")])
 def test_increments_through_the_public_client_add_up(paxoskv, options):
-    result = paxoskv(*SHORT, "--op", "incr", "--distribution", "one-key", "--timeline", "--json", "--driver", *options)
+    command = [*SHORT, "--op", "incr", "--distribution", "one-key", "--timeline", "--json", "--driver", *options]
+    result = measure(paxoskv, *command)
     found = json.loads(result.stdout)
     assert found["counter"]["final"] == found["counter"]["acknowledged"] >= found["operations"] > 0
     assert sum(found["timeline"]["ok"]) == found["operations"]
@@ -251,7 +279,7 @@ def test_increments_through_the_public_client_add_up(paxoskv, options):
 )
 @pytest.mark.extended
 def test_transfers_keep_the_total(paxoskv, op, total):
-    result = paxoskv(*TRANSACTIONS, "--op", op, "--prefix", f"two-key-{op}/", "--json")
+    result = measure(paxoskv, *TRANSACTIONS, "--op", op, "--prefix", f"two-key-{op}/", "--json")
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout).get("total") == total
 
@@ -261,7 +289,7 @@ def test_transfers_keep_the_total(paxoskv, op, total):
 @pytest.mark.parametrize(("value", "verdict"), [("7", "WRONG"), ("text", "could not be checked")])
 def test_a_changed_or_unreadable_total_exits_with_3(paxoskv, monkeypatch, value, verdict):
     monkeypatch.setattr("paxoskv.tools.load.application.transfer", lambda kv, source, *_: kv.put(source, value))
-    result = paxoskv(*TRANSACTIONS, "--op", "rmw", "--prefix", f"broken-{value}/")
+    result = measure(paxoskv, *TRANSACTIONS, "--op", "rmw", "--prefix", f"broken-{value}/")
     assert result.exit_code == 3
     assert verdict in " ".join(result.stdout.replace("\N{BOX DRAWINGS LIGHT VERTICAL}", " ").split())
 
@@ -284,5 +312,6 @@ def test_transactions_refuse_options_that_do_not_fit(paxoskv, options):
 
 
 def test_the_public_client_scans_up_to_the_scan_length(paxoskv):
-    found = json.loads(paxoskv(*SHORT, "--driver", "client", "--op", "scan", "--scan-length", "5", "--json").stdout)
+    command = [*SHORT, "--driver", "client", "--op", "scan", "--scan-length", "5", "--json"]
+    found = json.loads(measure(paxoskv, *command, enough=has_many_operations).stdout)
     assert 1 < found["keys_per_scan"] < 5

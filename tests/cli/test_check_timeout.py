@@ -32,7 +32,7 @@ def run(model, *arguments):
 
 @pytest.mark.parametrize("model", ["Step", "Spin", "Swallow", "Initial", "Validate", "Partition", "ReadOnly"])
 def test_a_stuck_model_leaves_the_verdict_undecided(model, tmp_path):
-    code, [fields], errors = run(model, write_history(tmp_path / "history.edn", "good"))
+    code, [fields], errors = run(model, write_history(tmp_path / "history.edn", "good"), "--timeout", "0.3")
     assert (code, fields["timed_out"], errors) == (3, True, "")
 
 
@@ -71,7 +71,9 @@ def test_each_file_has_its_own_time_limit(jobs, tmp_path):
 
 
 def test_a_stalled_standard_input_times_out():
-    with subprocess.Popen([*COMMAND, "-"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [*COMMAND, "--timeout", "0.1", "-"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
         assert process.wait(60) == 3
         assert "timed out while reading" in json.load(process.stdout)["message"]
 

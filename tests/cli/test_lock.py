@@ -178,8 +178,8 @@ def test_descendants_that_keep_forking_do_not_escape(cluster, name, fifo):
 
 
 def test_the_command_outlasts_renewals_but_not_the_lease_of_a_suspended_holder(cluster, kv, name, fifo):
-    script = fifo.script("trap '' TERM;", *ESCAPING, "sleep 2.2; echo renewed >&3; wait")
-    with running(cluster, "lock", name, "--ttl", "2", "--", *script) as holder:
+    script = fifo.script("trap '' TERM;", *ESCAPING, "sleep 4.2; echo renewed >&3; wait")
+    with running(cluster, "lock", name, "--ttl", "4", "--", *script) as holder:
         fifo.wait_ready(len(ESCAPING))
         assert fifo.read_line() == "renewed"
         holder.send_signal(signal.SIGSTOP)

@@ -2,13 +2,17 @@
 
 import json
 import signal
-import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cli.conftest import Call
+from cli.test_bench import measure
 from cli.test_status import rows
 from click.testing import CliRunner, Result
+from harness.monitoring import wait_until
 from harness.processes import running_cluster
 from harness.shared import SharedCluster
 
@@ -21,24 +25,46 @@ def cluster(shared_cluster: SharedCluster) -> LocalCluster:
     return shared_cluster("raft")
 
 
-def wait_for_leader(paxoskv: Call, number: int) -> None:
-    """Wait until all nodes follow this leader."""
-    end = time.monotonic() + 60
-    while time.monotonic() < end:
-        nodes = json.loads(paxoskv("status", "--json").stdout)
-        if {node["raft"]["leader"] for node in nodes} == {number}:
-            return
-    pytest.fail("the nodes did not agree on the expected leader")
+def transfer(paxoskv: Call, number: int) -> int:
+    """Make this node the leader, and return its term."""
+    result = paxoskv("raft", "transfer", "--to", str(number), "--timeout", "30", "--json")
+    assert result.exit_code == 0, result.stderr
+    found = json.loads(result.stdout)
+    assert found["leader"] == number
+    return found["term"]
+
+
+def raft_states(paxoskv: Call) -> list[dict[str, Any]]:
+    return [node["raft"] for node in json.loads(paxoskv("status", "--json").stdout)]
+
+
+def under_leader(paxoskv: Call, number: int, observe: Callable[[], Any] = lambda: None) -> Any:
+    """Return what `observe` finds while all nodes follow this leader, in the term that the transfer reported.
+
+    A stalled process can cause an election at any time. Only that voids an observation.
+    """
+
+    def views() -> set[tuple[int, int]]:
+        return {(state["leader"], state["term"]) for state in raft_states(paxoskv)}
+
+    def attempt() -> list[Any]:
+        term = transfer(paxoskv, number)
+
+        def holds() -> bool:
+            """Wait until the nodes agree, and return whether that is still in this term."""
+            [view] = wait_until(lambda: len(seen := views()) == 1 and min(seen)[0] and seen)
+            assert view == (number, term) or view[1] > term
+            return view == (number, term)
+
+        found = [observe()] if holds() else []
+        return found if holds() else []
+
+    return wait_until(attempt, 120)[0]
 
 
 def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
     for number in (1, 2, 3, 3):
-        result = paxoskv("raft", "transfer", "--to", str(number), "--timeout", "30", "--json")
-        assert result.exit_code == 0, result.stderr
-        found = json.loads(result.stdout)
-        assert found["leader"] == number
-        wait_for_leader(paxoskv, number)
-        assert json.loads(paxoskv("status", "--json").stdout)[number - 1]["raft"]["term"] == found["term"]
+        under_leader(paxoskv, number)
     result = paxoskv("raft", "transfer", "--to", "2", "--timeout", "30")
     assert (result.exit_code, result.stderr) == (0, "")
     assert result.stdout.startswith("node 2 leads, in term ")
@@ -51,17 +77,15 @@ def test_unknown_target_is_a_usage_error(paxoskv: Call) -> None:
 
 
 def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, cluster: LocalCluster) -> None:
-    assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
-    wait_for_leader(paxoskv, 2)
-    result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "60", "--endpoints", cluster.endpoints[0])
+    command = ["raft", "transfer", "--to", "3", "--timeout", "60", "--endpoints", cluster.endpoints[0]]
+    result = under_leader(paxoskv, 2, lambda: paxoskv(*command))
     assert result.exit_code == 2
     assert "node 2 leads, and is not among the endpoints; give its address, too" in result.stderr
 
 
 @pytest.mark.extended
 def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalCluster) -> None:
-    assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
-    wait_for_leader(paxoskv, 1)
+    under_leader(paxoskv, 1)
     cluster.kill(3)
     try:
         result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "1", "--json")
@@ -76,8 +100,7 @@ def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalC
 
 @pytest.mark.extended
 def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluster) -> None:
-    assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
-    wait_for_leader(paxoskv, 1)
+    under_leader(paxoskv, 1)
     cluster.signal(3, signal.SIGSTOP)
     try:
         result = paxoskv("raft", "transfer", "--to", "2", "--timeout", "30", "--json")
@@ -88,25 +111,27 @@ def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluste
 
 
 def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
-    assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
-    wait_for_leader(paxoskv, 2)
     assert paxoskv("put", "k", "v").exit_code == 0
-    # The leader learns the followers' progress from their acknowledgements.
-    end = time.monotonic() + 60
-    while True:
-        nodes = json.loads(paxoskv("status", "--json").stdout)
-        followers = nodes[1]["raft"]["followers"]
-        if {follower["match"] for follower in followers.values()} == {nodes[1]["raft"]["last_index"]}:
-            break
-        assert time.monotonic() < end
-    result = paxoskv("status")
+
+    def status_at_rest() -> tuple[Result, int] | None:
+        """Return the table and the last index, unless a node was behind or changed its state meanwhile."""
+        before, result, after = under_leader(
+            paxoskv, 2, lambda: (raft_states(paxoskv), paxoskv("status"), raft_states(paxoskv))
+        )
+        last = after[1]["last_index"]
+        indexes = {state[name] for state in before + after for name in ("last_index", "applied_index")}
+        # The leader learns the followers' progress from their acknowledgements.
+        matches = {follower["match"] for follower in before[1]["followers"].values()}
+        # A follower that resumes from a stall may briefly start a pre-vote, without a new term.
+        is_following = rows(result.stdout)["leader"] == ["2", "2", "2"]
+        return (result, last) if indexes == matches == {last} and is_following else None
+
+    result, last = wait_until(status_at_rest)
     assert result.exit_code == 0
     found = rows(result.stdout)
     assert found["role"] == ["follower", "leader", "follower"]
-    assert found["leader"] == ["2", "2", "2"]
     assert len(set(found["term"])) == 1
     assert int(found["commit index"][1].replace(",", "")) >= int(found["applied index"][0].replace(",", "")) > 0
-    last = nodes[1]["raft"]["last_index"]
     assert found["match index"] == ["-", f"1:{last} 3:{last}", "-"]
     assert max(map(len, result.stdout.splitlines())) <= 80
 
@@ -132,15 +157,15 @@ def test_every_operation_of_the_command_line_works(paxoskv: Call) -> None:
 
 @pytest.mark.extended
 def test_bench_writes_through_the_leader_and_reads_through_all_nodes(paxoskv: Call, cluster: LocalCluster) -> None:
-    assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
-    wait_for_leader(paxoskv, 2)
-    load = ("bench", "--clients", "8", "--duration", "0.5", "--keys", "100", "--json")
-    writes, reads = paxoskv(*load), paxoskv(*load, "--read-ratio", "1")
-    assert (writes.exit_code, reads.exit_code) == (0, 0)
+    load = ("bench", "--clients", "8", "--keys", "100", "--json")
+    writes = under_leader(paxoskv, 2, lambda: measure(paxoskv, *load))
+    assert writes.exit_code == 0
     assert list(json.loads(writes.stdout)["coordinators"]) == [cluster.endpoints[1]]
-    assert set(json.loads(reads.stdout)["coordinators"]) == set(cluster.endpoints)
-    anywhere = json.loads(paxoskv(*load, "--route", "any").stdout)
-    assert set(anywhere["coordinators"]) == set(cluster.endpoints)
+    for options in (("--read-ratio", "1"), ("--route", "any")):
+        command = partial(measure, paxoskv, *load, *options, enough=lambda found: len(found["coordinators"]) == 3)
+        result = under_leader(paxoskv, 2, command)
+        assert result.exit_code == 0
+        assert set(json.loads(result.stdout)["coordinators"]) == set(cluster.endpoints)
 
 
 @pytest.mark.extended

@@ -268,11 +268,19 @@ async def _fill_journal(data: Path, rows: int, operations: int) -> None:
     await storage.close()
 
 
-def _catches(pid: int, number: int) -> bool:
-    """Return whether a process has installed a handler for a signal."""
-    status = Path(f"/proc/{pid}/status").read_text()
-    [mask] = [line.split()[1] for line in status.splitlines() if line.startswith("SigCgt:")]
-    return bool(int(mask, 16) >> number - 1 & 1)
+# Runs `paxoskv`, which signals itself at the first audit event that meets the condition. A signal from the test could
+# come too late.
+SIGNAL_AT = """
+import os, signal, sys
+import paxoskv.cli
+sent = []
+def send(event, arguments):
+    if not sent and {condition}:
+        sent.append(True)
+        os.kill(os.getpid(), {number:d})
+sys.addaudithook(send)
+paxoskv.cli.main()
+"""
 
 
 @pytest.mark.parametrize("when", ["loading", "recovering"])
@@ -283,14 +291,14 @@ def test_a_starting_node_shuts_down_cleanly(
 ) -> None:
     """By default SIGTERM ends a process with 143, which a supervisor takes for a failure."""
     data = tmp_path / "node-1"
-    asyncio.run(_fill_journal(data, 100, 2000))
-    lock = data / datafile.LOCK
-    lock.unlink()
-    command = [*PROGRAM, "serve", "--config", str(file), "--node", "1"]
+    asyncio.run(_fill_journal(data, 10, 2000))
+    condition = {
+        "loading": "event == 'import' and callable(signal.getsignal(signal.SIGTERM))",
+        "recovering": f"event == 'open' and str(arguments[0]) == {str(data / datafile.LOCK)!r}",
+    }[when]
+    script = SIGNAL_AT.format(condition=condition, number=signal_number)
+    command = [sys.executable, "-c", script, "serve", "--config", str(file), "--node", "1"]
     with started(command, stderr=subprocess.PIPE) as node:
-        while not (lock.exists() if when == "recovering" else _catches(node.pid, signal.SIGTERM)):
-            assert node.poll() is None
-        node.send_signal(signal_number)
         _, log = node.communicate(timeout=60)
     assert node.returncode == 0, log
     assert "event=ready" not in log

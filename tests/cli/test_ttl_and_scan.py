@@ -211,10 +211,8 @@ async def test_a_page_respects_the_requested_limit(cluster: LocalCluster) -> Non
 async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
     async with paxoskv.connect(cluster.endpoints) as kv:
         names = [f"d/{number:03}" for number in range(120)]
-        for name in names:
-            await kv.put(name, "v")
-        for name in names[:100]:
-            await kv.delete(name)
+        await kv.put_many(dict.fromkeys(names, "v"))
+        await asyncio.gather(*map(kv.delete, names[:100]))
         assert [item.key async for item in kv.scan("d/", limit=3)] == [b"d/100", b"d/101", b"d/102"]
 
 
@@ -224,8 +222,7 @@ async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, 
     host, _, port = cluster.endpoints[0].rpartition(":")
     connection = await Connection.open(host, int(port), 5.0, lambda lost, reason: None)
     async with paxoskv.connect(cluster.endpoints) as kv:
-        for number in range(300):
-            await kv.put(f"p/{number:04}", "v" * 2000)
+        await kv.put_many({f"p/{number:04}": "v" * 2000 for number in range(300)})
     status, _, items, cursor = await page(connection, b"p/", b"p0", None)
     assert status == 0
     assert items
