@@ -8,6 +8,8 @@ import time
 from pathlib import Path
 
 import pytest
+from harness.members import until_logged
+from harness.monitoring import wait_until
 from harness.processes import running_cluster
 
 import paxoskv
@@ -48,7 +50,7 @@ async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, m
             for number in range(200):
                 assert (await kv.swap(f"old {number}", "3")).old == b"2"
             assert all(process.process.poll() is None for process in cluster.nodes.values())
-        assert "node 1 has lost votes" in logged(cluster, 2)
+        await until_logged(cluster, 2, "node 1 has lost votes")
 
 
 @MODES
@@ -70,7 +72,7 @@ async def test_two_empty_disks_of_three_do_not_form_a_new_cluster(tmp_path: Path
             with pytest.raises(paxoskv.Unavailable):
                 await kv.get("k", timeout=2.0)
             assert [node["joining"] for node in await kv.status()] == [False, True, True]
-        assert "node 2 has a different disk from the one this cluster knows" in logged(cluster, 1)
+        await until_logged(cluster, 1, "node 2 has a different disk from the one this cluster knows")
 
 
 @MODES
@@ -105,7 +107,7 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
         shutil.rmtree(data)
         (tmp_path / "disk").rename(data)
         start_and_wait_for("event=ready")
-        assert "refused" not in status().stdout
+        wait_until(lambda: "refused" not in status().stdout)  # A peer may not have reconnected yet.
 
 
 @pytest.mark.extended

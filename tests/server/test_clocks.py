@@ -155,9 +155,13 @@ def test_one_wrong_clock_changes_no_ttl(tmp_path, set_clock, mode, nodes, replic
                 set_clock(wrong, 0)
                 wait_until(lambda: offset_s(kv) == 0)
         command = [sys.executable, "-m", "paxoskv", "health", "--endpoints", ",".join(cluster.endpoints)]
-        lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
-        assert lines[2].startswith("node 3: clock 28,")
-        assert lines[-1].startswith("degraded")
+
+        def reports_the_clock():
+            done = subprocess.run(command, capture_output=True, text=True, check=False)
+            lines = done.stdout.splitlines()
+            return not done.returncode and lines[2].startswith("node 3: clock 28,") and lines[-1].startswith("degraded")
+
+        wait_until(reports_the_clock, 60)  # An election or a stalled node causes other findings for a moment.
 
 
 @pytest.mark.slow

@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
 from harness.shared import SharedCluster
+from sim.system.scripted import run
 
 import paxoskv
 from paxoskv.client.connection import Connection
+from paxoskv.sim.system.world import new_client
 from paxoskv.tools.local.launcher import LocalCluster
 
 
@@ -183,24 +185,28 @@ async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
     }
 
 
-@pytest.mark.extended
-async def test_without_a_majority_errors_are_definite_until_something_was_sent(tmp_path: Path) -> None:
-    with running_cluster(tmp_path, 3) as cluster:
-        async with only(cluster, 1, timeout=1.0) as kv:
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_without_a_majority_errors_are_definite_until_something_was_sent(is_silent: bool) -> None:
+    """In virtual time, because a refusal that a stall delays past the timeout leaves the outcome unknown."""
+
+    async def script(stage, _):
+        one, two, three = stage.cluster.servers
+        async with new_client([one.client_address], timeout=1.0, discover=False) as kv:
             await kv.put("held", "1")
-            cluster.kill(2)
-            cluster.kill(3)
-            with pytest.raises(paxoskv.OutcomeUnknown):
+            two.kill(cuts_power=is_silent)
+            three.kill(cuts_power=is_silent)
+            with pytest.raises(paxoskv.OutcomeUnknown, match=one.client_address):
                 await kv.put("held", "2")  # Node 1 owns this key, so an Accept goes out.
-            with pytest.raises(paxoskv.Unavailable):
+            with pytest.raises(paxoskv.Unavailable, match=one.client_address):
                 await kv.put("fresh", "2")  # Only a Prepare goes out for this key.
-            with pytest.raises(paxoskv.Unavailable):
+            with pytest.raises(paxoskv.Unavailable, match=one.client_address):
                 await kv.get("held")
-            cluster.start(2)
-            await asyncio.to_thread(cluster.wait_ready, 2)
+            two.start()
             assert (await kv.get("held", timeout=10)).value in (b"1", b"2")
             assert (await kv.get("fresh", timeout=10)).value is None
             await kv.put("fresh", "3", timeout=10)
+
+    run(script)
 
 
 @pytest.mark.smoke
@@ -231,13 +237,14 @@ async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_pa
                 entries = await asyncio.gather(*[kv.get(f"k{i}") for i in range(start, start + 250)])
                 for number, entry in enumerate(entries, start):
                     assert entry.value == b"%08d" % number * 512
-            # Dirty records may exceed the bound until the pending checkpoint writes them.
+
+            def has_settled(status) -> bool:
+                return status["cached_bytes"] <= cache_bytes and status["evictions"] > 1000 and status["keys"] >= 2000
+
+            # Dirty records may exceed the bound until the pending checkpoint writes them, and one node may lag.
             async with asyncio.timeout(60):
-                while any([status["cached_bytes"] > cache_bytes for status in await kv.status()]):
+                while not all(map(has_settled, await kv.status())):
                     await kv.get("k0")
-            for status in await kv.status():
-                assert status["evictions"] > 1000
-                assert status["keys"] >= 2000
 
 
 @pytest.mark.extended

@@ -303,8 +303,8 @@ async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_remo
     await until(lambda: all(node.cluster.has_stored_id and not node.peers.missing_voters() for node in nodes))
     await cluster.stop(3)
     await until(lambda: not nodes[0].peers.links[3].up)
-    seen = nodes[0].peers.heartbeats[2]
-    await until(lambda: nodes[0].peers.heartbeats[2] is not seen)
+    seen = nodes[0].peers.heartbeats.get(2)
+    await until(lambda: nodes[0].peers.heartbeats.get(2) is not seen)
     await nodes[0].cluster.store()
     assert nodes[0].cluster.features == ("a",)
     await nodes[0].members.begin(lambda current: move_plan.without_nodes(current, [3]))

@@ -3,17 +3,19 @@
 import asyncio
 import contextlib
 import shutil
-import signal
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
 from harness.shared import SharedCluster
+from sim.system.scripted import run
 
 import paxoskv
 from paxoskv.client.connection import Connection
+from paxoskv.client.leadership import transfer_to
 from paxoskv.core.errors import BadRequest, ConfigurationError
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -64,6 +66,11 @@ async def command(cluster: LocalCluster, number: int, name: str, argument: objec
         connection.close()
 
 
+async def transfer(cluster: LocalCluster, target: int) -> None:
+    """Ask until the node leads. A single request is abandoned if a process stalls for an election timeout."""
+    await transfer_to(target, ",".join(cluster.endpoints), 60)
+
+
 async def stall(cluster: LocalCluster, number: int, stalled: bool) -> None:
     client = cluster.config.node(number).client
     connection = await Connection.open(client.host, client.port, 10.0, lambda connection, reason: None)
@@ -92,35 +99,43 @@ async def test_leadership_transfers_under_load(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as kv:
         begun = await leader_of(cluster)
         target = begun % 3 + 1
-        writes = [asyncio.create_task(kv.incr("handed over")) for _ in range(50)]
+        transferring = asyncio.create_task(transfer(cluster, target))
+
+        async def write() -> int:
+            count = 0
+            while not transferring.done():
+                await kv.incr("handed over")
+                count += 1
+            return count
+
+        *counts, _ = await asyncio.gather(*[write() for _ in range(50)], transferring)
+        assert (await kv.get("handed over")).value == b"%d" % sum(counts)
+
+    async def ask_former_leader() -> bool:
+        """It accepts only if it has been elected again, and then hands over again."""
         await command(cluster, begun, "raft-transfer", target)
-        writes += [asyncio.create_task(kv.incr("handed over")) for _ in range(50)]
-        await asyncio.gather(*writes)
-        assert await leader_of(cluster) == target
-        assert (await kv.get("handed over")).value == b"100"
-        with pytest.raises(BadRequest, match="does not lead"):
-            await command(cluster, begun, "raft-transfer", target)
+        return False
+
+    with pytest.raises(BadRequest, match="does not lead"):
+        await until(ask_former_leader)
 
 
 async def test_clients_are_notified_of_leader_changes(cluster: LocalCluster) -> None:
-    begun = await leader_of(cluster)
-    target = begun % 3 + 1
     clients = [node.client for node in cluster.config.nodes.values()]
     connections = [await Connection.open(*client, 10.0, lambda connection, reason: None) for client in clients]
     changed = asyncio.Event()
     for connection in connections:
         connection.on_route = changed.set
 
-    async def all_say(number: int) -> None:
-        async with asyncio.timeout(60):
-            while {connection.leader_hint for connection in connections} != {number}:
-                await changed.wait()
-                changed.clear()
+    async def all_say(number: int) -> bool:
+        await transfer(cluster, number)  # Undoes an unplanned election.
+        return {connection.leader_hint for connection in connections} == {number}
 
     try:
-        await all_say(begun)
-        await command(cluster, begun, "raft-transfer", target)
-        await all_say(target)
+        await until(partial(all_say, 1))
+        changed.clear()
+        await until(partial(all_say, 2))
+        assert changed.is_set()
     finally:
         for connection in connections:
             connection.close()
@@ -167,25 +182,26 @@ async def test_a_dead_leader_is_replaced_and_nothing_that_was_acknowledged_is_lo
             assert sorted(map(int, ((await back.get("list")).value or b"").split())) == list(range(100))
 
 
-@pytest.mark.extended
-async def test_a_stopped_leader_hands_over_by_itself(cluster: LocalCluster) -> None:
-    leader = await leader_of(cluster)
-    others = tuple(number for number in (1, 2, 3) if number != leader)
-    before = {number: await raft_of(cluster, number) for number in others}
-    cluster.signal(leader, signal.SIGTERM)
-    assert await asyncio.to_thread(cluster.nodes[leader].process.wait, 60) == 0
-    try:
-        for number in others:
-            status = await raft_of(cluster, number)
-            assert status["raft"]["leader"] in others, "leadership moved before the process exited"
-            assert status["raft"]["term"] == before[number]["raft"]["term"] + 1, "the transfer took one election"
-            if status["raft"]["leader"] == number:
-                # Exclude unrelated pre-votes, such as those of the first election.
-                assert status["engine"]["trials"] == before[number]["engine"]["trials"], "no pre-vote was needed"
-    finally:
-        cluster.kill(leader)
-        cluster.start(leader)
-        cluster.wait_ready(leader)
+def test_a_stopped_leader_hands_over_by_itself() -> None:
+    """In virtual time, because a stalled process would cause further elections."""
+
+    async def script(stage, kv):
+        await kv.put("k", "v")
+        others = list(stage.cluster.servers)
+        leader = others.pop(others[0].node.status()["raft"]["leader"] - 1)
+        before = [server.node.status() for server in others]
+        leader.request_stop()
+        assert await stage.world.wait_until(lambda: not leader.is_running, 60, poll_s=0.001)
+        assert not leader.exit_reason
+        assert all(server.node.status()["raft"]["term"] > before[0]["raft"]["term"] for server in others)
+        await asyncio.sleep(0.1)  # The old leader does not wait for the votes. This is less than an election timeout.
+        for server, earlier in zip(others, before, strict=True):
+            status = server.node.status()
+            assert status["raft"]["leader"] in [each["node"] for each in before]
+            assert status["raft"]["term"] == earlier["raft"]["term"] + 1, "the transfer took one election"
+            assert status["engine"]["trials"] == earlier["engine"]["trials"], "no pre-vote was needed"
+
+    run(script, "raft")
 
 
 @pytest.mark.extended
@@ -274,15 +290,15 @@ async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> N
 @pytest.mark.extended
 async def test_lease_reads_need_no_quorum_round(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--lease-reads", mode="raft") as cluster:
-        leader = await leader_of(cluster)
-        async with only(cluster, leader) as kv:
+        async with only(cluster, 1) as kv:
             await kv.put("k", "v")
 
-            async def leased() -> bool:
+        async def leased() -> bool:
+            async with only(cluster, await leader_of(cluster)) as kv:
                 assert (await kv.get("k")).value == b"v"
                 return int((await kv.status())[0]["engine"]["leases_used"]) > 0
 
-            await until(leased)
+        await until(leased)
 
 
 @pytest.mark.slow
@@ -291,11 +307,9 @@ async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back_when_there_
         cluster.stop_all()
         move_data(cluster, 2, disk)
         cluster.start_all()
-        leader = await leader_of(cluster)
-        if leader != 2:
-            await command(cluster, leader, "raft-transfer", 2)
 
         async def leads() -> bool:
+            await transfer(cluster, 2)
             return await leader_of(cluster) == 2
 
         await until(leads)

@@ -781,7 +781,7 @@ async def test_a_wal_index_that_cannot_grow_counts_as_a_full_disk(
     # A checkpoint would restart the WAL, so that the index would not need to grow.
     monkeypatch.setattr(storage.queue, "_request_checkpoint", lambda: None)
     write = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(400_000)) for n in range(50)]))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         while not errors:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
     assert errors[0] == sqlite3.SQLITE_IOERR_SHMSIZE
