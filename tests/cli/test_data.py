@@ -1,5 +1,6 @@
 """Single-key commands against a real cluster: output and exit codes."""
 
+import contextlib
 import json
 import os
 import pty
@@ -7,17 +8,15 @@ import random
 import shlex
 import signal
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from cli.conftest import PROGRAM, Call, program
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
 
-from paxoskv import Unavailable
-from paxoskv.client.blocking import BlockingClient
 from paxoskv.tools.local.launcher import LocalCluster
 
 DONE, ABSENT_OR_CONFLICT, BAD_USAGE, DEFINITE, UNKNOWN, IO_ERROR, INTERRUPTED = 0, 1, 2, 3, 4, 74, 130
@@ -218,26 +217,35 @@ def test_an_unreachable_cluster_exits_with_3_and_names_every_node(paxoskv: Call)
     assert (error["error"], error["definite"]) == ("not-reached", True)
 
 
-def test_a_write_without_an_answer_is_unknown(paxoskv: Call) -> None:
-    with threaded_nodes(1) as nodes:
-        nodes.do(lambda node: setattr(node, "cut_before_execute", True))
-        result = paxoskv("put", "k", "v", "--endpoints", nodes.endpoints, "--json")
-    found = printed(result.stdout)
-    assert (result.exit_code, found["error"], found["definite"]) == (UNKNOWN, "outcome-unknown", False)
-    assert result.stderr.startswith("outcome-unknown: ")
-    assert nodes.endpoints in result.stderr
+@contextlib.contextmanager
+def paused(cluster: LocalCluster, *numbers: int) -> Iterator[None]:
+    for number in numbers:
+        cluster.signal(number, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            cluster.signal(number, signal.SIGCONT)
 
 
-@pytest.mark.parametrize("arguments", [["put", "k", "v"], ["get", "k"]])
-def test_an_unavailable_cluster_is_a_definite_error(
-    paxoskv: Call, monkeypatch: pytest.MonkeyPatch, arguments: list[str]
+@pytest.mark.extended
+def test_without_a_majority_a_started_write_is_unknown_and_an_unstarted_one_is_unavailable(
+    cluster: LocalCluster, paxoskv: Call
 ) -> None:
-    """tests/server/test_cluster.py checks which error a cluster without a majority gives."""
-    monkeypatch.setattr(BlockingClient, arguments[0], Mock(side_effect=Unavailable("no quorum")))
-    result = paxoskv(*arguments, "--json")
-    found = printed(result.stdout)
-    assert (result.exit_code, found["error"], found["definite"]) == (DEFINITE, "unavailable", True)
-    assert result.stderr == "unavailable: no quorum\n"
+    first = ["--endpoints", cluster.endpoints[0]]
+    paxoskv("put", "held-by-1", "v", *first)
+    with paused(cluster, 2, 3):
+        for arguments, exit_code, error, definite in (
+            (["put", "held-by-1", "w"], UNKNOWN, "outcome-unknown", False),
+            (["put", "never-seen", "w"], DEFINITE, "unavailable", True),
+            (["get", "held-by-1"], DEFINITE, "unavailable", True),
+        ):
+            result = paxoskv(*arguments, *first, "--timeout", "1.5", "--json")
+            found = printed(result.stdout)
+            assert (result.exit_code, found["error"], found["definite"]) == (exit_code, error, definite)
+            assert result.stderr.startswith(f"{error}: ")
+            assert f"{cluster.endpoints[0]}: " in result.stderr
+    assert paxoskv("get", "held-by-1", "--timeout", "20").stdout in ("v", "w")
 
 
 # Endpoints.
