@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -49,6 +50,7 @@ def scenario_runner() -> Iterator[RunScenario]:
                     )
                 )
             if pace.seconds < LONG_SAMPLE_S and not all(each["operations"] or each["errors"] for each in samples):
+                print(f"no call finished in {pace.seconds} s; repeating the sample for twice as long", file=sys.stderr)
                 return run(scenario, system, replace(pace, seconds=2 * pace.seconds), workload)
             return samples
 

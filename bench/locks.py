@@ -163,6 +163,7 @@ def _run(target: _Target, clients: int, waiters: int, hold_s: float, seconds: fl
         raise click.ClickException(f"the load process for {target.cluster.title} failed:\n{errors[-2000:]}")
     hand_overs, overtaken = summarize(json.loads(output), before[0], after[0])
     if not hand_overs and seconds < LONG_SAMPLE_S:
+        click.echo(f"no hand-over in {seconds} s; repeating the sample for twice as long", err=True)
         return _run(target, clients, waiters, hold_s, 2 * seconds)
     elapsed_s, node_cpu_s, client_cpu_s, writes = (last - first for first, last in zip(before, after, strict=True))
     costs = {"writes": writes, "node CPU ms": 1000 * node_cpu_s, "client CPU ms": 1000 * client_cpu_s}
