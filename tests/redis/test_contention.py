@@ -317,7 +317,9 @@ def test_msets_that_wait_for_transactions_in_vain_set_their_keys_in_time(monkeyp
         async with asyncio.timeout(2):
             assert await asyncio.gather(*[each("MSET a 0 b 0") for each in others]) == [["+OK"]] * len(others)
         assert await client("MSET a 1 b 2", "MGET a b") == ["+OK", ["1", "2"]]
-        assert "transactions are not enabled" in await client.transact("INCR a", "INCR b")
+        async with asyncio.timeout(3.5):
+            replies = await asyncio.gather(*[each.transact(*[f"INCR {key}" for key in range(20)]) for each in others])
+        assert all("transactions are not enabled" in reply for reply in replies)
 
     run_with_clients(script, via=(1,) * 6)
 

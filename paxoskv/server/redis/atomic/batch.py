@@ -68,7 +68,7 @@ class Batch:
         if len(self._jobs[0].program.keys) < 2 and (results := await self._commit_optimistically()):
             return results
         host, first = self._host, self._jobs[0]
-        until = first.submitted_at + _MSET_WAIT_S if first.puts else self._deadline
+        until = first.submitted_at + _MSET_WAIT_S if first.puts else first.deadline
         while host.awaits_transactions() and host.now() < until and not host.stopping:  # noqa: ASYNC110
             await asyncio.sleep(TIME_POLL_S)
         if first.puts and not host.has_transactions:
@@ -145,6 +145,8 @@ class Batch:
 
     async def _put_each(self, job: Job) -> Result:
         """Run an MSET that has waited for transactions in vain, like any MSET without them."""
+        if self._host.now() >= job.deadline:
+            return _result_of(_TIMED_OUT)
         puts = [Operation(PUT, key, put.value, None, job.deadline, (self, None)) for key, put in job.puts.items()]
         self._host.submit(puts, job.access, is_counted=False)
         failures: list[Result] = []
