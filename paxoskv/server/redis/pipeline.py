@@ -43,6 +43,7 @@ from paxoskv.server.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Or
 from paxoskv.server.redis.parser import DISCARDED
 from paxoskv.server.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
 from paxoskv.server.redis.validation import Validator
+from paxoskv.server.redis.watched import observe_call, observe_plan
 
 _CALLS_MAX: Final = 256
 """Maximum number of unanswered calls per connection."""
@@ -149,10 +150,11 @@ class Pipeline:
         return started
 
     def _allows_fast_path(self) -> bool:
-        """False in every state in which `_try_start` might refuse, delay or silence a valid GET or SET."""
+        """False in every state in which `_try_start` might refuse, delay, silence or observe a valid GET or SET."""
         session = self._session
         return session.replies == ON and not (
             session.in_transaction
+            or session.transaction.keys
             or session.select_failed
             or not session.access.is_authenticated
             or session.full_order
@@ -309,6 +311,8 @@ class Pipeline:
         expiry = call.operation.expiry
         if expiry is not None and 0 < expiry <= self._host.wall_ms():
             call.deletes = True
+        if watched := self._session.transaction.program.watched:
+            observe_call(call, watched)
         self._add_call(call)
         self._order.add(call, now)
 
@@ -346,6 +350,8 @@ class Pipeline:
             self._validator.check_operation(operation)
         if not self._order.try_reserve(plan, keys if plan.job is None else plan.job.program.keys):
             return False
+        if watched := self._session.transaction.program.watched:
+            observe_plan(plan, watched)
         self._add_call(plan)
         if exclusive:
             self._exclusive = plan

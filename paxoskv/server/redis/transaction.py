@@ -1,6 +1,12 @@
 """What a connection collects between WATCH or MULTI and EXEC."""
 
+from collections.abc import Iterable
+from typing import Final
+
 from paxoskv.server.redis.atomic.messages import Program
+
+NO_VERSION: Final = -1
+"""A watched version that no key has, so that EXEC fails."""
 
 
 class Transaction:
@@ -17,3 +23,10 @@ class Transaction:
         """Number of queued commands, such as INFO, that EXEC runs on the event loop."""
         self.failed = False
         """Whether a command was refused, so that EXEC must abort."""
+
+
+def mark_present(watched: dict[bytes, int], keys: Iterable[bytes]) -> None:
+    """Record that these keys have had a value since WATCH; see `server.redis.watched`."""
+    for key in keys:
+        if watched.get(key) == 0:
+            watched[key] = NO_VERSION

@@ -22,6 +22,7 @@ from paxoskv.server.redis.atomic.limits import REMEDY
 from paxoskv.server.redis.atomic.messages import KeyState, Refusal, Request, Response
 from paxoskv.server.redis.atomic.process import Worker, WorkerFailed
 from paxoskv.server.redis.host import TIME_POLL_S, Host
+from paxoskv.server.redis.transaction import mark_present
 from paxoskv.transactions import transaction as layer
 from paxoskv.transactions.results import is_error, is_in_doubt
 
@@ -111,6 +112,9 @@ class Batch:
                     return Response([error.refusal], {})
                 del self._jobs[1:]  # Any of them may be the cause.
                 continue
+            if (watched := self._jobs[0].watched) is not None:
+                mark_present(watched, [key for key, state in states.items() if state.value is not None])
+                mark_present(watched, response.writes)
             deletions = {key: Write(None) for key, state in found.items() if states[key] is not state}
             return Response(response.replies, deletions | response.writes)
         return Response([_TIMED_OUT], {})

@@ -150,6 +150,8 @@ def _next_batch(queue: deque[Job]) -> list[Job]:
         size += job.size
         if jobs and (len(jobs) == _BATCH_MAX or size > _BATCH_BYTES or len(keys) > KEYS_MAX):
             break
+        if jobs and job.watched is not None:
+            break  # It could see a value that exists only between two other jobs, which `Batch` would not mark.
         has_same_rights = job.access.rights == first.access.rights
         if bool(job.puts) != bool(first.puts) or not (
             has_same_rights or job.rights_of(job.access) == job.rights_of(first.access)

@@ -15,7 +15,7 @@ DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
 class Job(Operation):
     """A program, which a pipeline orders like a conditional write. Its result's value is the encoded reply."""
 
-    __slots__ = ("access", "is_read_only", "program", "puts", "reads", "size", "submitted_at", "timeout_s")
+    __slots__ = ("access", "is_read_only", "program", "puts", "reads", "size", "submitted_at", "timeout_s", "watched")
 
     def __init__(self, program: Program, size: int, access: Access) -> None:
         super().__init__(CAS, program.keys[0] if program.keys else b"", condition=b"")
@@ -32,6 +32,8 @@ class Job(Operation):
         """When the executor first got the job."""
         self.timeout_s = 0.0
         """The time to its deadline when the executor last got it."""
+        self.watched: dict[bytes, int] | None = None
+        """The versions that its connection watches for a later EXEC, if there are any."""
 
     @property
     def name(self) -> str:

@@ -27,6 +27,7 @@ from paxoskv.server.redis.commands.table import (
     worst_failure,
 )
 from paxoskv.server.redis.session import Session
+from paxoskv.server.redis.transaction import NO_VERSION
 
 NOT_QUEUED: Final = frozenset(("multi", "exec", "discard", "watch", "reset", "quit"))
 """Commands that run at once inside a transaction."""
@@ -37,7 +38,6 @@ _COMMANDS_MAX: Final = 16_384
 _SLOW_COMMANDS_MAX: Final = 64
 _BYTES_MAX: Final = 32 * 1024 * 1024
 _ALL_BYTES_MAX: Final = 256 * 1024 * 1024
-_UNKNOWN_VERSION: Final = -1
 _FLAGS: Final = "noscript loading stale fast allow_busy"
 
 
@@ -138,7 +138,7 @@ def watch(session: Session, arguments: Arguments) -> bytes | SingleCall | Plan:
         # Too many keys fail the transaction, not WATCH: a pipelined EXEC would run unguarded after a refused WATCH.
         if key not in used and len(used) <= KEYS_MAX:
             used.add(key)
-            watched[key] = _UNKNOWN_VERSION
+            watched[key] = NO_VERSION
             keys.append(key)
     if not keys or len(used) > KEYS_MAX:
         return replies.OK
