@@ -153,3 +153,9 @@ def test_a_pipeline_must_keep_its_order_even_if_a_write_is_unanswered():
     second = Call(2, 1, (PUT, b"a", b"v2", None), 0, 1, OK, operations.OK, version=5, pipeline=1)
     assert not violation(first, second, call(2, 3, get(b"a", b"v2", 5)))
     assert "(X20)" in violation(first, second, call(2, 3, get(b"a", b"v1", 6)))
+
+
+def test_a_replica_with_an_abandoned_promise_may_lag_without_anti_entropy():
+    configuration = run.Simulations("paxos", None, 30, moves=True, replicas=3, transactions=True).configuration(2756)
+    assert not configuration.sweeps
+    assert run.simulate(configuration).failure is None

@@ -251,7 +251,16 @@ class Liveness:
                 other = self._replicas[number]
                 if other.engine is not None and self._mode.content(other.engine, other.disk.records.get(key), key):
                     return f"node {number} keeps {key!r}, which it does not replicate"
+            if not self._configuration.sweeps:
+                # Only anti-entropy proposes a value again for a replica that holds a higher, abandoned promise.
+                everyone = list(states.values())
+                states = {number: each for number, each in states.items() if not self._refuses(number, key, everyone)}
             if len(set(states.values())) > 1:
                 found = {number: zlib.crc32(repr(state).encode()) for number, state in states.items()}
                 return f"the replicas of {key!r} did not converge: {found}"
         return None
+
+    def _refuses(self, number: int, key: bytes, states: list[object]) -> bool:
+        replica = self._replicas[number]
+        assert replica.engine is not None
+        return self._mode.refuses(replica.engine, replica.disk.records.get(key), key, states)

@@ -76,3 +76,5 @@ class Mode:
     describe_node: Callable[[Engine[Any]], dict[str, Any]] = lambda engine: {}
     """Returns the trace fields of an engine's node-wide state."""
     specification: Specification | None = None
+    refuses: Callable[[Engine[Any], bytes | None, bytes, list[Any]], bool] = lambda engine, stored, key, states: False
+    """Whether a replica's promise makes it refuse the newest of these states, which it lacks."""

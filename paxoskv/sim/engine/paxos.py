@@ -41,6 +41,7 @@ def mode() -> Mode:
         _describe_state,
         quiet=True,
         specification=refinement,
+        refuses=_refuses,
     )
 
 
@@ -151,6 +152,11 @@ def _recovered(engine: Engine[Any], disk: Disk, key: bytes) -> tuple[int, int, b
 def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> tuple[int, bytes]:
     record = _record(engine, stored, key)
     return record.accepted, record.register
+
+
+def _refuses(engine: Engine[Any], stored: bytes | None, key: bytes, states: list[tuple[int, bytes]]) -> bool:
+    record, newest = _record(engine, stored, key), max(states)[0]
+    return record.accepted < newest and record.promised > ballots.ballot_of(newest)
 
 
 def _content(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:

@@ -148,7 +148,9 @@ class Simulation:
         members, mode = self._members, self._mode
         for replica in members.present.values():
             replica.start()
-        if mode.leads is not None and not self.timeline.run(_LEADER_S_MAX, lambda: members.leader(mode) is not None):
+        is_led = mode.leads is None or self.timeline.run(_LEADER_S_MAX, lambda: members.leader(mode) is not None)
+        # Commits that stall for longer than the election timeout are a fault, which ends with the others.
+        if not is_led and not self.configuration.commit_stall_s:
             raise LivenessError("no leader was elected in a fault-free cluster")
         self._clients.start()
         bound = self.configuration.operations * (self.configuration.timeout_s_max + 1.0)
