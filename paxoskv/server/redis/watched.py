@@ -7,50 +7,54 @@ The commands on a key finish in order, so WATCH has recorded its versions before
 """
 
 from collections.abc import Callable
+from functools import partial
 
 from paxoskv.core.operations import DELETE, OK, TAKE, Operation
 from paxoskv.core.results import Result
 from paxoskv.server.redis.atomic.job import Job
-from paxoskv.server.redis.commands.table import Plan, SingleCall
-from paxoskv.server.redis.transaction import mark_present
+from paxoskv.server.redis.commands.table import Finish, Plan, SingleCall
+from paxoskv.server.redis.transaction import NO_VERSION, mark_present
 
 
 def observe_call(call: SingleCall, watched: dict[bytes, int]) -> None:
     """Compare the call's result with the watched versions."""
-    finish, compare = call.finish, _comparison(call.operation, watched)
-
-    def observe(result: Result, protocol: int) -> bytes:
-        compare(result)
-        return finish(result, protocol)
-
-    call.finish = observe
+    call.finish = partial(_finish_call, _Observer(call.operation, watched), call.finish)
 
 
 def observe_plan(plan: Plan, watched: dict[bytes, int]) -> None:
     """Compare the results of each of the plan's steps with the watched versions."""
-    finish, comparisons = plan.finish, [_comparison(operation, watched) for operation in plan.operations]
-
-    def observe(results: list[Result], protocol: int) -> bytes | Plan:
-        for compare, result in zip(comparisons, results, strict=True):
-            compare(result)
-        outcome = finish(results, protocol)
-        if isinstance(outcome, Plan):
-            observe_plan(outcome, watched)
-        return outcome
-
-    plan.finish = observe
+    plan.finish = partial(_finish_step, [_Observer(each, watched) for each in plan.operations], plan.finish, watched)
 
 
-def _comparison(operation: Operation, watched: dict[bytes, int]) -> Callable[[Result], None]:
-    """Return a function for the operation's result. It must not keep the operation, whose reply refers to the call."""
-    keys, needs_no_version = [operation.key], operation.kind in (DELETE, TAKE)
-    if isinstance(operation, Job):
-        # Its result has no versions, so its batch marks the keys during the evaluation. An MSET has none.
-        operation.watched = watched
-        keys, needs_no_version = list(operation.puts), True
+class _Observer:
+    """Looks at one operation's result. It must not keep the operation, whose reply refers to the call."""
 
-    def compare(result: Result) -> None:
-        if result.version or (needs_no_version and result.status == OK):
-            mark_present(watched, keys)
+    def __init__(self, operation: Operation, watched: dict[bytes, int]) -> None:
+        self._watched = watched
+        self._keys = [operation.key]
+        self._success_implies_value = operation.kind in (DELETE, TAKE)
+        if isinstance(operation, Job):
+            # Its result has no versions, so its batch marks the keys during the evaluation. An MSET needs none.
+            self._keys, self._success_implies_value = list(operation.puts), True
+            if not operation.puts and any([watched.get(key) in (0, NO_VERSION) for key in operation.program.keys]):
+                operation.watched = watched
 
-    return compare
+    def observe(self, result: Result) -> None:
+        if result.version or (self._success_implies_value and result.status == OK):
+            mark_present(self._watched, self._keys)
+
+
+def _finish_call(observer: _Observer, finish: Callable[[Result, int], bytes], result: Result, protocol: int) -> bytes:
+    observer.observe(result)
+    return finish(result, protocol)
+
+
+def _finish_step(
+    observers: list[_Observer], finish: Finish, watched: dict[bytes, int], results: list[Result], protocol: int
+) -> bytes | Plan:
+    for observer, result in zip(observers, results, strict=True):
+        observer.observe(result)
+    outcome = finish(results, protocol)
+    if isinstance(outcome, Plan):
+        observe_plan(outcome, watched)
+    return outcome

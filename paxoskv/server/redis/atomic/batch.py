@@ -113,8 +113,8 @@ class Batch:
                 del self._jobs[1:]  # Any of them may be the cause.
                 continue
             if (watched := self._jobs[0].watched) is not None:
-                mark_present(watched, [key for key, state in states.items() if state.value is not None])
-                mark_present(watched, response.writes)
+                keys = self._jobs[0].program.keys
+                mark_present(watched, [key for key in keys if states[key].value is not None or key in response.writes])
             deletions = {key: Write(None) for key, state in found.items() if states[key] is not state}
             return Response(response.replies, deletions | response.writes)
         return Response([_TIMED_OUT], {})

@@ -33,7 +33,7 @@ class Job(Operation):
         self.timeout_s = 0.0
         """The time to its deadline when the executor last got it."""
         self.watched: dict[bytes, int] | None = None
-        """The versions that its connection watches for a later EXEC, if there are any."""
+        """The versions that its connection watches, if one of the job's keys may be watched as absent."""
 
     @property
     def name(self) -> str:
