@@ -33,14 +33,14 @@ class Operator:
         self._host = cluster.world.add_host("operator")
         self._commands: list[ProcessLoop] = []
 
-    def run(self, name: str, action: Callable[[Client], Awaitable[object]]) -> ProcessLoop:
-        """Start a command in a process of its own."""
+    def run(self, name: str, action: Callable[[Client], Awaitable[object]], **options: float) -> ProcessLoop:
+        """Start a command in a process of its own. The options are those of its client."""
         world, endpoints = self._world, self._cluster.endpoints()
 
         async def main(loop: ProcessLoop) -> None:
             world.log("operator", f"runs {name}")
             try:
-                async with new_client(endpoints) as kv:
+                async with new_client(endpoints, **options) as kv:
                     await action(kv)
             except PaxosKVError as error:
                 world.marks["command refused"] += 1

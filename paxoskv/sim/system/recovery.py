@@ -61,7 +61,8 @@ class Recovery:
                 remedy = f"`serve --join --replace {lost[0]}`"
             elif self._move_needs_lost_node() and not await self._map_changes(_STUCK_MOVE_S):
                 world.marks["recovered by abort"] += 1
-                self._operator.run("abort", abort_move)
+                # The only reachable node may still be draining for a restart, which outlasts the default timeout.
+                self._operator.run("abort", abort_move, timeout=_SERVICE_S)
                 remedy = "`member abort`"
             else:
                 remedy = "waiting"
