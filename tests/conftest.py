@@ -11,7 +11,7 @@ import pytest
 
 from paxoskv.tools.local import launcher
 
-pytest_plugins = ["harness.process_guard", "harness.shared"]
+pytest_plugins = ["harness.process_guard", "harness.shared", "harness.steady_clock"]
 
 _SLOW_FOLDERS = ("bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify")
 

@@ -17,7 +17,7 @@ def _skip_full_collections(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def nodes() -> AsyncIterator[list[FakeNode]]:
+async def nodes(steady_clock: None) -> AsyncIterator[list[FakeNode]]:
     """Two nodes of one cluster."""
     store: Store = {}
     async with FakeNode(store, 1) as first, FakeNode(store, 2) as second:
