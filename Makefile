@@ -25,7 +25,7 @@ STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
-.PHONY: help bytecode install demo test test-all test-extended test-slow test-lowest lint types lint-and-types pytest \
+.PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-lowest lint types lint-and-types pytest \
 	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled clean
 
 help:
@@ -34,7 +34,8 @@ help:
 	@echo "make test          run lint, type checks and the quick tests in parallel"
 	@echo "make test-extended run the tests that start their own processes or take seconds each"
 	@echo "make test-slow     run the long searches and soaks"
-	@echo "make test-all      run test, test-extended and test-slow"
+	@echo "make test-long     run test-extended and test-slow together"
+	@echo "make test-all      run test and test-long"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make fuzz          fuzz each parser for ten minutes"
@@ -93,7 +94,11 @@ test-extended: bytecode
 test-slow: bytecode
 	$(BIN)/python -m pytest $(PARALLEL) -m slow
 
-test-all: test test-extended test-slow
+# One run for both kinds saves a collection, and lets the workers finish together.
+test-long: bytecode
+	$(BIN)/python -m pytest $(PARALLEL) -m "extended or slow"
+
+test-all: test test-long
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)

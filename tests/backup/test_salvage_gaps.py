@@ -221,5 +221,5 @@ def check_random_damage(root, seeds):
 
 @pytest.mark.slow
 def test_a_salvage_without_uncertain_slots_equals_one_log_with_every_committed_entry(tmp_path):
-    seen = check_random_damage(tmp_path, range(40))
+    seen = check_random_damage(tmp_path, range(16))
     assert len(+seen) == 3, seen

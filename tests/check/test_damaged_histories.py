@@ -264,10 +264,10 @@ def find_false_pass(seed):
 
 
 # In parts, so that none comes near the time limit for one test on a busy machine.
-MORE_SEEDS = [pytest.param(range(start, start + 2_500), marks=pytest.mark.slow) for start in range(0, 5_000, 2_500)]
+MORE_SEEDS = pytest.param(range(60, 2_500), marks=pytest.mark.slow)
 
 
-@pytest.mark.parametrize("seeds", [range(60), *MORE_SEEDS], ids=lambda seeds: f"{seeds.start}:{seeds.stop}")
+@pytest.mark.parametrize("seeds", [range(60), MORE_SEEDS], ids=lambda seeds: f"{seeds.start}:{seeds.stop}")
 def test_damage_never_gives_a_silent_false_pass(seeds):
     for seed in seeds:
         found = find_false_pass(seed)

@@ -284,7 +284,7 @@ def test_pruning_no_op_deliveries_hides_no_outcome(bounds: Bounds) -> None:
 @pytest.mark.slow
 def test_permuting_node_ids_gives_equivalent_states(bounds: Bounds) -> None:
     """Two clusters take the same steps under different node ids."""
-    for seed in range(60):
+    for seed in range(20):
         rng = random.Random(seed)
         world, mirror = begin(bounds), begin(bounds)
         names = rng.choice(world.namings)

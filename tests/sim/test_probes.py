@@ -1,7 +1,7 @@
 """Random seeds reach every rare branch that has a probe."""
 
 from collections.abc import Iterator
-from itertools import count, islice
+from itertools import chain, count, islice
 
 import pytest
 
@@ -10,11 +10,13 @@ from paxoskv.sim.engine import run
 from paxoskv.sim.engine.parameters import Configuration
 
 RUNS_MAX = 150
+# These Paxos seeds reach every probe between them. Trying them first saves time, and the search goes on if they do not.
+FIRST_SEEDS = {"paxos": (21, 13, 37, 7, 12, 115), "raft": ()}
 
 
 def stalling_runs(mode: str) -> Iterator[Configuration]:
     """Yield the swarm runs in which journals stall, since they reach the most. Every other seed has moves."""
-    for seed in count():
+    for seed in chain(FIRST_SEEDS[mode], count()):
         moves = seed % 2 == 1
         simulations = run.Simulations(mode, None, 200, (), True, moves, 3 if moves and mode == "paxos" else 0, False)
         configuration = simulations.configuration(seed)

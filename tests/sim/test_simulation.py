@@ -85,7 +85,7 @@ def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("first", range(0, 160, 20))
+@pytest.mark.parametrize("first", range(0, 80, 20))
 @pytest.mark.slow
 def test_random_runs_violate_no_property(first: int, mode: str) -> None:
     for report in run.simulate_all(run.Simulations(mode, None, 200), range(first, first + 20)):

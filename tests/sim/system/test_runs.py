@@ -21,6 +21,8 @@ from paxoskv.sim.system.simulation import simulate
 
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SEEDS_MAX = 250
+# These seeds reach every rare branch between them. Trying them first saves time, and the search goes on if they do not.
+FIRST_SEEDS = {("paxos", "--no-transactions"): (4, 63, 32, 33, 19, 34, 56, 12, 84)}
 
 
 @pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
@@ -79,7 +81,7 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
     else:
         simulations = SystemSimulations(mode, transactions=False)
         unreached = set(RARE_BRANCHES[mode]).difference(TRANSACTION_BRANCHES)
-    for report in map(simulations.simulate, range(SEEDS_MAX)):
+    for report in map(simulations.simulate, [*FIRST_SEEDS.get((mode, flag), ()), *range(SEEDS_MAX)]):
         assert report.failure is None, f"paxoskv simulate --system {flag} --mode {mode} --seeds {report.seed}"
         totals.add(report)
         unreached.intersection_update(totals.unreached)
