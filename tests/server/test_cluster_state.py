@@ -126,6 +126,7 @@ async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -
 
 
 @pytest.mark.extended
+@pytest.mark.interpreted
 async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cluster, monkeypatch) -> None:
     node = await cluster.start(1)
     submitted, submit = [], node.driver.submit
