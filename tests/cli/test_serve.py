@@ -70,10 +70,8 @@ async def test_shutdown_does_not_wait_for_requests_without_a_quorum(tmp_path: Pa
     cluster = LocalCluster(prepare(tmp_path / "data", 3, free_base_port(3), "paxos"))
     script = f"""
 import sys
-import paxoskv.cli, paxoskv.server.admin.restore_state, paxoskv.server.lifecycle.run
+import paxoskv.cli, paxoskv.server.lifecycle.run
 paxoskv.server.lifecycle.run.DRAIN_S_MAX = 3600.0
-# The polls of the restore record would count as operations.
-paxoskv.server.admin.restore_state.RestoreState._reaches_quorum = lambda self: False
 sys.argv = ["paxoskv", "serve", "--config", "{cluster.config.path}", "--node", "1"]
 paxoskv.cli.main()
 """
@@ -83,22 +81,33 @@ paxoskv.cli.main()
                 cluster.start(number)
                 cluster.wait_ready(number)
             async with paxoskv.connect(cluster.endpoints[0], timeout=600, retry_writes=False, discover=False) as kv:
-                await kv.put("k", "v")
-                for number in (2, 3):
-                    cluster.signal(number, signal.SIGSTOP)
-                put = asyncio.create_task(kv.put("k", "w"))
-                async with asyncio.timeout(60):
-                    while not (await kv.status())[0]["operations_in_flight"]:  # noqa: ASYNC110
-                        await asyncio.sleep(0.01)
+
+                async def proposed() -> int:
+                    return (await kv.status())[0]["engine"]["proposed_steps"]
+
+                # A put that still needs a Prepare would be refused at shutdown, and not left unfinished.
+                for key in map(str, range(10)):
+                    await kv.put(key, "v")
+                    for number in (2, 3):
+                        cluster.signal(number, signal.SIGSTOP)
+                    before = await proposed()
+                    put = asyncio.create_task(kv.put(key, "w"))
+                    await asyncio.sleep(0.3)
+                    if await proposed() > before and not put.done():
+                        break
+                    for number in (2, 3):
+                        cluster.signal(number, signal.SIGCONT)
+                    await put
                 for number in (2, 3):
                     cluster.kill(number)
                 node.send_signal(signal.SIGTERM)
                 with pytest.raises(paxoskv.OutcomeUnknown):
-                    await put
+                    await asyncio.wait_for(put, 60)
             _, log = await asyncio.to_thread(node.communicate, timeout=60)
         finally:
             cluster.stop_all()
-    assert "event=stopped operations_unfinished=1" in log
+    assert "event=stopped operations_unfinished=" in log
+    assert "operations_unfinished=0" not in log
 
 
 @pytest.mark.extended
