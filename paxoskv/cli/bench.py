@@ -40,11 +40,12 @@ from paxoskv.tools.load.transfers import read_total
 )
 @click.option(
     "--driver",
-    type=Keyword(["generator", "client", "client-each"]),
+    type=Keyword(["generator", "client", "client-each", "blocking"]),
     default="generator",
     show_default=True,
     help="generator pipelines raw requests to measure server capacity. client runs tasks that share one Python client "
-    "with default settings, like an application. client-each gives each task its own client and connections.",
+    "with default settings, like an application. client-each gives each task its own client and connections. "
+    "blocking runs threads that share one blocking client.",
 )
 @click.option(
     "--retry-writes/--no-retry-writes",
@@ -110,6 +111,10 @@ def bench(
         timeline=timeline,
         route=plan.route if driver == "generator" else "key",
     )
+    if driver == "blocking" and (plan.rate or transaction or plan.op not in ("put", "incr")):
+        raise click.UsageError(
+            "--driver blocking supports neither --rate, --transaction, --op rmw nor --op scan; use --driver client"
+        )
     if transaction:
         _check_transaction(plan)
     processes = plan.parts

@@ -265,7 +265,17 @@ def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
     assert result.stderr == "out-of-limits: values of 2000000 bytes; this cluster takes 1048576 at most\n"
 
 
-@pytest.mark.parametrize("options", [("client",), ("client-each", "--warmup", "0.1"), ("client", "--rate", "200")])
+@pytest.mark.parametrize("option", [("--rate", "10"), ("--transaction",), ("--op", "rmw"), ("--op", "scan")])
+def test_the_blocking_driver_refuses_loads_that_it_cannot_make(paxoskv, option):
+    result = paxoskv(*SHORT, "--driver", "blocking", *option)
+    assert result.exit_code == 2
+    assert "use --driver client" in result.stderr
+
+
+@pytest.mark.parametrize(
+    "options",
+    [("client",), ("client-each", "--warmup", "0.1"), ("client", "--rate", "200"), ("blocking",)],
+)
 def test_increments_through_the_public_client_add_up(paxoskv, options):
     command = [*SHORT, "--op", "incr", "--distribution", "one-key", "--timeline", "--json", "--driver", *options]
     result = measure(paxoskv, *command)

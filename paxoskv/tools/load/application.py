@@ -18,7 +18,7 @@ from paxoskv.tools.load.timeline import Timeline
 from paxoskv.tools.load.transfers import AMOUNT_MAX, transfer
 
 # Prevents a busy loop when calls fail at once.
-_PAUSE_AFTER_ERROR_S: Final = 0.005
+PAUSE_AFTER_ERROR_S: Final = 0.005
 
 
 class Application:
@@ -30,7 +30,7 @@ class Application:
         self._rng = random.Random(plan.seed)
         self._keys = Keys(plan, self._rng)
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
-        self._value = b""
+        self._value = self._rng.randbytes(plan.value_size)
         self._stop = asyncio.Event()
         self._start = self._end = 0.0
         """The measurement window."""
@@ -46,7 +46,6 @@ class Application:
         """Preload, connect, await `ready` and measure. Raises like `Generator.run`."""
         plan = self._plan
         await Generator(plan).prepare()
-        self._value = self._rng.randbytes(plan.value_size)
         async with contextlib.AsyncExitStack() as stack:
             clients = [
                 await stack.enter_async_context(
@@ -55,10 +54,17 @@ class Application:
                 for _ in range(plan.clients if plan.driver == "client-each" else 1)
             ]
             await ready()
-            await self._measure(clients)
+            await self._measure(lambda tasks: self._start_callers(tasks, clients))
         return self.outcome
 
-    async def _measure(self, clients: list[Client]) -> None:
+    def _start_callers(self, tasks: asyncio.TaskGroup, clients: list[Client]) -> None:
+        if self._plan.rate:
+            tasks.create_task(self._open_loop(tasks, clients))
+        else:
+            for caller in range(self._plan.clients):
+                tasks.create_task(self._call(clients[caller % len(clients)], caller, time.perf_counter(), True))
+
+    async def _measure(self, start_callers: Callable[[asyncio.TaskGroup], None]) -> None:
         plan, outcome = self._plan, self.outcome
         outcome.began_unix = time.time() + plan.warmup_s
         outcome.timeline = Timeline() if plan.timeline else None
@@ -66,11 +72,7 @@ class Application:
         self._end = self._start + plan.duration_s
         self._succeeded_at = [self._start] * len(self._gaps_s)
         async with asyncio.TaskGroup() as tasks:
-            if plan.rate:
-                tasks.create_task(self._open_loop(tasks, clients))
-            else:
-                for caller in range(plan.clients):
-                    tasks.create_task(self._call(clients[caller % len(clients)], caller, time.perf_counter(), True))
+            start_callers(tasks)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stop.wait(), plan.warmup_s + plan.duration_s)
             self._end = min(self._end, time.perf_counter())
@@ -107,7 +109,7 @@ class Application:
             except PaxosKVError as error:
                 self.outcome.unknown_increments += is_increment and not error.definite
                 self._record_error(error, began)
-                await asyncio.sleep(_PAUSE_AFTER_ERROR_S)
+                await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                 began = time.perf_counter()
             else:
                 self.outcome.acknowledged_increments += is_increment

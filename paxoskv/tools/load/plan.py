@@ -25,7 +25,7 @@ class Plan:
     scan_length: int = 100
     """Maximum keys per scan. Lengths are uniform from 1 to this value."""
     driver: str = "generator"
-    """generator, client (one shared public client) or client-each (one for each task)."""
+    """generator, client (one shared public client), client-each (one for each task) or blocking (threads)."""
     route: str = "key"
     retry_writes: bool = True
     """The public client's option of that name. The generator never retries."""

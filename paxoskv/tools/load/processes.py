@@ -16,6 +16,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.tools.load.application import Application
 from paxoskv.tools.load.generator import Generator
 from paxoskv.tools.load.plan import Outcome, Plan
+from paxoskv.tools.load.threads import ThreadedApplication
 from paxoskv.wire.net import loops
 
 _PROGRESS_S: Final = 0.25
@@ -45,7 +46,9 @@ async def _load(plan: Plan) -> int:
 
 
 def _driver_of(plan: Plan) -> Generator | Application:
-    return Generator(plan) if plan.driver == "generator" else Application(plan)
+    if plan.driver == "generator":
+        return Generator(plan)
+    return ThreadedApplication(plan) if plan.driver == "blocking" else Application(plan)
 
 
 def _run_loop(plan: Plan, main: Callable[[], Coroutine[Any, Any, int]]) -> None:
