@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import click
-from rich.table import Table
 from rich.text import Text
 
 from paxoskv.check import Result, Verdict, check, write_html, write_jsonl
@@ -71,7 +70,7 @@ _VERDICTS = {
     metavar="DIR",
     help="Directory for the history and report.  [default: --dir, or paxoskv-demo]",
 )
-@json_option("Print the table as one JSON object.")
+@json_option("Print all figures as one JSON object.")
 def demo(
     nodes: int,
     clients: int,
@@ -85,8 +84,8 @@ def demo(
 ) -> None:
     """Start a local cluster, pause a node under load, later kill one, and check the result.
 
-    Prints the errors and the slowest call that the clients saw. Every key is read back through every node. The
-    recorded history is checked for linearizability and shown in report.html.
+    Prints the errors, the slowest call and the lost writes. To find those, every key is read back through every node.
+    The recorded history is checked for linearizability and shown in report.html.
 
     Exits with 0 if every acknowledged write was applied exactly once and the history is linearizable, otherwise with 3.
 
@@ -113,12 +112,10 @@ def demo(
         finally:
             cluster.stop_all()
         result, page = _check(report, out, say)
-        rows = [*_rows(report), *_checker_rows(result, page)]
         if as_json:
-            click.echo(json.dumps({key: value for key, _, value in rows}))
+            click.echo(json.dumps(_figures(report, result, page)))
         else:
-            _print(rows)
-            click.echo(f"report: {page}")
+            _print(report, result, page)
         if problems := list_problems(report.verdict, result):
             click.echo("\n".join(problems), err=True)
             raise SystemExit(DEFINITE_ERROR)
@@ -168,54 +165,50 @@ def _folder(given: Path | None) -> Iterator[Path]:
         shutil.rmtree(place)
 
 
-def _rows(report: demonstration.Report) -> list[tuple[str, str, object]]:
-    """Return (JSON key, label, value) for each row of the summary."""
+def _figures(report: demonstration.Report, result: Result, page: Path) -> dict[str, object]:
+    """Return the object that --json prints."""
     ledger, verdict = report.ledger, report.verdict
-    operations = sum(ledger.operations.values())
-    return [
-        ("nodes", "nodes", report.nodes),
-        ("clients", "clients", report.clients),
-        ("seconds", "seconds of load", round(report.seconds, 1)),
-        ("node_paused", "node paused and resumed", report.paused),
-        ("node_killed", "node killed and restarted", report.killed),
-        ("restart_seconds", "restart time (s)", round(report.restart_s, 2)),
-        ("operations", "operations", operations),
-        ("operations_by_kind", "", dict(sorted(ledger.operations.items()))),
-        ("operations_per_second", "operations/s", round(operations / report.seconds)),
-        ("p50_ms", "latency p50 (ms)", round(report.percentile_ms(0.5), 2)),
-        ("p99_ms", "latency p99 (ms)", round(report.percentile_ms(0.99), 2)),
-        ("longest_gap_ms", "longest gap, survivors' clients (ms)", round(report.longest_gap_s * 1000, 1)),
-        ("slowest_call_ms", "slowest call (ms)", round(report.slowest_call_s * 1000, 1)),
-        ("errors", "errors", dict(sorted(ledger.errors.items()))),
-        ("writes_unknown", "writes of unknown outcome", sum(map(len, ledger.unknown.values()))),
-        ("writes_acknowledged", "writes acknowledged", ledger.acknowledged_writes),
-        ("keys_read_back", "keys read back through every node", verdict.keys),
-        ("lost", "lost", verdict.lost),
-        ("applied_twice", "applied twice", verdict.applied_twice),
+    return {
+        "nodes": report.nodes,
+        "clients": report.clients,
+        "seconds": round(report.seconds, 1),
+        "node_paused": report.paused,
+        "node_killed": report.killed,
+        "restart_seconds": round(report.restart_s, 2),
+        "operations": ledger.operations.total(),
+        "operations_by_kind": dict(sorted(ledger.operations.items())),
+        "operations_per_second": round(ledger.operations.total() / report.seconds),
+        "p50_ms": round(report.percentile_ms(0.5), 2),
+        "p99_ms": round(report.percentile_ms(0.99), 2),
+        "longest_gap_ms": round(report.longest_gap_s * 1000, 1),
+        "slowest_call_ms": round(report.slowest_call_s * 1000, 1),
+        "errors": dict(sorted(ledger.errors.items())),
+        "writes_unknown": sum(map(len, ledger.unknown.values())),
+        "writes_acknowledged": ledger.acknowledged_writes,
+        "keys_read_back": verdict.keys,
+        "lost": verdict.lost,
+        "applied_twice": verdict.applied_twice,
+        "history_operations": result.operations,
+        "verdict": result.verdict.value,
+        "check_seconds": round(result.seconds, 2),
+        "report": str(page),
+    }
+
+
+def _print(report: demonstration.Report, result: Result, page: Path) -> None:
+    ledger, verdict = report.ledger, report.verdict
+    errors = ledger.errors.total()
+    kinds = ", ".join(f"{name} {count:,}" for name, count in sorted(ledger.errors.items()))
+    calls, median_ms = ledger.operations.total() + errors, report.percentile_ms(0.5)
+    writes = f" of {ledger.acknowledged_writes:,} acknowledged; {verdict.applied_twice:,} applied twice"
+    rows = [
+        ("errors", f"{errors:,}", errors > 0, f" in {calls:,} calls" + (f" ({kinds})" if kinds else "")),
+        ("slowest call", f"{report.slowest_call_s * 1000:,.0f} ms", False, f" (median {median_ms:,.1f} ms)"),
+        ("lost writes", f"{verdict.lost:,}", not verdict.intact, writes),
+        ("history", _VERDICTS[result.verdict], result.verdict is not Verdict.OK, ""),
     ]
-
-
-def _checker_rows(result: Result, page: Path) -> list[tuple[str, str, object]]:
-    return [
-        ("history_operations", "operations in the history", result.operations),
-        ("verdict", "verdict", result.verdict.value),
-        ("check_seconds", "check time (s)", round(result.seconds, 2)),
-        ("report", "", str(page)),
-    ]
-
-
-def _print(rows: list[tuple[str, str, object]]) -> None:
-    table = Table(show_header=False)
-    for key, name, value in rows:
-        if key == "report":
-            continue  # A table would wrap the path, making it hard to copy.
-        bad = (key in ("lost", "applied_twice") and value) or (key == "verdict" and value != "ok")
-        shown = _VERDICTS[Verdict(value)] if key == "verdict" else _text(value)
-        table.add_row(name, Text(shown, "red" if bad else ""))
-    make_console().print(table)
-
-
-def _text(value: object) -> str:
-    if isinstance(value, dict):
-        return ", ".join(f"{name} {count:,}" for name, count in value.items()) or "none"
-    return f"{value:,}" if isinstance(value, int) else str(value)
+    console = make_console()
+    console.line()
+    for name, value, is_bad, detail in rows:
+        console.print(Text.assemble(f"{name:<14}", (value, "bold red" if is_bad else "bold"), detail), soft_wrap=True)
+    click.echo(f"\nreport: {page}")

@@ -81,7 +81,7 @@ class Verdict:
 
 @dataclass(slots=True)
 class Report:
-    """The figures for the summary table."""
+    """The figures of one run."""
 
     nodes: int
     clients: int
