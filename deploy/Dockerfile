@@ -1,4 +1,4 @@
-# Build from the repository root: docker build -f deploy/Dockerfile -t paxoskv:0.2.0.dev0 .
+# Build from the repository root: docker build -f deploy/Dockerfile -t paxoskv:0.2.0 .
 FROM python:3.13-slim AS build
 WORKDIR /src
 COPY pyproject.toml setup.py README.md LICENSE ./
