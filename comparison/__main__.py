@@ -9,8 +9,7 @@ import click
 
 from comparison import extrapolation, report, saved_run
 from comparison.install import BUILD
-from comparison.scenarios import ALL as PUBLISHED
-from comparison.scenarios import BY_NAME as SCENARIOS
+from comparison.scenarios import ALL as SCENARIOS
 from comparison.systems import ALL as SYSTEMS
 from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.tools.compare.report import content
@@ -20,7 +19,6 @@ from paxoskv.tools.compare.scenario import Pace
 
 HERE: Final = Path(__file__).parent
 RESULTS: Final = HERE / "results" / "results.json"
-UNPUBLISHED_RESULTS: Final = BUILD / "report" / "results.json"
 _QUICK_SCENARIOS: Final = ("clients", "throughput", "failure", "hot-key")
 PARTIAL, NOTHING, INTERRUPTED = 1, 3, 130
 
@@ -71,8 +69,8 @@ class Names(click.ParamType[tuple[str, ...]]):
 @click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="File for the raw results.  [default: comparison/results/results.json; "
-    "comparison/.build/report/results.json with --scenario workloads or transfer]",
+    default=RESULTS,
+    help="File for the raw results. The report is written beside it.  [default: comparison/results/results.json]",
 )
 @click.option("--render", is_flag=True, help="Only regenerate the report from --out.")
 @click.option("--predict", is_flag=True, help="Like --render, and add an extrapolation to larger clusters.")
@@ -86,7 +84,7 @@ def main(
     seconds: float | None,
     minutes: float | None,
     folder: Path,
-    out: Path | None,
+    out: Path,
     render: bool,
     predict: bool,
     resume: bool,
@@ -99,14 +97,11 @@ def main(
         python -m comparison                                  # about an hour
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
-        python -m comparison --only leaderless,raft,etcd --scenario workloads
-        python -m comparison --only leaderless,raft,etcd --scenario transfer
         python -m comparison --minutes 30 --resume            # continue for half an hour
 
     Ctrl-C stops the nodes and keeps the results so far. Exits with 1 if some trials failed or were skipped, 3 if
     nothing was measured, and 130 if interrupted.
     """
-    out = out or default_out(scenarios or ())
     if render or predict:
         try:
             found = Results.load(out)
@@ -157,17 +152,12 @@ class Defaults(NamedTuple):
     exhaustive: bool = False
 
 
-def default_out(scenarios: Sequence[str]) -> Path:
-    """Return the results file. A scenario that the published report lacks must not replace that report."""
-    return RESULTS if all(name in PUBLISHED for name in scenarios) else UNPUBLISHED_RESULTS
-
-
 def new_defaults(quick: bool) -> Defaults:
     """Return the defaults of a new run."""
     if quick:
         names = [name for name, kind in SYSTEMS.items() if kind.quick]
         return Defaults(names, _QUICK_SCENARIOS, 1, Pace(1.0, quick=True))
-    return Defaults(list(SYSTEMS), list(PUBLISHED), 3, Pace())
+    return Defaults(list(SYSTEMS), list(SCENARIOS), 3, Pace())
 
 
 def saved_defaults(out: Path) -> Defaults:

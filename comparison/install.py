@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -14,6 +15,7 @@ from paxoskv.tools.compare.processes import Missing, output
 REPOSITORY: Final = Path(__file__).parents[1]
 BUILD: Final = REPOSITORY / "comparison" / ".build"
 _DRIVERS: Final = REPOSITORY / "comparison" / "drivers"
+_KEYRING: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 
 
 def apt(program: str, *packages: str) -> None:
@@ -23,11 +25,46 @@ def apt(program: str, *packages: str) -> None:
     if os.geteuid() or not shutil.which("apt-get"):
         raise Missing(f"{program} is not installed; on Debian: apt-get install {' '.join(packages)}")
     print(f"installing {' '.join(packages)} ...", file=sys.stderr)
+    _run(["apt-get", "update", "-qq"])
+    _run(["apt-get", "install", "-qq", "--no-install-recommends", *packages])
+
+
+def unpack_from_debian(release: str, package: str) -> Path:
+    """Unpack a package of another Debian release into the build directory, and return its root. Raises Missing.
+
+    This uses the system's mirror and keyring with private package lists, so it changes nothing else and needs no root.
+    """
+    root = BUILD / f"{package}-{release}"
+    if root.exists():
+        return root
+    mirrors = output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]).split()
+    if not mirrors:
+        raise Missing("apt knows no Debian mirror; run apt-get update")
+    print(f"downloading {package} of Debian {release} ...", file=sys.stderr)
+    BUILD.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=BUILD) as name:
+        work = Path(name)
+        (work / "lists" / "partial").mkdir(parents=True)
+        (work / "sources.list").write_text(f"deb [signed-by={_KEYRING}] {mirrors[0]} {release} main\n")
+        settings = {
+            "Etc::SourceList": work / "sources.list",
+            "Etc::SourceParts": "-",
+            "State::Lists": work / "lists",
+            "Cache": work,
+        }
+        apt_get = ["apt-get", "-qq", *(f"--option=Dir::{key}={value}" for key, value in settings.items())]
+        _run([*apt_get, "update"], work)
+        _run([*apt_get, "download", f"{package}/{release}"], work)
+        _run(["dpkg-deb", "--extract", str(next(work.glob("*.deb"))), "root"], work)
+        (work / "root").rename(root)
+    return root
+
+
+def _run(command: Sequence[str], folder: Path | None = None) -> None:
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    for command in (["apt-get", "update", "-qq"], ["apt-get", "install", "-qq", "--no-install-recommends", *packages]):
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Missing(f"{program}: {' '.join(command)} failed: {done.stderr.strip()[-300:]}")
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Missing(f"{' '.join(command)} failed: {done.stderr.strip()[-300:]}")
 
 
 _GO_LIBRARIES: Final = {

@@ -5,15 +5,14 @@ from pathlib import Path
 from typing import Final
 
 from comparison import extrapolation
-from comparison.scenarios import BY_NAME
+from comparison.scenarios import ALL as SCENARIOS
 from paxoskv.tools.compare.report import content, svg, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import format_number
 
 _COMMANDS: Final = """\
     make compare                                                # everything, in about an hour
-    .venv/bin/python -m comparison --only leaderless,etcd --scenario failure
-    .venv/bin/python -m comparison --only leaderless,raft,etcd --scenario transfer   # in a separate report
+    .venv/bin/python -m comparison --only leaderless,etcd --scenario failure --out failure/results.json
     .venv/bin/python -m comparison --resume --minutes 30        # continue a run
     .venv/bin/python -m comparison --render                     # regenerate this page
 
@@ -42,7 +41,7 @@ def write(results: Results, source: Path, folder: Path) -> list[Path]:
 
 def render(results: Results, source: Path) -> dict[str, str]:
     """Return the text of README.md and of each plot, by file name."""
-    sections = content.sections(results, BY_NAME.values())
+    sections = content.sections(results, SCENARIOS.values())
     parts = [
         "# paxoskv compared with other systems",
         *[f"> {' '.join(each.split())}" for each in content.problems(results)],

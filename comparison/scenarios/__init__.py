@@ -10,13 +10,15 @@ from comparison.scenarios.slow_replica import SlowReplica
 from comparison.scenarios.workloads import Workloads
 from comparison.scenarios.ycsb import Ycsb
 from paxoskv.tools.compare import scenarios
-from paxoskv.tools.compare.scenarios.transfer import Transfer
 
-_EVERY: Final = scenarios.ALL | {
-    each.name: each
-    for each in (FailureWithHungDisk(), Ycsb(), OfferedLoad(), Jitter(), SlowReplica(), Bytes(), Recovery())
-}
-ALL: Final = {name: each for name, each in _EVERY.items() if name != Transfer.name}
-"""The scenarios of the published report."""
-BY_NAME: Final = _EVERY | {Workloads.name: Workloads()}
-"""Also those that run only on request."""
+_FURTHER: Final = (
+    Workloads(),
+    FailureWithHungDisk(),
+    Ycsb(),
+    OfferedLoad(),
+    Jitter(),
+    SlowReplica(),
+    Bytes(),
+    Recovery(),
+)
+ALL: Final = scenarios.ALL | {each.name: each for each in _FURTHER}

@@ -1,4 +1,4 @@
-"""The basic workloads of one application process, within the cache and beyond it."""
+"""Workloads other than overwrites of cached keys by asyncio tasks: threads, inserts and a store beyond its cache."""
 
 from dataclasses import replace
 from typing import Final
@@ -11,23 +11,31 @@ from paxoskv.tools.compare.system import Layout, System
 from paxoskv.tools.compare.tables import Cell, Column, Table
 
 _LOAD: Final = Load(256, driver="client", warmup_s=0.3)
+ONE_THREAD: Final = "blocking client, 1 thread"
+THREADS: Final = "blocking client, 16 threads"
+INSERTS: Final = "inserts"
+BEYOND_CACHE: Final = "store beyond its cache"
 # Inserts come last, because they grow the store.
 _CACHED: Final = {
-    f"overwrite {_LOAD.keys:,} keys": _LOAD,
-    "linearizable reads": replace(_LOAD, read_ratio=1.0),
-    "insert new keys": replace(_LOAD, distribution="latest"),
+    ONE_THREAD: replace(_LOAD, driver="blocking", clients=1),
+    THREADS: replace(_LOAD, driver="blocking", clients=16),
+    INSERTS: replace(_LOAD, distribution="latest"),
 }
+_LARGE_KEYS: Final = 150_000
+_SMALL_CACHE: Final = "10m"
 # The sample beyond the cache spans several checkpoints, so that it pays for them.
 _LONGER: Final = 4
 
 
 class Workloads(Scenario):
     name = "workloads"
-    title = "Basic workloads"
+    title = "Threads, inserts and a small cache"
     method = (
-        f"{_LOAD.clients} tasks share the public client, with default settings and {_LOAD.value_size}-byte values. The "
-        "last workload has its own cluster, in which paxoskv's cache is smaller than the data. The memory of other "
-        f"systems is not limited. Its sample is {_LONGER} times as long, so that it includes checkpoints."
+        "Threads share one `paxoskv.sync` client and overwrite keys; other systems get as many goroutines on one "
+        f"client. In the other columns, {_LOAD.clients} tasks share the public client. Inserts write keys that did not "
+        f"exist. The last workload overwrites {_LARGE_KEYS:,} keys on a cluster of its own, where paxoskv has "
+        f"`--cache-bytes {_SMALL_CACHE}`, about a seventh of what they need. The files fit the page cache, and the "
+        f"memory of other systems is not limited. Its sample is {_LONGER} times as long, to include checkpoints."
     )
     samples, other_s = (3 + _LONGER, 3 + _LONGER), (20.0, 10.0)
 
@@ -39,12 +47,11 @@ class Workloads(Scenario):
         for name, load in _CACHED.items():
             trial.sample({"workload": name}, load)
 
-        keys, cache = trial.pace.pick((150_000, "10m"), (30_000, "2m"))
+        keys, cache = trial.pace.pick((_LARGE_KEYS, _SMALL_CACHE), (_LARGE_KEYS // 5, "2m"))
         trial.start(Layout(trial.folders(), cache_bytes=cache))
         trial.warm_up(Load(keys=keys, fill=True), 0.1)
         longer = replace(trial, pace=replace(trial.pace, seconds=_LONGER * trial.pace.seconds))
-        name = f"overwrite {keys:,} keys with --cache-bytes {cache}"
-        longer.sample({"workload": name}, replace(_LOAD, keys=keys, warmup_s=trial.pace.seconds / 2))
+        longer.sample({"workload": BEYOND_CACHE}, replace(_LOAD, keys=keys, warmup_s=trial.pace.seconds / 2))
 
     def tables(self, results: Results) -> list[Table]:
         def columns(figure: str) -> list[Column]:

@@ -29,7 +29,7 @@ class Ycsb(Scenario):
     method = (
         "64 tasks share the public client, on 10,000 records of 1,000 bytes with a Zipf constant of 0.99. A scan in E "
         "reads 1 to 100 records, after 40 MB of other writes have forced a checkpoint. etcd's scans are snapshots, and "
-        "paxoskv's are linearizable per key. etcd 3.4 walks its index to the end of the range whatever the limit."
+        "paxoskv's are linearizable per key. etcd walks its index to the end of the range whatever the limit."
     )
     samples, other_s = (6, 6), (12.0, 12.0)
 

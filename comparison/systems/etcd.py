@@ -1,20 +1,23 @@
-"""The etcd on PATH, or else Debian's, driven by its own Go client."""
+"""etcd 3.5 or later where it can be had, driven by its own Go client."""
 
+import contextlib
 import json
 import platform
+import sys
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
-from comparison.install import apt, go_driver, go_load_command
+from comparison.install import apt, go_driver, go_load_command, unpack_from_debian
 from paxoskv.tools.compare.load import Load
-from paxoskv.tools.compare.processes import output
+from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout, System
 from paxoskv.tools.local.launcher import free_ports
 
 _FLAGS: Final = ("--quota-backend-bytes=8589934592", "--log-level=error", "--logger=zap")
+_CLIENT: Final = "golang-etcd-server-dev"
 _LEADER_S_MAX: Final = 10.0
 _GO_ARCHITECTURES: Final = {"aarch64": "arm64", "x86_64": "amd64", "armv7l": "arm", "i686": "386"}
 
@@ -22,6 +25,26 @@ _GO_ARCHITECTURES: Final = {"aarch64": "arm64", "x86_64": "amd64", "armv7l": "ar
 def _environment() -> dict[str, str]:
     """On some architectures, etcd starts only if this variable has Go's name for it."""
     return {"ETCD_UNSUPPORTED_ARCH": _GO_ARCHITECTURES.get(platform.machine(), platform.machine())}
+
+
+def _version(program: str) -> str:
+    text = output(["env", *map("=".join, _environment().items()), program, "--version"])
+    return text.partition("etcd Version: ")[2].split()[0]
+
+
+def _find_program() -> str:
+    """Prefer the etcd on PATH unless it is older than 3.5. Debian 13's package also runs on Debian 12."""
+    with contextlib.suppress(Missing):
+        if tuple(map(int, _version("etcd").split(".")[:2])) >= (3, 5):
+            return "etcd"
+    try:
+        program = str(unpack_from_debian("trixie", "etcd-server") / "usr/bin/etcd")
+        _version(program)
+    except Missing as error:
+        print(f"etcd 3.5 is not available, so an older one is used if there is one: {error}", file=sys.stderr)
+        apt("etcd", "etcd-server")
+        return "etcd"
+    return program
 
 
 class Etcd(System):
@@ -32,11 +55,14 @@ class Etcd(System):
     client = "clientv3 (Go)"
     election_s = (1.0, 2.0)
     lacks = frozenset({"incr"})
+    program: ClassVar[str] = "etcd"
 
     def install(self) -> dict[str, str]:
-        apt("etcd", "etcd-server")
-        version = output(["env", *map("=".join, _environment().items()), "etcd", "--version"])
-        return {"etcd": version.partition("etcd Version: ")[2].split()[0], "go": go_driver()}
+        Etcd.program = _find_program()
+        versions = {"etcd": _version(self.program), "go": go_driver()}
+        with contextlib.suppress(Missing):
+            versions["clientv3"] = output(["dpkg-query", "--show", "--showformat=${source:Upstream-Version}", _CLIENT])
+        return versions
 
     def configuration(self) -> dict[str, Any]:
         return {"flags": [*_FLAGS, *self._timing()]}
@@ -61,7 +87,7 @@ class Etcd(System):
         index = number - 1
         client, peer = f"http://127.0.0.1:{self._clients[index]}", f"http://127.0.0.1:{self._peers[index]}"
         members = ",".join(f"node{i + 1}=http://127.0.0.1:{port}" for i, port in enumerate(self._announced))
-        command = ["etcd", f"--name=node{number}", f"--data-dir={self.folder(number) / 'data'}"]
+        command = [self.program, f"--name=node{number}", f"--data-dir={self.folder(number) / 'data'}"]
         command += [f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
         command += [f"--listen-peer-urls={peer}"]
         command += [f"--initial-advertise-peer-urls=http://127.0.0.1:{self._announced[index]}"]

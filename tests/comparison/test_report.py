@@ -23,6 +23,7 @@ def test_the_published_run_is_one_complete_run_of_a_clean_commit():
 
 def test_the_published_files_match_the_raw_results():
     results = Results.load(RESULTS)
+    assert_generated("README.md", "pause", headline.pause_table(results))
     assert_generated("README.md", "overview", headline.overview_table(results))
     for name, text in report.render(results, Path("results/results.json")).items():
         assert (REPOSITORY / "comparison" / name).read_text() == text

@@ -4,7 +4,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from comparison.__main__ import default_out, new_defaults
 from comparison.systems import ALL
 from paxoskv.tools.compare.load import LoadFailed
 from paxoskv.tools.compare.results import Results
@@ -14,11 +13,6 @@ from paxoskv.tools.compare.scenarios.transfer import Transfer
 
 def trial_on(system, total):
     return Mock(pace=Pace(), system=Mock(lacks=ALL[system].lacks, drive=Mock(return_value={"total": total})))
-
-
-def test_it_runs_only_on_request_and_leaves_the_published_report_alone():
-    assert Transfer.name not in new_defaults(quick=False).scenarios
-    assert ".build" in default_out([Transfer.name]).parts
 
 
 def test_systems_without_transactions_are_left_out():

@@ -1,16 +1,9 @@
-"""The scenario that compares the basic workloads with etcd."""
+"""The scenario that compares threads, inserts and a small cache with etcd."""
 
-from comparison.__main__ import RESULTS, default_out, new_defaults
 from comparison.scenarios.workloads import Workloads
 from paxoskv.tools.compare.modes import Raft
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.system import Layout, node_folders
-
-
-def test_it_runs_only_on_request_and_leaves_the_published_report_alone():
-    assert Workloads.name not in new_defaults(quick=False).scenarios
-    assert default_out(["ycsb"]) == default_out([]) == RESULTS
-    assert ".build" in default_out(["ycsb", Workloads.name]).parts
 
 
 def test_the_cache_limit_reaches_the_nodes(tmp_path):

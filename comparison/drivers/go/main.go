@@ -22,7 +22,7 @@ import (
 var (
 	system       = flag.String("system", "etcd", "etcd, zookeeper or redis")
 	endpoints    = flag.String("endpoints", "127.0.0.1:2379", "client addresses, separated by commas")
-	driver       = flag.String("driver", "generator", "generator, client or client-each, as in paxoskv bench")
+	driver       = flag.String("driver", "generator", "generator, client, client-each or blocking, as in paxoskv bench")
 	clients      = flag.Int("clients", 256, "each has one operation outstanding; not with --rate")
 	duration     = flag.Float64("duration", 5, "seconds to measure")
 	warmup       = flag.Float64("warmup", 0, "seconds of load before that")
@@ -173,7 +173,7 @@ func seconds(number float64) time.Duration { return time.Duration(number * float
 func dial() []*node {
 	addresses := strings.Split(*endpoints, ",")
 	switch *driver {
-	case "client":
+	case "client", "blocking": // Every call of a Go client blocks its goroutine.
 		return []*node{openNode(addresses, 1)}
 	case "client-each":
 		return []*node{openNode(addresses, *clients)}
