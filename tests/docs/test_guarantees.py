@@ -1,0 +1,23 @@
+"""The tests that the guarantees page cites as evidence exist."""
+
+import re
+
+from harness.manual import read_page
+
+PAGE = "docs/guarantees.md"
+CITATION = re.compile(r"\[`(test_\w+)`\]\(\.\./(tests/[\w/]+\.py)\)")
+
+
+def test_every_cited_test_is_defined_in_the_linked_file():
+    citations = CITATION.findall(read_page(PAGE))
+    assert citations
+    missing = [
+        f"{path}::{name}"
+        for name, path in citations
+        if not re.search(rf"^(async )?def {name}\(", read_page(path), re.M)
+    ]
+    assert not missing, f"{PAGE} cites tests that are gone; cite their successors, or withdraw the promises"
+
+
+def test_no_test_is_named_without_a_link_to_its_file():
+    assert re.findall(r"\btest_\w+", CITATION.sub("", read_page(PAGE))) == []
