@@ -36,7 +36,7 @@ _BULK_BATCH = 1024
 
 
 class BlockingClient:
-    """`paxoskv.Client` on an event loop of its own, in a background thread.
+    """A blocking client of one cluster, from `connect()`. See `Client`, which lists the errors of every call.
 
     Any thread may call it, and so may greenlets under gevent or eventlet. A forked child connects anew on first use.
     """
@@ -105,9 +105,9 @@ class BlockingClient:
         return self._thread.run(coroutine)
 
     def close(self) -> None:
-        """Close this process's connections and stop the thread. Pending calls fail as described in `Client.close`.
+        """Close this process's connections and stop the background thread. See `Client.close`.
 
-        On the client's own thread this does not wait. If interrupted, closing continues; call it again to wait.
+        On the client's own thread this does not wait. If it is interrupted, closing continues; call it again to wait.
         """
         self._is_closed = True
         if (caller := self._callers.get(os.getpid())) is not None:
@@ -193,7 +193,7 @@ class BlockingClient:
         limit: int | None = None,
         timeout: float | None = None,
     ) -> Generator[Found[Any], None, None]:
-        """See `Client.scan`."""
+        """See `Client.scan`. Use it with `for`."""
         found = self._client.scan(prefix, start=start, end=end, keys_only=keys_only, limit=limit, timeout=timeout)
         error: BaseException | None = None
         while error is None:
@@ -297,14 +297,18 @@ class BlockingClient:
         lease: LeaseKey | None = None,
         timeout: float | None = None,
     ) -> T:
-        """See `Client.transact`. The function is a plain one, runs on the calling thread, and may read any key."""
+        """See `Client.transact`.
+
+        The function runs on the calling thread, gets a `BlockingTransaction`, and may read any key. It must be a plain
+        function: an async one raises `BadRequest`.
+        """
         thread = self._thread
         return run_blocking(thread, Transact(thread.client, keys, lock, lease, timeout), function)
 
     def watch(
         self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False
     ) -> BlockingWatch:
-        """See `Client.watch`. Closing the client from another thread ends the watch with ClientClosed."""
+        """See `Client.watch`. Closing the client from another thread ends the watch with `ClientClosed`."""
         return BlockingWatch(self._thread, self._client.watch(key, prefix=prefix, skip_renewals=skip_renewals))
 
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> BlockingLock:
@@ -369,7 +373,11 @@ def connect(
     user: str | None = None,
     password: str | None = None,
 ) -> BlockingClient:
-    """Create a blocking client; see `paxoskv.connect`. Use it in a ``with`` statement, or call `close`."""
+    """Create a blocking client and connect it. See `paxoskv.connect`.
+
+    This call waits until a node has answered, so it raises the errors of connecting itself. Use the client in a `with`
+    statement, or call `BlockingClient.close()`.
+    """
     return BlockingClient(
         endpoints,
         timeout=timeout,

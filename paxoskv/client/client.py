@@ -45,13 +45,32 @@ FORKED: Final = "this client was used before the process was forked; connect ano
 
 
 class Client(KeyOperations):
-    """A client of one cluster. It belongs to the event loop and process that first use it; their tasks may share it.
+    """An asyncio client of one cluster, from `connect()`.
 
-    Errors are subclasses of `PaxosKVError`. If `error.definite` is true, the operation had no effect. The client
-    resends calls through other nodes, and a write takes effect at most once. Cancelling a call does not withdraw its
-    request. Concurrent calls take effect in any order.
+    A client belongs to the event loop and process that first use it, and all tasks of that loop may share it.
+    Concurrent calls take effect in any order. To order two writes, wait for the first.
 
-    The client stays with the first cluster that it reaches. If that cluster is rebuilt, calls raise BadRequest.
+    When a node fails or is slow, the client resends the call through another until the call's timeout ends. A write
+    takes effect at most once, however often it is resent.
+
+    Any call may be cancelled, and the client stays usable. Cancelling does not withdraw a request that was sent, so
+    treat a cancelled write like one that raised `OutcomeUnknown`.
+
+    Every call that contacts the cluster can raise the errors below, so the methods list only their additional ones.
+    Only after `OutcomeUnknown` can the operation have taken effect.
+
+    Raises:
+        BadRequest: An argument is invalid, the client is used in another event loop, or the cluster was rebuilt.
+        OutOfLimits: The key is empty, or a key or value is longer than the cluster allows.
+        AuthenticationFailed: The cluster requires a login, and the client has no valid one.
+        PermissionDenied: The user lacks a right for the key, or the key is reserved for the cluster.
+        NotReached: No node could be reached before the timeout.
+        Unavailable: No quorum answered before the timeout.
+        Overloaded: The timeout ended, and the last node that was tried had too much pending work.
+        ShuttingDown: The timeout ended, and the last node that was tried was stopping.
+        ClientClosed: The client is closed, or was first used in the parent of this forked process.
+        OutcomeUnknown: A write was sent, but its result was not learned. It may have taken effect, or may still do so.
+            A read raises `Unavailable` instead.
     """
 
     def __init__(
@@ -122,7 +141,12 @@ class Client(KeyOperations):
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections. Writes already sent raise OutcomeUnknown; other pending calls fail definitely."""
+        """Close all connections. Leaving `async with` calls this, and calling it again does nothing.
+
+        Pending writes that were already sent raise `OutcomeUnknown`, and other pending calls raise a definite error.
+        Watches end with `ClientClosed`. Locks and leases are not released: their renewals stop, and their keys last for
+        the rest of their TTL. In a forked child, this leaves the parent's connections open.
+        """
         if self._loop is not None:
             if self._process != os.getpid():
                 return  # The parent process still uses the connections.
@@ -167,10 +191,25 @@ class Client(KeyOperations):
         limit: int | None = None,
         timeout: float | None = None,
     ) -> AsyncGenerator[Found[Any], None]:
-        """Yield up to `limit` keys in byte order: those with `prefix`, or those in the range [`start`, `end`).
+        """Iterate over the keys with a prefix, or in a range, in byte order. Use it with `async for`.
 
-        Pages are fetched on demand, and `timeout` applies to each page. A scan is not a snapshot: each key is read
-        linearizably at some point during the scan. A key that exists throughout is always included.
+        Pages are fetched on demand, so a scan uses constant memory, and errors are raised by the iteration. A scan is
+        not a snapshot: each key is read linearizably at some point during the scan. A key that exists throughout is
+        always included. Keys that the user may not read are skipped.
+
+        Args:
+            prefix: The bytes that the keys start with. The default matches all keys.
+            start: The first key of the range, inclusive. `None` starts at the smallest key.
+            end: The end of the range, exclusive. `None` continues to the largest key.
+            keys_only: Do not fetch the values. Each result then has the value `None`.
+            limit: The maximum number of keys, at least 1. `None` means no limit.
+            timeout: Seconds allowed for each page, or `None` for the client's default.
+
+        Yields:
+            A `Found` for each key.
+
+        Raises:
+            BadRequest: `prefix` was given together with `start` or `end`.
         """
         if prefix and (start is not None or end is not None):
             raise BadRequest("give a prefix, or start and end, not both")
@@ -196,27 +235,72 @@ class Client(KeyOperations):
                 wanted = next_limit(wanted, len(items), left)
 
     async def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
-        """Return each key's entry or error, in order. The reads are independent, and `timeout` applies to each."""
+        """Read many keys with one `get()` each, 256 at a time. To read them at one moment, use `snapshot()`.
+
+        Args:
+            keys: The keys to read.
+            timeout: Seconds allowed for each read, or `None` for the client's default.
+
+        Returns:
+            For each key, in order, its `Entry` or the error of its read. These errors are returned, not raised.
+
+        Raises:
+            BadRequest: `keys` is a single key instead of an iterable of keys.
+        """
         return await bulk.run_each(bulk.keys_of(keys), lambda key: self.get(key, timeout=timeout))
 
     async def put_many(
         self, items: bulk.Pairs, *, ttl: float | None = None, timeout: float | None = None
     ) -> list[int | PaxosKVError]:
-        """Set a mapping's keys, or (key, value) pairs, in any order and not atomically.
+        """Set many keys with one `put()` each, 256 at a time.
 
-        Returns each pair's new version or error. `timeout` applies to each write.
+        The writes take effect in any order, and some may fail while others succeed. For all or none, use `atomic()`.
+
+        Args:
+            items: A mapping of keys to values, or an iterable of `(key, value)` pairs.
+            ttl: Seconds until each key expires. `None` removes any TTL.
+            timeout: Seconds allowed for each write, or `None` for the client's default.
+
+        Returns:
+            For each item, in order, the key's new version or the error of its write. These errors are returned, not
+            raised.
         """
         return await bulk.run_each(bulk.pairs_of(items), lambda pair: self.put(*pair, ttl=ttl, timeout=timeout))
 
     async def delete_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[bool | PaxosKVError]:
-        """Delete the keys, not atomically. Returns, in order, whether each existed, or its error."""
+        """Delete many keys with one `delete()` each, 256 at a time. Some may fail while others succeed.
+
+        Args:
+            keys: The keys to delete.
+            timeout: Seconds allowed for each delete, or `None` for the client's default.
+
+        Returns:
+            For each key, in order, whether it existed or the error of its delete. These errors are returned, not
+            raised.
+
+        Raises:
+            BadRequest: `keys` is a single key instead of an iterable of keys.
+        """
         return await bulk.run_each(bulk.keys_of(keys), lambda key: self.delete(key, timeout=timeout))
 
     async def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: float | None = None) -> int:
-        """Delete the keys that start with `prefix`, one by one, and return how many. An empty prefix needs `all_keys`.
+        """Delete the keys that start with a prefix.
 
-        `timeout` applies to each request. The first failure ends the call. If keys may have been deleted by then, the
-        error is an OutcomeUnknown, whose `deleted` counts those that certainly were.
+        This is a scan with one delete per key, so it is not atomic and may miss keys that are written meanwhile. It
+        needs the read and write rights for the whole prefix, and a quorum for every shard. It stops at the first
+        failure, and can be repeated.
+
+        Args:
+            prefix: The bytes that the keys start with.
+            all_keys: Allow an empty prefix, which deletes every key.
+            timeout: Seconds allowed for each request, or `None` for the client's default.
+
+        Returns:
+            The number of keys deleted.
+
+        Raises:
+            BadRequest: The prefix is empty and `all_keys` is false.
+            PartlyDeleted: A request failed after keys may have been deleted. Any other error means that none were.
         """
         return await PrefixDeletion(prefix, all_keys, timeout).run(self)
 
@@ -228,10 +312,25 @@ class Client(KeyOperations):
         ttl: float | None = None,
         timeout: float | None = None,
     ) -> Entry:
-        """Replace the value with `function(value)` atomically, and return the new entry. None means an absent key.
+        """Replace a value with `function(value)`, atomically.
 
-        The function runs again after each conflict. The key keeps its TTL unless `ttl` is given. Raises ConditionFailed
-        if conflicts last for `timeout`.
+        This reads the key, calls the function, and writes the result if the key still has the version that was read.
+        After a conflict it backs off and starts again, so the function must have no side effects. An exception from
+        the function ends the call and leaves the key unchanged.
+
+        Args:
+            key: The key to update.
+            function: A plain function, not a coroutine. It gets the current value, or `None` if the key is absent, and
+                returns the new value, or `None` to delete the key.
+            ttl: Seconds until the key expires. `None` keeps the current TTL.
+            timeout: Seconds after which a conflict is no longer retried, or `None` for the client's default. Each
+                request is also allowed this long.
+
+        Returns:
+            The key's new `Entry`.
+
+        Raises:
+            ConditionFailed: Other writers kept changing the key for `timeout` seconds.
         """
         update = self._begin_update(key, ttl, timeout)
         while (entry := await update.write(function(await update.read()))) is None:
@@ -242,11 +341,27 @@ class Client(KeyOperations):
         return Update(self, key, ttl, self._timeout if timeout is None else seconds_of(timeout))
 
     def atomic(self) -> Atomic:
-        """Begin a transaction: add checks and operations on up to 1,000 keys, then await its `commit`."""
+        """Begin a transaction whose actions are known in advance. Nothing is sent until `Atomic.commit()`.
+
+        Returns:
+            An empty `Atomic` builder.
+        """
         return Atomic(self)
 
     async def snapshot(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry]:
-        """Return the entries that the keys had at one moment, in the given order."""
+        """Read several keys at one moment.
+
+        Args:
+            keys: The keys to read. Duplicates are allowed.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            An `Entry` for each key, in the given order.
+
+        Raises:
+            OutOfLimits: There are more than 1,000 distinct keys.
+            BadRequest: `keys` is a single key, or the values together are too large for one answer.
+        """
         names = names_of(keys)
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         entries = await read_snapshot(self, dict.fromkeys(names), seconds)
@@ -283,50 +398,124 @@ class Client(KeyOperations):
         lease: LeaseKey | None = None,
         timeout: float | None = None,
     ) -> Any:
-        """Run `function(tx)` as one transaction, and return its result. It calls `tx.get`, `tx.put` and `tx.delete`.
+        """Run `function(tx)` as one transaction, and run it again after each conflict.
 
-        Writes are buffered, and committed if no key that was read has changed. Otherwise the function runs again, so it
-        must have no other effects. Raises ConditionFailed if conflicts last for `timeout`.
+        The function reads and writes through `tx`, a `Transaction`. Its writes are buffered, and are committed if no
+        key that it read has changed. Because it may run several times, it must have no other effects. If it raises an
+        exception, its writes are discarded and the exception propagates.
 
-        The function sees `keys` as one snapshot. Other reads may disagree with each other, but a result or an exception
-        is delivered only if they did not. An async function awaits `tx.get`. A plain one does not, and can read only
-        `keys`. `lock`, and `lease` as a pair of a lease and a key, work like `Atomic.check_lock` and `check_lease`.
+        The function sees `keys` as one snapshot. Reads of other keys take one request each, and may disagree with each
+        other. The result or exception of such a run is dropped and the function runs again, but it must not loop
+        forever on inconsistent values.
+
+        Args:
+            function: An async function, which awaits `tx.get` and may read any key, or a plain function, which calls
+                `tx.get` without `await` and can read only `keys` and its own writes.
+            keys: The keys to read as one snapshot before each run.
+            lock: A lock, semaphore or election that must be held until the commit, as in `Atomic.check_lock()`.
+            lease: A lease and one of its keys, which it must hold until the commit, as in `Atomic.check_lease()`.
+            timeout: Seconds after which no further run starts, or `None` for the client's default. Each request is also
+                allowed this long.
+
+        Returns:
+            The result of the function's last run.
+
+        Raises:
+            ConditionFailed: Other writers kept changing the keys for `timeout` seconds. Nothing changed.
+            LockNotHeld: `lock` or `lease` is not held, or was lost or released before the commit. Nothing changed.
+            OutOfLimits: The transaction has more than 1,000 keys, or is too large for one request.
+            BadRequest: A plain function read a key that is not in `keys`.
+            OutcomeUnknown: The commit may have taken effect. The function does not run again.
         """
         return await run_async(Transact(self, keys, lock, lease, timeout), function)
 
     def watch(self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False) -> Watch:
-        """Return a watch that yields the current state of a key, or of all keys with `prefix`, and then their changes.
+        """Follow the state of one key, or of all keys with a prefix.
 
-        Events are in order for each key. Intermediate values may be skipped, but the last one always arrives. The watch
-        outlasts failed nodes and outages. `skip_renewals` leaves out events that change only a key's TTL.
+        Give either `key` or `prefix`. The arguments are checked when the watch starts, not by this call.
+
+        Args:
+            key: The key to watch.
+            prefix: The bytes that the watched keys start with. An empty prefix matches all keys.
+            skip_renewals: Leave out events that change only a key's TTL.
+
+        Returns:
+            A `Watch` that has not started yet.
         """
         return Watch(self, key, prefix, skip_renewals)
 
     def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> Lock:
-        """Return a lock on the key `name`, for ``async with``. It outlives a dead holder by up to `ttl` seconds.
+        """Create a lock. It is acquired by `async with` or by `Lock.acquire()`, not by this call.
 
-        Waiters are served in order of arrival. They wait without limit, or raise LockTimeout after `timeout` seconds.
-        A timeout of 0 makes one attempt.
+        Args:
+            name: The key that stores the lock. Use it for nothing else.
+            ttl: Seconds for which the lock can outlive a dead holder, at least 0.1.
+            timeout: Seconds to wait for each acquisition. `None` waits without limit, and 0 makes one attempt.
+
+        Returns:
+            A `Lock` that is not held yet.
+
+        Raises:
+            BadRequest: `ttl` or `timeout` is out of range.
         """
         return Lock(self, name, ttl, timeout)
 
     def semaphore(self, name: Data, limit: int, ttl: float = 10.0, *, timeout: float | None = None) -> Semaphore:
-        """Return a lock that up to `limit` holders can have at once. The other arguments are as in `lock`."""
+        """Create a lock that up to `limit` holders can have at once.
+
+        Args:
+            name: The key of the first slot, from which the other slots' keys are derived.
+            limit: The number of slots, from 1 to 1,024. It is not stored, so all users should give the same.
+            ttl: Seconds for which a slot can outlive a dead holder, at least 0.1.
+            timeout: Seconds to wait for each acquisition. `None` waits without limit, and 0 makes one attempt.
+
+        Returns:
+            A `Semaphore` that is not held yet.
+
+        Raises:
+            BadRequest: `name` is empty, or `limit`, `ttl` or `timeout` is out of range.
+        """
         return Semaphore(self, name, limit, ttl, timeout)
 
     def election(self, name: Data, ttl: float = 10.0) -> Election:
-        """Return a candidate in the election on the key `name`. A dead leader is replaced within `ttl` seconds."""
+        """Create a candidate in, or an observer of, a leader election.
+
+        Args:
+            name: The key that stores the election. Use it for nothing else.
+            ttl: Seconds for which a term can outlive a dead leader, at least 0.1. `Election.campaign()` checks it.
+
+        Returns:
+            An `Election` that is not campaigning yet.
+        """
         return Election(self, name, ttl)
 
     def lease(self, ttl: float = 10.0) -> Lease:
-        """Return a lease, for ``async with``. Its keys renew themselves, and a crash ends them within `ttl`."""
+        """Create a lease: a set of keys that last as long as this process renews them.
+
+        Args:
+            ttl: Seconds for which the keys can outlive a dead process, at least 0.1.
+
+        Returns:
+            A `Lease` without keys.
+
+        Raises:
+            BadRequest: `ttl` is out of range.
+        """
         return Lease(self, ttl)
 
     async def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
-        """Return each node's status in endpoint order, or ``{"address", "up": False, "error", "cause"}``.
+        """Ask every endpoint for its node's status. This needs no quorum, and a node that is down raises nothing.
 
-        The cause is "tls", "login", "refused" or "unreachable". Raises AuthenticationFailed if the client has no valid
-        credentials for the cluster.
+        Args:
+            timeout: Seconds to wait for the nodes, or `None` for the client's default.
+
+        Returns:
+            One dictionary for each endpoint, in order. Each has `address` and `up`. If `up` is false, `error` describes
+            the problem and `cause` classifies it.
+
+        Raises:
+            AuthenticationFailed: A node demands a login that the client lacks, or a node has rejected the credentials
+                and no other node is connected.
         """
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
@@ -366,19 +555,37 @@ def connect(
     user: str | None = None,
     password: str | None = None,
 ) -> Client:
-    """Create a client. `endpoints` is ``"host:port,host:port"`` or an iterable of addresses.
+    """Create an asyncio client.
 
-    Use ``async with connect(...) as kv``, or ``kv = await connect(...)`` followed by ``await kv.close()``.
+    Use it as `async with connect(...) as kv`, or as `kv = await connect(...)` followed later by `await kv.close()`.
+    Both forms wait until a node has answered. `connect` itself opens no connection, so a client may be created before
+    the event loop starts or before a fork. If it is never awaited, its first call connects.
 
-    `timeout` is the default, in seconds, for connecting and for each call. `prefer` is an endpoint, or its index, that
-    gets all operations while it is reachable. `retry_writes` resends writes through other nodes, to take effect at most
-    once. `discover` also connects to the members that are not among the endpoints, and follows nodes to new
-    addresses. `linger` is accepted for compatibility and has no effect.
+    A client pins the first cluster id that it sees. It raises `BadRequest` if its endpoints span two clusters at the
+    start, or if the cluster is later rebuilt; connect again to use the new one. A single foreign node that appears
+    later is skipped.
 
-    `tls` is a CA file, an `ssl.SSLContext`, True for the system's CAs, or False. It defaults to PAXOSKV_TLS_CA, and
-    `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD. A CA file can be replaced while the client runs.
+    Args:
+        endpoints: Client addresses of some or all nodes, as one string such as `"host:7401,host:7402"` or as an
+            iterable of strings.
+        timeout: Seconds allowed for connecting, and the default for each call.
+        prefer: An endpoint, or its index, that gets all calls while it is reachable. By default, the client sends each
+            call to a replica of its key, or Raft writes to the leader, and avoids slow or unresponsive nodes.
+        linger: Accepted for compatibility. It has no effect.
+        retry_writes: Give each write an operation id, so that it can be resent through another node and still takes
+            effect at most once. If false, a write whose reply is lost raises `OutcomeUnknown`.
+        discover: Also connect to members that are not among the endpoints, and follow nodes to new addresses.
+            Unreachable addresses are skipped.
+        tls: The path of a CA file, an `ssl.SSLContext`, `True` for the system's CAs, or `False` for plain text. `None`
+            uses the file that `PAXOSKV_TLS_CA` names, or plain text if that variable is not set.
+        user: The user to log in as. `None` uses `PAXOSKV_USER`.
+        password: The user's password. `None` uses `PAXOSKV_PASSWORD`.
 
-    Raises NotReached if no node responds, and BadRequest for invalid endpoints or endpoints of different clusters.
+    Raises:
+        BadRequest: An argument is invalid or, on connecting, the endpoints belong to different clusters.
+        ConfigurationError: The CA file cannot be used.
+        NotReached: On connecting, no node accepted a connection within `timeout`. The message gives each node's reason.
+        AuthenticationFailed: On connecting, a node rejected the login and none accepted it.
     """
     return Client(
         endpoints,

@@ -21,7 +21,15 @@ class KeyOperations(ABC):
         """Run an operation, and return its successful reply or raise its error."""
 
     async def get(self, key: Data, *, timeout: float | None = None) -> Entry:
-        """Return the key's value and version. The read is linearizable."""
+        """Read a key. The read is linearizable: it sees every write that finished before it began.
+
+        Args:
+            key: The key to read.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            The key's `Entry`, which is `Entry(None, 0)` if the key is absent.
+        """
         reply = await self._call((GET, bytes_of(key, "key"), None, None, None, None), timeout)
         return tuple.__new__(Entry, reply[1:3])  # A named tuple's own constructor is a Python function.
 
@@ -35,11 +43,22 @@ class KeyOperations(ABC):
         if_version: int | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Set the value and return the new version.
+        """Set a key's value.
 
-        The key expires `ttl` seconds after a node receives the request. Without `ttl`, or with infinity, an existing
-        TTL is removed unless `keep_ttl` is set. With `if_version`, raises ConditionFailed unless the key has that
-        version; 0 means that the key must be absent.
+        Args:
+            key: The key to set.
+            value: The new value.
+            ttl: Seconds until the key expires, counted from when a node receives the request. `None` and `math.inf`
+                remove any TTL.
+            keep_ttl: Keep the key's current TTL. It cannot be combined with `ttl`.
+            if_version: Write only if the key has this version. 0 means that the key must be absent.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            The key's new version.
+
+        Raises:
+            ConditionFailed: The key's version is not `if_version`.
         """
         data, condition = bytes_of(value, "value"), None if if_version is None else version_of(if_version)
         expiry, lifetime_ms = expiry_of(ttl, keep_ttl) if keep_ttl or ttl is not None else (None, None)
@@ -48,28 +67,70 @@ class KeyOperations(ABC):
     async def expire(
         self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None
     ) -> int:
-        """Set the key's TTL in seconds. Returns the new version, or 0 if the key is absent.
+        """Set a key's TTL without changing its value.
 
-        `if_version` works as in `put`.
+        Args:
+            key: The key that is to expire.
+            ttl: Seconds until the key expires. It must be finite; `persist()` removes a TTL.
+            if_version: Change the TTL only if the key has this version.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            The key's new version, or 0 if the key is absent.
+
+        Raises:
+            ConditionFailed: The key's version is not `if_version`.
         """
         condition, lifetime_ms = version_of(if_version), lifetime_ms_of(ttl)
         operands = _checked((EXPIRE, bytes_of(key, "key"), None, condition, None, lifetime_ms))
         return (await self._call(operands, timeout))[2]
 
     async def persist(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> int:
-        """Remove the key's TTL. The result and `if_version` are as in `expire`."""
+        """Remove a key's TTL, so that it does not expire.
+
+        Args:
+            key: The key to keep.
+            if_version: Remove the TTL only if the key has this version.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            The key's new version, or 0 if the key is absent.
+
+        Raises:
+            ConditionFailed: The key's version is not `if_version`.
+        """
         operands = (EXPIRE, bytes_of(key, "key"), None, version_of(if_version), operations.NEVER, None)
         return (await self._call(operands, timeout))[2]
 
     async def ttl(self, key: Data, *, timeout: float | None = None) -> float | None:
-        """Return the seconds left by the coordinator's clock: infinity without a TTL, None if the key is absent."""
+        """Read the time until a key expires, by the clock of the node that answers.
+
+        Args:
+            key: The key to read.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            The seconds left, `math.inf` if the key has no TTL, or `None` if it is absent.
+        """
         answer = await self._call((GET, bytes_of(key, "key"), None, None, None, None), timeout)
         if len(answer) == 5:
             return answer[4] / 1000
         return None if answer[1] is None else math.inf
 
     async def delete(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> bool:
-        """Delete the key and return whether it existed. `if_version` works as in `put`."""
+        """Delete a key. Deleting an absent key is not an error.
+
+        Args:
+            key: The key to delete.
+            if_version: Delete only if the key has this version.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            Whether the key existed.
+
+        Raises:
+            ConditionFailed: The key's version is not `if_version`.
+        """
         status, *_ = await self._call((DELETE, bytes_of(key, "key"), None, version_of(if_version), None, None), timeout)
         return status == operations.OK
 
@@ -83,18 +144,43 @@ class KeyOperations(ABC):
         keep_ttl: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Set the value if it equals `expected` (None for an absent key), and return the new version.
+        """Compare and swap: set a key's value if it currently equals `expected`.
 
-        Otherwise raises ConditionFailed with the current value and version. `ttl` and `keep_ttl` work as in `put`.
+        This does not notice a value that was changed and then changed back. `put()` with `if_version` does.
+
+        Args:
+            key: The key to set.
+            expected: The value that the key must have, or `None` if it must be absent.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` and `math.inf` remove any TTL.
+            keep_ttl: Keep the key's current TTL. It cannot be combined with `ttl`.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            The key's new version.
+
+        Raises:
+            ConditionFailed: The key's value is not `expected`.
         """
         condition = None if expected is None else bytes_of(expected, "value to compare with")
         data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
         return (await self._call((CAS, bytes_of(key, "key"), data, condition, *expiry), timeout))[2]
 
     async def incr(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> Counter:
-        """Add `by` to the value, a signed 64-bit decimal integer. An absent key counts as 0.
+        """Add to a counter, which is stored as a signed 64-bit integer in decimal, such as `b"-12"`.
 
-        The key keeps its TTL unless `ttl` is given. Raises NotAnInteger or IntegerOverflow without changing the key.
+        Args:
+            key: The counter's key. An absent key counts as 0.
+            by: The amount to add, which may be negative.
+            ttl: Seconds until the key expires, which must be finite. `None` keeps the current TTL.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            A `Counter` with the new number and version.
+
+        Raises:
+            NotAnInteger: The key's value is not such an integer.
+            IntegerOverflow: The sum would leave the signed 64-bit range.
         """
         operands = _checked((INCR, bytes_of(key, "key"), by, None, None, lifetime_ms_of(ttl)))
         _, value, version, *_ = await self._call(operands, timeout)
@@ -102,7 +188,19 @@ class KeyOperations(ABC):
         return Counter(value, version)
 
     async def append(self, key: Data, suffix: Data, *, timeout: float | None = None) -> Appended:
-        """Add bytes at the end of the value (an absent key counts as empty). Raises ValueTooLarge."""
+        """Add bytes to the end of a value. The key keeps its TTL.
+
+        Args:
+            key: The key to extend. An absent key counts as empty.
+            suffix: The bytes to add.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            An `Appended` with the new length and version.
+
+        Raises:
+            ValueTooLarge: The value would become longer than the cluster allows.
+        """
         operands = (APPEND, bytes_of(key, "key"), bytes_of(suffix, "suffix"), None, None, None)
         _, value, version, *_ = await self._call(operands, timeout)
         assert type(value) is int
@@ -117,7 +215,21 @@ class KeyOperations(ABC):
         keep_ttl: bool = False,
         timeout: float | None = None,
     ) -> Swapped:
-        """Set the value and return the previous one. `ttl` and `keep_ttl` work as in `put`."""
+        """Set a key's value and return the previous one, atomically.
+
+        Args:
+            key: The key to set.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` and `math.inf` remove any TTL.
+            keep_ttl: Keep the key's current TTL. It cannot be combined with `ttl`.
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            A `Swapped` with the previous value and the new version.
+
+        Raises:
+            ValueUnavailable: The write took effect, but it was resent and the previous value was too long to be kept.
+        """
         data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
         _, old, version, *_ = await self._call((SWAP, bytes_of(key, "key"), data, None, *expiry), timeout)
         assert not isinstance(old, int)

@@ -6,14 +6,25 @@ Value_co = TypeVar("Value_co", bound=bytes | None, covariant=True)
 
 
 class Entry(NamedTuple):
-    """A key's value and version; None and 0 when the key is absent."""
+    """A key's state.
+
+    Attributes:
+        value: The value, or `None` if the key is absent.
+        version: The version, or 0 if the key is absent.
+    """
 
     value: bytes | None
     version: int
 
 
 class Found(NamedTuple, Generic[Value_co]):
-    """One scan result. The value is None with `keys_only`."""
+    """One result of `Client.scan()`.
+
+    Attributes:
+        key: The key.
+        value: The value as `bytes`, or `None` in a scan with `keys_only`.
+        version: The key's version.
+    """
 
     key: bytes
     value: Value_co
@@ -21,10 +32,13 @@ class Found(NamedTuple, Generic[Value_co]):
 
 
 class ActionResult(NamedTuple):
-    """The result of one action of a transaction, and its key's version after that action.
+    """The result of one action of an `Atomic` transaction.
 
-    `value` is, by action: get, the value; swap, the previous value; incr, the new number; append, the new length;
-    delete, expire and persist, whether the key existed. For the others it is None.
+    Attributes:
+        value: For get, the value, and for swap, the previous value, or `None` if the key was absent. For incr, the new
+            number. For append, the new length. For delete, expire and persist, whether the key existed. For put, cas
+            and checks, `None`.
+        version: The key's version after this action, or 0 if it is absent then.
     """
 
     value: Any
@@ -32,21 +46,36 @@ class ActionResult(NamedTuple):
 
 
 class Counter(NamedTuple):
-    """The number after an increment, and the key's new version."""
+    """The result of `Client.incr()`.
+
+    Attributes:
+        value: The number after the increment.
+        version: The key's new version.
+    """
 
     value: int
     version: int
 
 
 class Appended(NamedTuple):
-    """The value's length in bytes after an append, and the key's new version."""
+    """The result of `Client.append()`.
+
+    Attributes:
+        length: The value's new length in bytes.
+        version: The key's new version.
+    """
 
     length: int
     version: int
 
 
 class Swapped(NamedTuple):
-    """The value that was replaced (None: there was none), and the key's new version."""
+    """The result of `Client.swap()`.
+
+    Attributes:
+        old: The value that was replaced, or `None` if the key was absent.
+        version: The key's new version.
+    """
 
     old: bytes | None
     version: int

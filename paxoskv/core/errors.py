@@ -1,7 +1,7 @@
 """The exception classes. Each tells the caller whether the operation can have taken effect.
 
-After a `definite` error it has not and never will. The client retries `retryable` errors until its deadline. The table
-in docs/reference/errors.md is generated from these classes.
+After a `definite` error it has not and never will. The client retries `retryable` errors until its deadline. The tree
+and the descriptions in docs/reference/errors.md are generated from these classes.
 """
 
 from typing import ClassVar
@@ -10,10 +10,12 @@ from paxoskv.core import operations
 
 
 class PaxosKVError(Exception):
-    """Base class of all paxoskv errors."""
+    """The base class of all paxoskv errors. The message is for people; programs should use the attributes."""
 
     code: ClassVar[str] = "error"
+    """A stable name for the kind of error, as used in JSON output and metrics."""
     definite: ClassVar[bool] = True
+    """Whether the operation is known to have had no effect, now or later."""
     retryable: ClassVar[bool] = False
     """Whether the same request may succeed later. Implies `definite`."""
     status: ClassVar[int] = 0
@@ -21,7 +23,11 @@ class PaxosKVError(Exception):
 
 
 class ConditionFailed(PaxosKVError):
-    """The condition did not hold; `value` and `version` give the key's current state. Nothing changed."""
+    """The key was not in the state that the operation required. Nothing changed.
+
+    The error carries the key's current state, so a retry needs no further read. After a transaction, that is the stored
+    state, without the effects of earlier actions.
+    """
 
     code, status = "condition-failed", operations.CONDITION_FAILED
 
@@ -34,28 +40,33 @@ class ConditionFailed(PaxosKVError):
         action: int | None = None,
     ) -> None:
         super().__init__(message)
-        self.value = value
-        self.version = version
-        self.key = key
-        """In a transaction, the key on which it has failed."""
-        self.action = action
-        """After `commit`, the position of the action that has failed, counted from 0."""
+        self.value: bytes | None = value
+        """The key's value, or `None` if it is absent."""
+        self.version: int = version
+        """The key's version, or 0 if it is absent."""
+        self.key: bytes | None = key
+        """The key on which a transaction failed. `None` for a single operation."""
+        self.action: int | None = action
+        """After `Atomic.commit()`, the position of the action that failed, counted from 0. Otherwise `None`."""
 
 
 class NotAnInteger(ConditionFailed):
-    """incr found a value that is not a signed 64-bit decimal integer. Nothing changed."""
+    """An increment found a value that is not a signed 64-bit decimal integer. Nothing changed."""
 
     code, status = "not-an-integer", operations.NOT_AN_INTEGER
 
 
 class IntegerOverflow(ConditionFailed):
-    """incr would have left the signed 64-bit range. Nothing changed."""
+    """An increment would have left the signed 64-bit range. Nothing changed."""
 
     code, status = "integer-overflow", operations.INTEGER_OVERFLOW
 
 
 class ValueTooLarge(ConditionFailed):
-    """append, SETRANGE or INCRBYFLOAT would have made the value longer than the cluster allows. Nothing changed."""
+    """An append, or Redis SETRANGE or INCRBYFLOAT, would have made the value too long. Nothing changed.
+
+    An argument that is itself longer than the cluster allows raises `OutOfLimits` instead.
+    """
 
     code, status = "value-too-large", operations.VALUE_TOO_LARGE
 
@@ -91,7 +102,7 @@ class Overloaded(PaxosKVError):
 
 
 class Unavailable(PaxosKVError):
-    """No majority was reachable before the deadline. Nothing changed."""
+    """No quorum answered before the timeout, or the cluster has not enabled transactions yet. Nothing changed."""
 
     code, status, retryable = "unavailable", 18, True
 
@@ -133,35 +144,51 @@ class ClientClosed(NotReached):
 
 
 class OutcomeUnknown(PaxosKVError):
-    """The deadline passed, or the connection broke, after the operation was sent: it may have happened."""
+    """A write was sent, but the timeout ended or the connection broke before its result arrived.
+
+    The write may have taken effect, or may still do so.
+    """
 
     code, status, definite = "outcome-unknown", 32, False
 
 
 class ValueUnavailable(OutcomeUnknown):
-    """A resent write took effect once, but its result was not kept, being over 64 bytes (a transaction's: 2 KiB)."""
+    """A resent write took effect exactly once, but its result was too large to be kept for the resend.
+
+    The limit is 64 bytes for a value, and 2 KiB for all results of a transaction. Do not repeat the write.
+    """
 
     code, status = "value-unavailable", 33
 
 
 class PartlyDeleted(OutcomeUnknown):
-    """`delete_prefix` stopped at a failure. `deleted` counts the keys that are known to be deleted."""
+    """`Client.delete_prefix()` stopped at a failure after keys may have been deleted. It is safe to repeat.
+
+    The failure is the error's `__cause__`.
+    """
 
     code, status = "partly-deleted", 0
 
     def __init__(self, message: str, deleted: int = 0) -> None:
         super().__init__(message)
-        self.deleted = deleted
+        self.deleted: int = deleted
+        """The number of keys that are known to be deleted. More may have been."""
 
 
 class LockTimeout(PaxosKVError, TimeoutError):
-    """A lock, semaphore or election was still taken, or had no quorum, when the timeout ended."""
+    """A lock, semaphore or election was not acquired before the timeout, or another task ended the wait.
+
+    If the reason was an outage that the waiter had noticed, the error is also an `Unavailable` or a `NotReached`.
+    """
 
     code = "lock-timeout"
 
 
 class LockLost(PaxosKVError):
-    """A lock's lease ended before its release, so another client may have held it at the same time."""
+    """A lock was lost before its release, so another client may have held it at the same time.
+
+    The message gives the reason. If a renewal failed, that failure is the error's `__cause__`.
+    """
 
     code, definite = "lock-lost", False
 
@@ -179,13 +206,13 @@ class ProtocolError(PaxosKVError):
 
 
 class ConfigurationError(PaxosKVError):
-    """The configuration of a node or command is invalid. The message gives the remedy."""
+    """The configuration of a node or command is invalid, or a client's CA file is. The message gives the remedy."""
 
     code = "configuration"
 
 
 class StorageError(PaxosKVError):
-    """The data directory cannot be used. The message names the file and the remedy."""
+    """A node or command cannot use a data directory. The message names the file and the remedy."""
 
     code = "storage"
 

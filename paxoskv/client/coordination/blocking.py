@@ -30,10 +30,15 @@ def _run_or_abandon(thread: LoopThread, call: Coroutine[Any, Any, T], abandon: C
 
 
 class BlockingLock:
-    """See `paxoskv.Lock`. A ``with`` block cannot be interrupted, so check `held`. LockLost comes at its end."""
+    """A lock, from `BlockingClient.lock()`. See `Lock`. Each thread needs its own object.
+
+    A `with` block cannot be interrupted when the lock is lost, so check `held` during long work. The block raises
+    `LockLost` at its end, unless it is already raising another exception.
+    """
 
     def __init__(self, thread: LoopThread, lock: Lock, client: object = None) -> None:
-        self.name = lock.name
+        self.name: bytes = lock.name
+        """See `Lock.name`."""
         self._client = client
         """The blocking client, which would close if it were collected."""
         self._thread = thread
@@ -91,18 +96,20 @@ class BlockingLock:
 
 
 class BlockingSemaphore(BlockingLock):
-    """See `paxoskv.Semaphore`."""
+    """A semaphore, from `BlockingClient.semaphore()`. See `Semaphore`. It has all the members of a `BlockingLock`."""
 
     def __init__(self, thread: LoopThread, semaphore: Semaphore, client: object = None) -> None:
         super().__init__(thread, semaphore, client)
-        self.limit = semaphore.limit
+        self.limit: int = semaphore.limit
+        """See `Semaphore.limit`."""
 
 
 class BlockingElection:
-    """See `paxoskv.Election`."""
+    """A candidate or observer, from `BlockingClient.election()`. See `Election`."""
 
     def __init__(self, thread: LoopThread, election: Election, client: object = None) -> None:
-        self.name = election.name
+        self.name: bytes = election.name
+        """See `Election.name`."""
         self._client = client
         self._thread = thread
         self._election = election
@@ -131,7 +138,7 @@ class BlockingElection:
         return self._thread.run(self._election.leader())
 
     def observe(self) -> "BlockingObserver":
-        """See `Election.observe`."""
+        """See `Election.observe`. The result is a generator for `for`, and any thread may end it with `close`."""
         return BlockingObserver(BlockingWatch(self._thread, self._thread.client.watch(self.name)))
 
 

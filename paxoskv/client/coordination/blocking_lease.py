@@ -13,10 +13,14 @@ from paxoskv.core.errors import ClientClosed, PaxosKVError
 
 
 class BlockingLease:
-    """See `paxoskv.Lease`. Threads may share it. A forked child neither renews nor deletes its keys."""
+    """A set of self-renewing keys, from `BlockingClient.lease()`. See `Lease`.
+
+    Threads may share it, and leaving `with` closes it. A forked child neither renews nor deletes its keys.
+    """
 
     def __init__(self, thread: LoopThread, lease: Lease, client: object) -> None:
-        self.ttl = lease.ttl
+        self.ttl: float = lease.ttl
+        """See `Lease.ttl`."""
         self._thread = thread
         self._lease = lease
         self._client = client

@@ -12,7 +12,10 @@ from paxoskv.core.errors import BadRequest, ClientClosed
 
 
 class BlockingWatch(Generator[Event, None, None]):
-    """See `paxoskv.Watch`. Any thread may use it, and a wait that is interrupted, as by Ctrl-C, loses no event."""
+    """A watch, from `BlockingClient.watch()`. See `Watch`. Use it with `for`, and with `with` to close it.
+
+    Any thread may use it, and a wait that is interrupted, as by Ctrl-C, loses no event.
+    """
 
     def __init__(self, thread: LoopThread, watch: Watch) -> None:
         self._thread = thread
@@ -91,11 +94,17 @@ class BlockingWatch(Generator[Event, None, None]):
         return event
 
     def send(self, value: None) -> Event:
-        """Return the next event, as a generator does."""
+        """Return the next event, as a generator does.
+
+        :meta private:
+        """
         return self.__next__()
 
     def throw(self, kind: Any, error: Any = None, traceback: Any = None) -> Event:
-        """Close the watch and raise the exception, as a generator does."""
+        """Close the watch and raise the exception, as a generator does.
+
+        :meta private:
+        """
         self.close()
         return super().throw(kind, error, traceback)
 

@@ -17,10 +17,11 @@ class _Term(Lock):
 
 
 class Election:
-    """One candidate or observer, from `Client.election`."""
+    """One candidate or observer, from `Client.election()`. A term of leadership is a lock with a published value."""
 
     def __init__(self, store: LockStore, name: Data, ttl: float) -> None:
-        self.name = bytes_of(name, "key")
+        self.name: bytes = bytes_of(name, "key")
+        """The election's key."""
         self._store = store
         self._ttl = ttl
         self._term: Lock | None = None
@@ -31,9 +32,19 @@ class Election:
         return self._term is not None and self._term.held
 
     async def campaign(self, value: Data = b"", *, timeout: float | None = None) -> Lock:
-        """Wait until elected, and publish `value`. Raises LockTimeout.
+        """Wait until this candidate is elected, and publish a value. Cancelling the call withdraws the candidate.
 
-        Returns the term as a held lock, with its fencing `token` and `wait_lost`.
+        Args:
+            value: What `leader()` and `observe()` report during the term, such as this process's address.
+            timeout: Seconds to wait. `None` waits without limit, and 0 makes one attempt.
+
+        Returns:
+            The term, as a held `Lock`. Losing it cancels nothing, so check `Lock.held` or call `Lock.wait_lost()`.
+            `Lock.token` is the term's fencing token.
+
+        Raises:
+            LockTimeout: The timeout ended, or another task called `resign()` or `campaign` on this object meanwhile.
+            BadRequest: This candidate is already the leader, or the election's `ttl` is out of range.
         """
         if self.is_leader:
             raise BadRequest("this candidate is already the leader; resign first")
@@ -47,7 +58,7 @@ class Election:
         return term
 
     async def resign(self) -> None:
-        """End this candidate's term or campaign, if it has one."""
+        """End this candidate's term or campaign, if any. Like `Lock.release()`, this raises nothing in an outage."""
         if (removal := self._abandon()) is not None:
             await asyncio.wait([removal])
 
@@ -61,11 +72,22 @@ class Election:
         return Fence(self._store, f"election {key_text(self.name)}", None) if term is None else term._fence()
 
     async def leader(self) -> bytes | None:
-        """Return the leader's value, or None if there is no leader."""
+        """Read who leads, within the client's default timeout.
+
+        Returns:
+            The value that the leader has published, or `None` if there is no leader.
+        """
         return published((await self._store.get(self.name)).value)
 
     def observe(self) -> "Observer":
-        """Yield the leader's value, or None, now and after each change of term. Short terms may be skipped."""
+        """Follow who leads. Short terms may be skipped.
+
+        The result is an async generator for `async for`, which `aclose` ends. It is built on a `Watch`, so it waits out
+        outages, and it continues after a wait has been cancelled.
+
+        Yields:
+            The leader's value as `bytes`, or `None` if there is no leader: first now, then after each change of term.
+        """
         return Observer(self._store.watch(self.name))
 
 

@@ -20,17 +20,18 @@ _LEASE_CLOSED: Final = "this lease is closed; call lease() again for another"
 
 
 class Lease:
-    """Self-renewing keys, from `Client.lease`. Tasks may share it.
+    """A set of self-renewing keys, from `Client.lease()`. Tasks may share it, and leaving `async with` closes it.
 
-    The keys are renewed until the lease is closed, which deletes them, or until the client is closed, after which they
-    last for their TTL. A key that expires in an outage is written again. One that another writer has changed or deleted
-    is given up. Each key is renewed and expires by itself.
+    The keys are renewed every third of the TTL until the lease is closed, which deletes them, or until the client is
+    closed, after which they last for the rest of their TTL. A key that expires in an outage is written again. One that
+    another writer has changed or deleted is given up. Each key is renewed and expires by itself.
     """
 
     def __init__(self, client: Owner, ttl: float) -> None:
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
             raise BadRequest(f"a lease's ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
-        self.ttl = ttl
+        self.ttl: float = ttl
+        """The TTL of each key, in seconds."""
         self._store = LeaseStore(client, ttl)
         self._keys: dict[bytes, LeaseKey] = {}
         self._unreported: dict[bytes, LeaseLoss] = {}
@@ -45,14 +46,21 @@ class Lease:
 
     @property
     def lost(self) -> dict[bytes, LeaseLoss]:
-        """The keys that were put and are not held now, with the causes."""
+        """The keys that were put and are not held now, each with its `LeaseLoss`."""
         if self._is_forked():
             error = ClientClosed("this lease belongs to the process that it was forked from")
             return {key: LeaseLoss(key, "refused", error) for key, each in self._keys.items() if each.is_wanted}
         return {key: loss for key, each in self._keys.copy().items() if each.is_wanted and (loss := each.loss)}
 
     def holds(self, key: Data) -> bool:
-        """Whether the key's last write succeeded and has not run out. Another writer shows at the next renewal."""
+        """Check a key without contacting the cluster. A change by another writer shows only at the next renewal.
+
+        Args:
+            key: The key to check.
+
+        Returns:
+            Whether the lease has the key, and its last write succeeded and has not run out.
+        """
         each = self._keys.get(bytes_of(key, "key"))
         return each is not None and each.is_wanted and each.loss is None and not self._is_forked()
 
@@ -62,11 +70,22 @@ class Lease:
         return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure)
 
     async def put(self, key: Data, value: Data, *, timeout: float | None = None) -> int:
-        """Set the key, whatever it holds now, and keep it from then on. Returns its version, which renewals raise.
+        """Set a key, whatever it holds now, and renew it from then on. Calls on one key take effect in order.
 
-        Calls on one key take effect in order. With `timeout=math.inf`, this waits through an outage. A put that fails
-        or is cancelled does not add the key to the lease, or take back one that was given up: if its write was already
-        sent, the key is deleted afterwards. A key that the lease still keeps stays, with either value.
+        A put that fails or is cancelled does not add the key to the lease, or take back one that was given up: if its
+        write was already sent, the key is deleted afterwards. A key that the lease still keeps stays, with either
+        value.
+
+        Args:
+            key: The key to set.
+            value: The value, which is stored as given.
+            timeout: Seconds allowed, or `None` for the client's default. `math.inf` waits through an outage.
+
+        Returns:
+            The key's new version. Each renewal raises it further.
+
+        Raises:
+            BadRequest: The lease is closed.
         """
         name, data, seconds = bytes_of(key, "key"), bytes_of(value, "value"), self._seconds_of(timeout)
         self._check_open()
@@ -79,9 +98,20 @@ class Lease:
             self._on_idle(each)
 
     async def delete(self, key: Data, *, timeout: float | None = None) -> bool:
-        """Stop renewing the key, and delete it if it still holds the lease's value. Returns whether it did.
+        """Stop renewing a key, and delete it unless another writer has changed it.
 
         After an error or a cancellation the key is no longer renewed either, and is deleted or expires.
+
+        Args:
+            key: The key to delete. One that is not in the lease is left alone.
+            timeout: Seconds to wait, or `None` for the client's default.
+
+        Returns:
+            Whether the key was deleted.
+
+        Raises:
+            OutcomeUnknown: The key is not known to be gone, for example because the timeout ended.
+            BadRequest: The lease is closed.
         """
         name, seconds = bytes_of(key, "key"), self._seconds_of(timeout)
         self._check_open()
@@ -97,10 +127,19 @@ class Lease:
         return bool(outcome)
 
     async def wait_lost(self, timeout: float | None = None) -> LeaseLoss | None:
-        """Return the next loss of a key. Returns None after `timeout` seconds, or once the lease is closed.
+        """Wait until the lease loses a key.
 
         Each loss is returned once, even if the key has been written again since. Of one key's losses, only the latest
-        is kept. Raises ClientClosed when the client closes.
+        is kept.
+
+        Args:
+            timeout: Seconds to wait, from 0 up. `None` waits without limit.
+
+        Returns:
+            The next `LeaseLoss`, or `None` at the timeout or once the lease is closed.
+
+        Raises:
+            ClientClosed: The client was closed before the lease.
         """
         if timeout is not None and (type(timeout) is bool or not (isinstance(timeout, int | float) and timeout >= 0)):
             raise BadRequest(f"the timeout is None or a number of seconds from 0 up, not {timeout!r}")
@@ -122,10 +161,16 @@ class Lease:
         return self._unreported.pop(next(iter(self._unreported))) if self._unreported else None
 
     async def close(self, *, timeout: float | None = None) -> bool:
-        """Stop renewing, and delete the keys that still hold the lease's values. Returns whether all are known gone.
+        """Stop renewing, and delete the keys that no other writer has changed.
 
-        This waits for `timeout` or the TTL, whichever is shorter, and raises nothing in an outage. After that, or after
-        a cancellation, the client goes on deleting the keys until they have expired. In a forked child it does nothing.
+        This raises nothing in an outage. After the timeout, or after a cancellation, the client goes on deleting the
+        keys until they have expired. In a forked child it does nothing.
+
+        Args:
+            timeout: Seconds to wait, or `None` for the client's default. The wait never exceeds the TTL.
+
+        Returns:
+            Whether all of the lease's values are known to be gone.
         """
         seconds = min(self._seconds_of(timeout), self.ttl)
         if self._is_forked():

@@ -15,7 +15,15 @@ _EXPLANATIONS: Final = {
 
 
 class LeaseLoss(NamedTuple):
-    """Why a lease does not hold one of its keys. `error` is the failure behind "outage" or "refused", if known."""
+    """Why a `Lease` does not hold one of its keys. `str(loss)` is a sentence for a log.
+
+    Attributes:
+        key: The key that was lost.
+        cause: `"outage"` if no renewal succeeded in time, and `"refused"` if the reason was a lasting error, such as a
+            changed password. `"overwritten"` or `"deleted"` if another writer changed the key. `"stopped"` if the
+            application cancelled the task that renews it.
+        error: The failure behind `"outage"` or `"refused"`, if it is known.
+    """
 
     key: bytes
     cause: Cause
@@ -23,7 +31,10 @@ class LeaseLoss(NamedTuple):
 
     @property
     def is_final(self) -> bool:
-        """Whether the lease has given the key up until the next `put`. Otherwise it keeps trying to write it again."""
+        """Whether the lease has given the key up until the next `Lease.put()`.
+
+        That is so after `"overwritten"`, `"deleted"` and `"stopped"`. Otherwise it keeps trying to write the key again.
+        """
         return self.cause in ("overwritten", "deleted", "stopped")
 
     def __str__(self) -> str:

@@ -33,9 +33,14 @@ class LockNotReached(LockTimeout, NotReached):
 
 
 class Lock:
-    """A self-renewing lock, from `Client.lock`. It is not reentrant, and each task needs its own.
+    """A self-renewing lock, from `Client.lock()`. It is not reentrant, and each task needs its own object.
 
-    If the lock is lost inside ``async with``, the block is cancelled and raises LockLost. Any call may be cancelled.
+    `async with` acquires the lock, gives the lock itself to `as`, and releases it at the end. If the lock is lost
+    inside the block, the block is cancelled and raises `LockLost`. To handle a loss yourself, use `acquire()`,
+    `wait_lost()` and `release()` instead.
+
+    The client renews a held lock every third of its TTL. The lock is lost if its key is deleted or overwritten, or if
+    no renewal succeeds for 90% of the TTL. Any call may be cancelled: the client then removes what it has written.
     """
 
     _noun = "lock"
@@ -45,10 +50,11 @@ class Lock:
             raise BadRequest(f"the {self._noun}'s ttl must be at least {_TTL_S_MIN} seconds, not {ttl!r}")
         if timeout is not None and not (isinstance(timeout, int | float) and timeout >= 0):
             raise BadRequest(f"the {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
-        self.name = bytes_of(name, "key")
-        self.token = 0
-        """The fencing token of the latest acquisition. It exceeds those of all earlier holders of the same slot."""
-        self.slot = 0
+        self.name: bytes = bytes_of(name, "key")
+        """The lock's key."""
+        self.token: int = 0
+        """The fencing token of the latest acquisition, or 0. It exceeds those of all earlier holders of the slot."""
+        self.slot: int = 0
         """The slot of the latest acquisition, from 0 to the limit minus one. A lock has only slot 0."""
         self._store = store
         self._keys = [self.name]
@@ -63,12 +69,12 @@ class Lock:
 
     @property
     def held(self) -> bool:
-        """Whether the lease is still valid by this process's clock. This turns false at once after a long pause."""
+        """Whether the lock is still held, by this process's clock. This turns false at once after a long pause."""
         return self._claim is not None and bool(self._claim.token) and self._claim.held
 
     @property
     def loss(self) -> LockLost | None:
-        """If the latest acquisition was lost before its release, an error that gives the reason and has its cause."""
+        """The `LockLost` error, with the reason, if the latest acquisition was lost before its release."""
         return self.lost_error() if self._claim is not None and self._claim.is_lost else None
 
     @property
@@ -76,7 +82,19 @@ class Lock:
         return self._claim is not None and not self._claim.is_ended
 
     async def acquire(self) -> int:
-        """Wait for the lock and return its fencing token. Raises LockTimeout at the timeout, or on `release`."""
+        """Wait for the lock, for at most the `timeout` that it was created with.
+
+        Waiters are served in order of arrival while no node fails. An outage is waited out like another holder. An
+        attempt on a lock that may be free is not cut short, so a very short timeout can be exceeded.
+
+        Returns:
+            The fencing token, which is also stored in `token`.
+
+        Raises:
+            LockTimeout: The timeout ended, or another task called `release()` during the wait.
+            BadRequest: This object is already waiting, or was acquired and not released. A lost lock must also be
+                released before it is acquired again.
+        """
         if self._is_in_use:
             raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
         self._store._start()
@@ -127,15 +145,27 @@ class Lock:
         return LockUnavailable(f"{failed}: {claim.obstacle or 'no answer came from a majority of its replicas'}")
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
-        """Wait until the lock is lost or released. Return False if it is still held after `timeout` seconds."""
+        """Wait until the lock is lost or released. If it is not held, return at once.
+
+        Args:
+            timeout: Seconds to wait. `None` waits without limit.
+
+        Returns:
+            `True` if the lock is not held, or `False` if it is still held at the timeout.
+        """
         if self._claim is not None:
             await self._claim.wait_ended(timeout)
         return not self.held
 
     async def release(self) -> bool:
-        """Give up the lock or the wait for it, and return whether it was held until now.
+        """Give up the lock, or the wait for it. Releasing a lock that is not held is not an error.
 
-        If this is cancelled or no node answers, the client goes on trying until it closes. Then the TTL frees the lock.
+        This raises nothing in an outage. If it is cancelled or no node answers, the client goes on trying until it
+        closes. After that, the TTL frees the lock.
+
+        Returns:
+            Whether the lock was held until now. After an acquisition, `False` means that the lock was lost or had
+            already been released.
         """
         claim = self._claim
         if claim is None or claim.is_ended:
@@ -148,7 +178,10 @@ class Lock:
         return None if self._claim is None or self._claim.is_ended else self._claim.end()
 
     def lost_error(self) -> LockLost:
-        """Return the error that ends a block whose lock was lost."""
+        """Return the error that ends a block whose lock was lost. Applications use `loss`.
+
+        :meta private:
+        """
         claim = self._claim
         reason = (claim and claim.loss) or "it could not be renewed in time, or its key was changed"
         cause = None if claim is None else claim.error
@@ -184,7 +217,11 @@ class Lock:
 
 
 class Semaphore(Lock):
-    """One of `limit` locks, from `Client.semaphore`. Slot 0 is the key `name`, and slot 1 the key ``name#1``."""
+    """One of `limit` locks that share a queue, from `Client.semaphore()`. It has all the members of a `Lock`.
+
+    Slot 0 is the key `name`, slot 1 the key `name#1`, and so on. Fencing tokens rise within a slot, but cannot be
+    compared across slots.
+    """
 
     _noun = "semaphore"
 
@@ -194,5 +231,6 @@ class Semaphore(Lock):
             raise BadRequest(f"a semaphore's limit is a whole number from 1 to {LIMIT_MAX:,}, not {limit!r}")
         if not self.name:
             raise BadRequest("a semaphore's name cannot be empty")
-        self.limit = limit
+        self.limit: int = limit
+        """The number of slots."""
         self._keys += [b"%s#%d" % (self.name, slot) for slot in range(1, limit)]

@@ -12,7 +12,13 @@ from paxoskv.core.errors import PaxosKVError
 
 
 class Event(NamedTuple):
-    """A watched key's state. An absent key has the value None and version 0."""
+    """A watched key's state. A key that was deleted, has expired or never existed is reported as absent.
+
+    Attributes:
+        key: The key.
+        value: The value, or `None` if the key is absent.
+        version: The version, or 0 if the key is absent.
+    """
 
     key: bytes
     value: bytes | None

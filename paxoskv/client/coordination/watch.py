@@ -14,10 +14,20 @@ from paxoskv.wire.net.machine import current_machine
 
 
 class Watch(AsyncGenerator[Event, None]):
-    """The state of a key or prefix and then its changes, from `Client.watch`.
+    """The state of a key or prefix and then its changes, from `Client.watch()`. `async for` yields each `Event`.
 
-    It starts with ``async with`` or the first wait, and ends when it is closed or dropped. A wait that is cancelled or
-    times out loses no event. An error that ends the watch is raised by every later wait.
+    A watch begins with the *first state*: one event for a watched key, even an absent one, or one for each key that
+    has the prefix. Events are in order for each key, but not between keys. Intermediate values may be skipped, but the
+    last one always arrives.
+
+    It starts with `async with` or the first wait, and ends when it is closed or dropped. It waits out failed nodes and
+    outages without raising. A wait that is cancelled or times out loses no event. An error that ends the watch is
+    raised by every later wait.
+
+    Raises:
+        BadRequest: The watch was given both a key and a prefix, or neither.
+        PermissionDenied: The user lacks the read right for the key, or for the whole prefix.
+        ClientClosed: The client was closed.
     """
 
     def __init__(self, owner: Owner, key: Data | None, prefix: Data | None, skip_renewals: bool) -> None:
@@ -51,7 +61,7 @@ class Watch(AsyncGenerator[Event, None]):
 
     @property
     def is_closed(self) -> bool:
-        """Whether `close` has been called."""
+        """Whether `close()` has been called."""
         return self._is_closed
 
     @property
@@ -60,9 +70,17 @@ class Watch(AsyncGenerator[Event, None]):
         return None if self._reader is None else self._reader.error
 
     async def next(self, timeout: float | None = None) -> Event | None:
-        """Return the next event, or None after `timeout` seconds.
+        """Wait for the next event.
 
-        Closing the watch also gives None. Calling this again after that raises BadRequest, so that no loop spins.
+        Args:
+            timeout: Seconds to wait, from 0 up. `None` waits without limit.
+
+        Returns:
+            The next `Event`, or `None` at the timeout or when the watch is closed.
+
+        Raises:
+            BadRequest: An earlier call has already returned `None` for the closed watch. This keeps a loop from
+                spinning.
         """
         if self._has_reported_close:
             raise BadRequest("this watch is closed")
@@ -72,9 +90,17 @@ class Watch(AsyncGenerator[Event, None]):
         return None
 
     async def first_state(self, timeout: float | None = None) -> list[Event] | None:
-        """Wait for the rest of the first state and return its events, which are an empty list for an empty prefix.
+        """Wait until the first state is complete, and take its events at once.
 
-        Returns None if the watch is closed. Raises Unavailable after `timeout` seconds, and no event is lost then.
+        Args:
+            timeout: Seconds to wait, from 0 up. `None` waits without limit.
+
+        Returns:
+            The events of the first state that have not been delivered yet, or `None` if the watch is closed. The list
+            is empty if no key has the prefix.
+
+        Raises:
+            Unavailable: The timeout ended. The watch continues, and no event is lost.
         """
         return self._take_first_state() if await self._wait_for_first_state(timeout) else None
 
@@ -85,7 +111,7 @@ class Watch(AsyncGenerator[Event, None]):
             self._reader.stop()
 
     async def aclose(self) -> None:
-        """Close the watch and wait for its task to end."""
+        """Close the watch and wait for its task to end. Leaving `async with` calls this."""
         self.close()
         reader = self._reader
         if reader is not None and reader.is_in_own_loop() and not reader.task.done():
@@ -114,11 +140,17 @@ class Watch(AsyncGenerator[Event, None]):
         return self._take()
 
     async def asend(self, value: None) -> Event:
-        """Return the next event, as a generator does."""
+        """Return the next event, as a generator does.
+
+        :meta private:
+        """
         return await self.__anext__()
 
     async def athrow(self, kind: Any, error: Any = None, traceback: Any = None) -> Event:
-        """Close the watch and raise the exception, as a generator does."""
+        """Close the watch and raise the exception, as a generator does.
+
+        :meta private:
+        """
         await self.aclose()
         return await super().athrow(kind, error, traceback)
 

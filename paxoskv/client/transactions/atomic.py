@@ -23,10 +23,7 @@ _OMITTED: Final = _Omitted.OMITTED
 
 
 class Actions:
-    """The part of a builder that both clients share. Each method adds one action and returns the builder.
-
-    Checks see the state before the transaction. Every other action sees the effects of those before it.
-    """
+    """The part of a builder that both clients share. `Atomic` describes how it is used."""
 
     def __init__(self) -> None:
         self._actions: list[Action] = []
@@ -43,7 +40,14 @@ class Actions:
         value: Data | _Omitted | None = _OMITTED,
         exists: bool | None = None,
     ) -> Self:
-        """Require a version, a value, or that the key exists or not. Version 0 and the value None mean absent."""
+        """Require a key to be in a given state. Give exactly one of `version`, `value` and `exists`.
+
+        Args:
+            key: The key to check.
+            version: The version that the key must have. 0 means that it must be absent.
+            value: The value that the key must have. `None` means that it must be absent.
+            exists: Whether the key must exist or be absent.
+        """
         if (version is not None) + (value is not _OMITTED) + (exists is not None) != 1:
             raise BadRequest("a check takes exactly one of version, value and exists")
         condition: bytes | int | None
@@ -58,57 +62,72 @@ class Actions:
         return self._add(Action(CHECK, bytes_of(key, "key"), None, condition))
 
     def check_lock(self, lock: Holder) -> Self:
-        """Require that the current acquisition of a lock, semaphore or election lasts until the commit.
+        """Require that the current acquisition of a lock lasts until the commit.
 
-        Otherwise this call or `commit` raises LockNotHeld, even if the lock has been acquired again.
+        The cluster checks this, so a holder that was paused cannot overwrite its successor's work. Renewals do not make
+        the check fail. Acquiring the lock again after losing or releasing it does not satisfy the check.
+
+        Args:
+            lock: A `Lock`, `Semaphore` or `Election` of the same client. Its key counts as one of the transaction's.
+
+        Raises:
+            LockNotHeld: The lock is not held now. If it is lost later, `commit()` raises this.
         """
         return self._add_fence(fence_of_lock(lock))
 
     def check_lease(self, lease: KeysHolder, key: Data) -> Self:
-        """Require that a lease keeps one of its keys from now until the commit, as in `check_lock`."""
+        """Require that a lease holds one of its keys, without a gap, from now until the commit.
+
+        Args:
+            lease: A `Lease` of the same client.
+            key: A key that was put through that lease.
+
+        Raises:
+            LockNotHeld: The lease does not hold the key now. If the key is lost later, `commit()` raises this.
+        """
         return self._add_fence(fence_of_lease(lease, key))
 
     def get(self, key: Data) -> Self:
-        """Read the key. The result is its value."""
+        """Read a key. See `Client.get`. The action's result is the value, or `None` if the key is absent."""
         return self._add(Action(GET, bytes_of(key, "key")))
 
     def put(
         self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False, if_version: int | None = None
     ) -> Self:
-        """See `Client.put`."""
+        """Set a key's value. See `Client.put`."""
         data, condition = bytes_of(value, "value"), version_of(if_version)
         return self._add(Action(PUT, bytes_of(key, "key"), data, condition, *expiry_of(ttl, keep_ttl)))
 
     def delete(self, key: Data, *, if_version: int | None = None) -> Self:
-        """See `Client.delete`. The result is whether the key existed."""
+        """Delete a key. See `Client.delete`. The action's result is whether the key existed."""
         return self._add(Action(DELETE, bytes_of(key, "key"), None, version_of(if_version)))
 
     def expire(self, key: Data, ttl: float, *, if_version: int | None = None) -> Self:
-        """See `Client.expire`. The result is whether the key exists."""
+        """Set a key's TTL. See `Client.expire`. The action's result is whether the key exists."""
         return self._add(Action(EXPIRE, bytes_of(key, "key"), None, version_of(if_version), None, lifetime_ms_of(ttl)))
 
     def persist(self, key: Data, *, if_version: int | None = None) -> Self:
-        """See `Client.persist`. The result is whether the key exists."""
+        """Remove a key's TTL. See `Client.persist`. The action's result is whether the key exists."""
         return self._add(Action(EXPIRE, bytes_of(key, "key"), None, version_of(if_version), NEVER))
 
     def cas(
         self, key: Data, expected: Data | None, value: Data, *, ttl: float | None = None, keep_ttl: bool = False
     ) -> Self:
-        """See `Client.cas`."""
+        """Set a key's value, and fail the transaction unless it was `expected`. See `Client.cas`."""
         condition = None if expected is None else bytes_of(expected, "value to compare with")
         data = bytes_of(value, "value")
         return self._add(Action(CAS, bytes_of(key, "key"), data, condition, *expiry_of(ttl, keep_ttl)))
 
     def incr(self, key: Data, by: int = 1, *, ttl: float | None = None) -> Self:
-        """See `Client.incr`. The result is the new number."""
+        """Add to a counter. See `Client.incr`. The action's result is the new number."""
         return self._add(Action(INCR, bytes_of(key, "key"), by, None, None, lifetime_ms_of(ttl)))
 
     def append(self, key: Data, suffix: Data) -> Self:
-        """See `Client.append`. The result is the new length."""
+        """Add bytes to the end of a value. See `Client.append`. The action's result is the new length."""
         return self._add(Action(APPEND, bytes_of(key, "key"), bytes_of(suffix, "suffix")))
 
     def swap(self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False) -> Self:
-        """See `Client.swap`. The result is the previous value."""
+        """Set a key's value. See `Client.swap`. The action's result is the previous value, or `None`."""
         return self._add(Action(SWAP, bytes_of(key, "key"), bytes_of(value, "value"), None, *expiry_of(ttl, keep_ttl)))
 
     def _add_fence(self, fence: Fence) -> Self:
@@ -145,17 +164,39 @@ class Actions:
 
 
 class Atomic(Actions):
-    """A transaction under construction, from `Client.atomic`."""
+    """A transaction under construction, from `Client.atomic()`.
+
+    Every method but `commit()` adds one action and returns the builder, so calls can be chained. Checks see the state
+    before the transaction. Every other action sees the effects of those before it.
+
+    Adding an action sends nothing. It raises `BadRequest` for an invalid argument or if the transaction may already
+    have been committed, and `OutOfLimits` beyond 1,000 keys or 10,000 actions. A condition that does not hold is
+    reported by `commit()`.
+    """
 
     def __init__(self, client: Owner) -> None:
         super().__init__()
         self._client = client
 
     async def commit(self, *, timeout: float | None = None) -> list[ActionResult]:
-        """Apply all actions or none, and return one result for each. Without actions, nothing is sent.
+        """Apply all actions or none. Without actions, nothing is sent.
 
-        Raises ConditionFailed or one of its subclasses for the first action that fails. After a definite error, the
-        transaction may be committed again. After any other outcome, that raises BadRequest.
+        After a definite error, the builder may be committed again. After success, an unknown outcome or a cancellation,
+        any further use of it raises `BadRequest`.
+
+        Args:
+            timeout: Seconds allowed, or `None` for the client's default.
+
+        Returns:
+            An `ActionResult` for each action, including checks, in the order in which they were added.
+
+        Raises:
+            ConditionFailed: An action failed, so nothing changed. The error describes the first such action, and is a
+                subclass such as `NotAnInteger` where the single operation would raise one.
+            LockNotHeld: A lock or lease that the transaction checks was lost or released. Nothing changed.
+            BadRequest: The builder was already used, a lock or lease belongs to another client, or the request or its
+                answer is too large.
+            ValueUnavailable: The transaction took effect, but it was resent and its results were too large to be kept.
         """
         return await self._commit(self._client, timeout)
 
@@ -164,7 +205,7 @@ Commit = Callable[[Owner], Coroutine[Any, Any, list[ActionResult]]]
 
 
 class BlockingAtomic(Actions):
-    """See `paxoskv.Atomic`."""
+    """A transaction under construction, from `BlockingClient.atomic()`. See `Atomic`."""
 
     def __init__(self, run: Callable[[Commit], list[ActionResult]]) -> None:
         super().__init__()

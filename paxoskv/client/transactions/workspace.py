@@ -67,24 +67,24 @@ class _Writes:
         self._workspace = workspace
 
     def put(self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
-        """Set the value when the transaction commits. `ttl` and `keep_ttl` work as in `Client.put`."""
+        """Set a key's value when the transaction commits. See `Client.put`."""
         data = bytes_of(value, "value")
         self._workspace.write(Action(PUT, bytes_of(key, "key"), data, None, *expiry_of(ttl, keep_ttl)))
 
     def delete(self, key: Data) -> None:
-        """Delete the key when the transaction commits."""
+        """Delete a key when the transaction commits. See `Client.delete`."""
         self._workspace.write(Action(DELETE, bytes_of(key, "key")))
 
 
 class BlockingTransaction(_Writes):
-    """The argument of a plain function in `transact`."""
+    """The argument of a plain function in `BlockingClient.transact()` or `Client.transact()`. See `Transaction`."""
 
     def __init__(self, workspace: Workspace, read: Callable[[bytes], Entry]) -> None:
         super().__init__(workspace)
         self._read = read
 
     def get(self, key: Data) -> bytes | None:
-        """Return the key's value, or None if it is absent. The transaction sees its own writes."""
+        """See `Transaction.get`. This returns the value itself, not an awaitable."""
         name = bytes_of(key, "key")
         if self._workspace.needs_read(name):
             self._workspace.record_read(name, self._read(name))
@@ -92,19 +92,33 @@ class BlockingTransaction(_Writes):
 
 
 class Transaction(_Writes):
-    """The argument of an async function in `Client.transact`.
+    """The argument of the function in `Client.transact()`: its reads, overlaid with its buffered writes.
 
-    A plain function gets one too, whose `get` returns the value itself. A lambda may be either kind of function, so the
-    two are told apart by when they call `get`: an async function runs only once its result is awaited.
+    It is valid for one run of the function. Using it afterwards raises `BadRequest`, and touching more than 1,000 keys
+    raises `OutOfLimits`. Only `get()` is awaited: `put()` and `delete()` just buffer a write.
     """
 
     def __init__(self, workspace: Workspace, read: Callable[[bytes], Awaitable[Entry]]) -> None:
         super().__init__(workspace)
         self._read = read
+        # A lambda may be a plain or an async function, so the two are told apart by when they call `get`: an async
+        # function runs only once its result is awaited.
         self._is_awaited = False
 
     def get(self, key: Data) -> Awaitable[bytes | None]:
-        """Return the key's value, or None if it is absent. The transaction sees its own writes."""
+        """Read a key, and make the commit depend on its version. A key that this run has written is not read.
+
+        An async function awaits the result. A plain function gets the value itself.
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            The value that this run last wrote, or else the stored value. `None` means that the key is absent.
+
+        Raises:
+            BadRequest: A plain function of the asyncio client asked for a key that is not in `keys`.
+        """
         if self._is_awaited:
             return self._get(bytes_of(key, "key"))
         return BlockingTransaction(self._workspace, _refuse_read).get(key)  # type: ignore[return-value]
