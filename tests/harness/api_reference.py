@@ -3,8 +3,9 @@
     reference = Reference("paxoskv", {"connect": ["connect", "Client"], "keys": ["Client.get", "Entry"]})
     assert_generated(page, "keys", reference.render("keys"))
 
-A class is followed by those of its methods that no group names. Griffe reads the source instead of importing it, so the
-output is the same on every version of Python and in the compiled build.
+A class is followed by those of its methods that no group names. ":meta private:" in a docstring hides a member. Griffe
+reads the source instead of importing it, so the output is the same on every version of Python and in the compiled
+build.
 """
 
 import functools
@@ -20,9 +21,19 @@ CODE_WIDTH = 88
 SECTIONS = {"parameters": "Arguments", "returns": "Returns", "yields": "Yields", "raises": "Raises"}
 
 
+class ApiFinder(griffe.ModuleFinder):
+    """Finds only the packages that define public names. Reading all of them takes several times as long."""
+
+    def submodules(self, module):
+        found = super().submodules(module)
+        return [(parts, path) for parts, path in found if parts[0] in ("check", "client", "core", "sync")]
+
+
 @functools.cache
 def load_package():
-    return griffe.load("paxoskv", search_paths=[REPOSITORY], allow_inspection=False)
+    loader = griffe.GriffeLoader(allow_inspection=False)
+    loader.finder = ApiFinder([REPOSITORY])
+    return loader.load("paxoskv", try_relative_path=False)
 
 
 def resolve(member):
@@ -61,6 +72,16 @@ def is_exported(item):
 def is_internal(item):
     """Whether a docstring has Sphinx's marker for a member that users should not call."""
     return item.docstring is not None and ":meta private:" in item.docstring.value
+
+
+def described_by_reference(item):
+    """The parameters that a docstring describes by saying "See `Client.get`", which names a function of `paxoskv`."""
+    match = re.search(r"See `(?:paxoskv\.)?(\w+)(?:\.(\w+))?`", item.docstring.value)
+    if match is None or match[1] not in load_package().exports:
+        return set()
+    target = resolve(load_package()[match[1]])
+    target = public_members(target)[match[2]] if match[2] else target
+    return {each.name for each in section_items(target, "parameters")}
 
 
 def format_type(annotation, known):
@@ -125,11 +146,13 @@ class Reference:
         elsewhere: Link targets of names that are described on another page, or by hand. A type alias among them
             appears by name in signatures; any other is expanded.
         level: The level of the headings.
+        original: The reference of an API that this one mirrors. A method that both share is described only there.
     """
 
-    def __init__(self, module, groups, elsewhere=None, level=3):
+    def __init__(self, module, groups, elsewhere=None, level=3, original=None):
         self.module = load_package()[module.partition(".")[2]] if "." in module else load_package()
         self.level = level
+        self.shared = {original.find(name).path: name for name in original.headings} if original else {}
         listed = [name for names in groups.values() for name in names]
         self.groups = {
             group: [
@@ -137,7 +160,7 @@ class Reference:
             ]
             for group, names in groups.items()
         }
-        headings = [name for names in self.groups.values() for name in names]
+        self.headings = headings = [name for names in self.groups.values() for name in names]
         missing = set(self.module.exports) - set(headings) - set(elsewhere or ())
         assert not missing, f"public names in no group: {sorted(missing)}"
         private = {name.partition(".")[0] for name in listed} - set(self.module.exports)
@@ -148,6 +171,10 @@ class Reference:
         for name in headings:
             for attribute in self.attributes(self.find(name)):
                 self.links.setdefault(f"{name}.{attribute}", anchor(name))
+
+    def links_from_elsewhere(self, page):
+        """The link targets of this reference's names, for use on another page. `page` is where it is embedded."""
+        return {name: page + target for name, target in self.links.items() if target.startswith("#")}
 
     def find(self, name):
         owner, _, member = name.partition(".")
@@ -186,7 +213,7 @@ class Reference:
         expected = {each.name for each in parameters(function)} if function else set()
         described = {each.name.lstrip("*") for each in section_items(item, "parameters")}
         yield from (f"there is no parameter {each}" for each in sorted(described - expected))
-        described |= set(self.attributes(item))
+        described |= set(self.attributes(item)) | described_by_reference(item)
         yield from (f"parameter {each} is not described" for each in sorted(expected - described))
         for key, member in public_members(item).items() if item.is_class else ():
             is_field = "NamedTuple" in map(str, item.bases) and member.is_attribute
@@ -222,6 +249,9 @@ class Reference:
 
     def render_description(self, name):
         item = self.find(name)
+        if item.path in self.shared:
+            yield self.link(f"See `{self.shared[item.path]}`.", name)
+            return
         for section in parse_docstring(item):
             kind = section.kind.value
             if kind == "text":
