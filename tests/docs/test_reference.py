@@ -1,6 +1,5 @@
 """The reference pages agree with the code."""
 
-import inspect
 import re
 from pathlib import Path
 from typing import get_args
@@ -8,7 +7,6 @@ from typing import get_args
 import click
 from harness.manual import assert_generated, code_blocks, read_page
 
-import paxoskv
 from paxoskv.cli import main
 from paxoskv.cli.serve import serve
 from paxoskv.core.errors import PaxosKVError, all_errors
@@ -21,17 +19,6 @@ CONFIGURATION = "docs/reference/configuration.md"
 
 def quoted_names(page: str) -> set[str]:
     return set(re.findall(r"`([\w-]+)", read_page(page)))
-
-
-def test_the_error_table_matches_the_classes() -> None:
-    rows = ["| Error | Code | Definite | Retryable | Meaning |", "| --- | --- | --- | --- | --- |"]
-    for error in all_errors():
-        meaning = " ".join((error.__doc__ or "").split())
-        rows.append(
-            f"| `{error.__name__}` | `{error.code}` | {'yes' if error.definite else '**no**'} | "
-            f"{'yes' if error.retryable else 'no'} | {meaning} |"
-        )
-    assert_generated("docs/reference/errors.md", "errors", "\n".join(rows))
 
 
 def test_the_table_of_findings_matches_the_code() -> None:
@@ -53,11 +40,6 @@ def test_every_command_is_listed() -> None:
 def test_every_node_option_is_listed() -> None:
     options = {option.opts[0] for option in serve.params if isinstance(option, click.Option) and not option.hidden}
     assert options <= quoted_names(CONFIGURATION)
-
-
-def test_every_client_method_is_listed() -> None:
-    methods = {name for name, _ in inspect.getmembers(paxoskv.Client, inspect.isfunction) if not name.startswith("_")}
-    assert methods <= quoted_names("docs/reference/python-api.md")
 
 
 def test_every_paxos_message_is_listed() -> None:

@@ -1,0 +1,166 @@
+"""The references of the Python clients and their errors are current, and what they show is true."""
+
+import inspect
+import re
+import subprocess
+import sys
+
+import griffe
+import pytest
+from harness.api_reference import Reference, anchor
+from harness.manual import assert_generated, code_blocks, read_page
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.core.errors import PaxosKVError, all_errors
+
+ASYNCIO_PAGE = "docs/reference/python-api.md"
+BLOCKING_PAGE = "docs/reference/sync-api.md"
+ERRORS_PAGE = "docs/reference/errors.md"
+DOCUMENTED_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
+
+
+def methods(names):
+    return [f"Client.{name}" for name in names.split()]
+
+
+GROUPS = {
+    "connecting": ["connect", "Client", "Client.close"],
+    "operations": [*methods("get put delete cas swap incr append update"), "Entry", "Swapped", "Counter", "Appended"],
+    "expiry": methods("expire persist ttl"),
+    "bulk": [*methods("scan get_many put_many delete_many delete_prefix"), "Found"],
+    "transactions": [*methods("snapshot atomic transact"), "Atomic", "Atomic.commit", "ActionResult", "Transaction"],
+    "watches": ["Client.watch", "Watch", "Event"],
+    "locks": ["Client.lock", "Client.semaphore", "Lock", "Semaphore"],
+    "elections": ["Client.election", "Election"],
+    "leases": ["Client.lease", "Lease", "LeaseLoss"],
+    "status": ["Client.status"],
+}
+ERRORS = [error.__name__ for error in (PaxosKVError, *all_errors())]
+DESCRIBED_BY_HAND = {"Data": "#conventions", "__version__": "#conventions"}
+
+
+def asyncio_reference(groups=GROUPS):
+    return Reference("paxoskv", groups, DESCRIBED_BY_HAND | {name: f"errors.md{anchor(name)}" for name in ERRORS})
+
+
+def blocking_names(names):
+    mirrored = [name if name == "connect" else f"Blocking{name}" for name in names]
+    return [name for name in mirrored if name.partition(".")[0] in paxoskv.sync.__all__]
+
+
+def hierarchy_rows(error, stem="", branch=""):
+    built_in = "".join(f" (also {base.__name__})" for base in error.__bases__[1:])
+    flags = ["yes" if flag else "no" for flag in (error.definite, error.retryable)]
+    yield (f"{stem}{branch}{error.__name__}{built_in}", error.code, *flags)
+    stem += {"": "    ", "├── ": "│   ", "└── ": "    "}[branch]
+    subclasses = [each for each in all_errors() if each.__bases__[0] is error]
+    for each in subclasses:
+        yield from hierarchy_rows(each, stem, "└── " if each is subclasses[-1] else "├── ")
+
+
+def test_the_hierarchy_matches_the_classes():
+    rows = [("Exception", "code", "definite", "retryable"), *hierarchy_rows(PaxosKVError, branch="└── ")]
+    assert len(rows) == 1 + len(ERRORS)
+    lines = [f"{name:<42}{code:<23}{definite:<10}{retryable}" for name, code, definite, retryable in rows]
+    assert_generated(ERRORS_PAGE, "hierarchy", "\n".join(["```text", *lines, "```"]))
+
+
+@pytest.mark.parametrize("name", [name for name in paxoskv.sync.__all__ if name != "connect"])
+def test_blocking_methods_have_the_arguments_and_defaults_of_the_asyncio_ones(name):
+    def arguments(cls):
+        generator_methods = ("send", "throw", "asend", "athrow", "aclose", "lost_error")
+        return {
+            method: [(each.name, each.kind, each.default) for each in inspect.signature(function).parameters.values()]
+            for method, function in inspect.getmembers(cls, inspect.isfunction)
+            if not method.startswith("_") and method not in generator_methods
+        }
+
+    assert arguments(getattr(paxoskv.sync, name)) == arguments(getattr(paxoskv, name.removeprefix("Blocking")))
+
+
+@pytest.mark.extended
+def test_the_pages_match_the_docstrings():
+    original = asyncio_reference()
+    links = original.links | original.links_from_elsewhere("python-api.md")
+    blocking = Reference(
+        "paxoskv.sync",
+        {group: blocking_names(names) for group, names in GROUPS.items()},
+        {name: target for name, target in links.items() if name != "connect"} | {"paxoskv.connect": links["connect"]},
+        original=original,
+    )
+    for group in GROUPS:
+        assert_generated(ASYNCIO_PAGE, group, original.render(group))
+        assert_generated(BLOCKING_PAGE, group, blocking.render(group))
+    errors = Reference("paxoskv", {"classes": ERRORS}, original.links_from_elsewhere("python-api.md"))
+    assert_generated(ERRORS_PAGE, "classes", errors.render("classes"))
+
+
+@pytest.mark.extended
+def test_the_generator_rejects_an_incomplete_reference(monkeypatch):
+    with pytest.raises(AssertionError, match=r"in no group: \['Lease', 'LeaseLoss'\]"):
+        asyncio_reference(GROUPS | {"leases": []})
+    reference = asyncio_reference()
+    for name, text, problem in [
+        ("Client.get", None, "no docstring"),
+        ("Client.get", "Read.\n\nArgs:\n    key: The key.", "parameter timeout is not described"),
+        ("Client.get", "Read.\n\nArgs:\n    name: The key.", "there is no parameter name"),
+        ("Client.put", "See `Client.get`.", "parameter value is not described"),
+        ("Entry", "A state.", "attribute version is not described"),
+    ]:
+        item = reference.find(name)
+        with monkeypatch.context() as patch:
+            patch.setattr(item, "docstring", text and griffe.Docstring(text, parent=item))
+            with pytest.raises(AssertionError, match=f"{name}: {problem}"):
+                reference.render("operations")
+
+
+@pytest.fixture(scope="module")
+def endpoints(shared_cluster):
+    return ",".join(shared_cluster("paxos").endpoints)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("page", [ASYNCIO_PAGE, BLOCKING_PAGE, ERRORS_PAGE])
+def test_the_example_prints_what_its_comment_shows(page, endpoints):
+    [program] = [block for block in code_blocks(page, "python") if not re.match("(async )?def |class ", block)]
+    assert DOCUMENTED_ENDPOINTS in program
+    command = [sys.executable, "-c", program.replace(DOCUMENTED_ENDPOINTS, endpoints)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.splitlines() == re.findall(r"print\(.*\)  # (.*)", program)
+
+
+@pytest.mark.extended
+async def test_the_status_has_the_listed_fields(endpoints):
+    fields = dict(re.findall(r"^\| `(\w+)` \| `(int|str|list|float)` \|", read_page(ASYNCIO_PAGE), re.M))
+    assert fields
+    async with paxoskv.connect(endpoints, timeout=30) as kv:
+        status = next(each for each in await kv.status() if each["up"])
+    assert {name: type(status[name]).__name__ for name in fields} == fields
+
+
+@pytest.mark.extended
+async def test_a_lost_lock_must_be_released_before_it_is_acquired_again(endpoints):
+    async with paxoskv.connect(endpoints, timeout=30) as kv:
+        lock = kv.lock("reference/lock")
+        assert (lock.token, await lock.wait_lost(), await lock.release()) == (0, True, False)
+        first = await lock.acquire()
+        await kv.delete("reference/lock")
+        assert await lock.wait_lost()
+        with pytest.raises(paxoskv.BadRequest):
+            await lock.acquire()
+        assert not await lock.release()
+        assert await lock.acquire() > first
+        await lock.release()
+
+
+async def test_a_lock_timeout_in_an_outage_belongs_to_both_classes(unused_tcp_port):
+    kv = paxoskv.connect(f"127.0.0.1:{unused_tcp_port}")
+    try:
+        with pytest.raises(paxoskv.LockTimeout) as caught:
+            await kv.lock("lock", timeout=0.01).acquire()
+    finally:
+        await kv.close()
+    assert isinstance(caught.value, paxoskv.NotReached)
+    assert (caught.value.code, caught.value.retryable) == ("lock-timeout", True)
