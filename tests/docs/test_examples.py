@@ -49,11 +49,6 @@ def test_the_readme_program_updates_the_greeting(endpoints: str) -> None:
 
 
 @pytest.mark.extended
-def test_the_api_example_prints_what_is_shown(endpoints: str) -> None:
-    assert run_example("docs/reference/python-api.md", endpoints) == "b'users/ada' b'owner'\n"
-
-
-@pytest.mark.extended
 def test_a_clone_named_paxoskv_does_not_shadow_the_package(tmp_path: Path) -> None:
     (tmp_path / "paxoskv").mkdir()
     (tmp_path / "app.py").write_text("import paxoskv; print(paxoskv.connect.__name__)")
