@@ -1,0 +1,156 @@
+"""The guide for etcd's users names calls that exist, and its examples work in both modes."""
+
+import ast
+import base64
+import inspect
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import click
+import pytest
+from click.testing import CliRunner
+from harness.manual import code_blocks, read_page
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.cli import main
+from paxoskv.cli.txn import txn
+
+PAGE = "docs/guides/from-etcd.md"
+# Written by `etcdctl get '' --prefix -w json` of etcd 3.4: a text value, a binary one, an empty one and a leased key.
+EXPORT = Path(__file__).with_name("etcd_export.json")
+# The page's variables, and the methods that return such an object, with its class in each client.
+CLASSES = {
+    "kv": (paxoskv.Client, paxoskv.sync.BlockingClient),
+    "atomic": (paxoskv.Atomic, paxoskv.sync.BlockingAtomic),
+    "tx": (paxoskv.Transaction, paxoskv.sync.BlockingTransaction),
+    "watch": (paxoskv.Watch, paxoskv.sync.BlockingWatch),
+    "lease": (paxoskv.Lease, paxoskv.sync.BlockingLease),
+    "lock": (paxoskv.Lock, paxoskv.sync.BlockingLock),
+    "election": (paxoskv.Election, paxoskv.sync.BlockingElection),
+    "paxoskv": (paxoskv, paxoskv.sync),
+}
+
+
+def equivalents():
+    """Return the code in every column of the tables but the first, which is etcd's."""
+    cells = re.findall(r"^\|[^|]+\|(.+)$", read_page(PAGE), re.M)
+    return sorted(set(re.findall(r"`([^`]+)`", " ".join(cells))))
+
+
+def resolve(node):
+    """Check an expression's attributes and arguments against both clients, and return the classes of its value."""
+    match node:
+        case ast.Name(name):
+            return CLASSES.get(name) or (getattr(paxoskv, name),)
+        case ast.Attribute(owner, name):
+            for each in resolve(owner):
+                assert hasattr(each, name) or f"self.{name} = " in inspect.getsource(each), ast.unparse(node)
+            return None
+        case ast.Call(ast.Attribute(owner, name), arguments, keywords):
+            owners = resolve(owner)
+            for each in owners:
+                instance = [None] if inspect.isclass(each) else []
+                inspect.signature(getattr(each, name)).bind(*instance, *arguments, **{k.arg: k for k in keywords})
+            return owners if owners == CLASSES["atomic"] else CLASSES.get(name)
+    raise AssertionError(f"cannot check {ast.unparse(node)}")
+
+
+def test_the_tables_name_existing_methods_and_arguments():
+    expressions = [code for code in equivalents() if not code.startswith("paxoskv ")]
+    assert expressions
+    for expression in expressions:
+        resolve(ast.parse(expression, mode="eval").body)
+
+
+def test_the_tables_name_existing_commands_and_options():
+    lines = [code for code in equivalents() if code.startswith("paxoskv ")]
+    assert lines
+    for line in lines:
+        command, words = main, line.split()[1:]
+        while isinstance(command, click.Group):
+            command = command.get_command(click.Context(command), words.pop(0))
+        assert command is not None, line
+        known = {flag for option in command.params for flag in option.opts}
+        assert {word for word in words if word.startswith("--")} - {"--"} <= known, line
+
+
+@pytest.fixture(scope="module", params=["paxos", "raft"])
+def endpoints(request, shared_cluster):
+    return ",".join(shared_cluster(request.param).endpoints)
+
+
+@pytest.fixture
+def kv(endpoints):
+    with paxoskv.sync.connect(endpoints, timeout=30) as client:
+        yield client
+        client.delete_prefix("", all_keys=True)
+
+
+def block_with(text, language="python"):
+    [block] = [block for block in code_blocks(PAGE, language) if text in block]
+    return block
+
+
+def example(function):
+    names = {}
+    exec(block_with(f"def {function}("), names)
+    return names[function]
+
+
+@pytest.mark.extended
+def test_only_the_first_claim_succeeds(kv):
+    claim = example("claim")
+    assert [claim(kv, 7, "worker-a"), claim(kv, 7, "worker-b")] == ["worker-a", "worker-a"]
+    assert kv.get("jobs/7/state").value == b"running"
+
+
+@pytest.mark.extended
+def test_the_txn_command_prints_what_is_shown_and_then_fails(kv, endpoints):
+    actions, shown = block_with("paxoskv txn", "console").removeprefix("$ paxoskv txn <<'EOF'\n").split("EOF\n")
+    first, second = (CliRunner().invoke(txn, ["--endpoints", endpoints], input=actions) for _ in range(2))
+    assert re.fullmatch(re.sub(r"\d{7}", r"[1-9]\\d*", shown), first.stdout)
+    assert (first.exit_code, second.exit_code) == (0, 1)
+    assert kv.get("jobs/7/owner").value == b"worker-a"
+
+
+@pytest.mark.extended
+def test_a_follower_sees_a_service_come_and_go(kv):
+    kv.put("services/db", "10.0.0.5:5432")
+    before = {b"services/db": b"10.0.0.5:5432"}
+    states = example("follow_services")(kv)
+    seen = [next(states)]
+    example("run_registered")(kv, "api-1", "10.0.0.7:8080", serve=lambda: seen.append(next(states)))
+    seen.append(next(states))
+    states.close()
+    assert seen == [before, before | {b"services/api-1": b"10.0.0.7:8080"}, before]
+
+
+def run_import(endpoints, export):
+    command = [sys.executable, "-c", block_with("base64")]
+    environment = os.environ | {"PAXOSKV_ENDPOINTS": endpoints}
+    return subprocess.run(command, input=export, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.extended
+def test_the_import_copies_every_key_without_a_lease(kv, endpoints):
+    done = run_import(endpoints, EXPORT.read_text())
+    assert (done.returncode, done.stdout) == (0, block_with("import_etcd.py", "console").partition("\n")[2])
+    assert {key: value for key, value, _ in kv.scan()} == {
+        b"config/app": b'{"debug": false}',
+        b"config/binary": b"\x00\xff\x10",
+        b"config/empty": b"",
+    }
+
+
+@pytest.mark.extended
+def test_the_import_reports_a_key_that_is_too_long(kv, endpoints):
+    export = {"kvs": [{"key": base64.b64encode(key).decode()} for key in (b"k" * 2000, b"short")]}
+    done = run_import(endpoints, json.dumps(export))
+    assert (done.returncode, done.stdout) == (1, "copied 1, failed 1, skipped 0 with a lease\n")
+    assert "k" * 2000 in done.stderr
+    assert kv.get("short").value == b""
