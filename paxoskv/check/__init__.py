@@ -1,10 +1,10 @@
-"""Linearizability of key-value histories and of any object that a `Model` describes, and isolation of transactions.
+"""Checks recorded histories: for linearizability, against a user's `Model`, or for isolation anomalies.
+
+    with open("history.jsonl", "rb") as file:
+        result = check(read(file))
+    print(result.verdict, [key.sentence for key in result.violations])
 
 This package imports nothing else from paxoskv, so that it cannot share a bug with the store.
-
-history = read(open("history.jsonl", "rb"))        or History(operations), or Recorder().history()
-result = check(history)
-print(result.verdict, [key.sentence for key in result.violations])
 """
 
 from paxoskv.check.assertion import HistoryWarning, NotLinearizable, assert_linearizable

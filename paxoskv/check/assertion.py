@@ -26,11 +26,17 @@ _KEYS_SHOWN_MAX = 20
 
 
 class NotLinearizable(AssertionError):
-    """The message explains the violations and gives the path of the report."""
+    """Raised by `assert_linearizable()` if a history has a violation or is undecided.
+
+    The message explains each failing key, up to 20, and gives the path of the report.
+    """
 
 
 class HistoryWarning(UserWarning):
-    """A history passed, but may prove less than it seems to."""
+    """A history passed, but may prove less than it seems to, for example because nothing was ever read.
+
+    The assertions show this warning but never raise it, even if warnings are errors.
+    """
 
 
 def assert_linearizable(
@@ -41,11 +47,24 @@ def assert_linearizable(
     timeout: float | None = None,
     jobs: int = 1,
 ) -> None:
-    """Raise NotLinearizable if `history` has a violation or is undecided. See `check` for the limits.
+    """Check a history, and raise an exception unless it is linearizable.
 
-    On failure a report is written to `directory`, by default a new temporary one, and so is a key-value history.
-    Raises ValueError if no call was answered, because such a history proves nothing. Doubts about a pass are
-    issued as HistoryWarning, which is never raised, even if warnings are errors.
+    On failure, this writes the report `history.html`, and saves a key-value history as `history.jsonl`. Doubts about a
+    pass are issued as `HistoryWarning`.
+
+    Args:
+        history: A history, or a recorder whose calls so far are checked.
+        directory: An existing directory for the files. By default, a temporary one is created on failure.
+        budget: The number of states that the search may visit for one key.
+        timeout: Seconds after which undecided keys are unknown, or None for no limit.
+        jobs: The number of processes that check keys, as in `check()`.
+
+    Raises:
+        NotLinearizable: The history has a violation, or the check ran out of budget, time or memory.
+        ValueError: No call was answered, so the history proves nothing. Also raised if the model has no such operation
+            as a recorded one, or if `jobs` or `timeout` is out of range.
+        TypeError: The history holds transactions. Use `assert_consistent()` for those.
+        ModelError: The history's model raised an exception or broke its contract.
     """
     __tracebackhide__ = True
     if isinstance(history, TransactionHistory | TransactionRecorder):

@@ -17,7 +17,7 @@ from paxoskv.check.schedule import OnKey, Schedule
 from paxoskv.check.verdict import Result, Verdict
 
 BUDGET: Final = 1_000_000
-"""Default number of states that the search may visit for one key."""
+"""The default for `budget`: the number of states that a search may visit for one key, or for all transactions."""
 
 
 def check(
@@ -31,16 +31,29 @@ def check(
     jobs: int = 1,
     exhaustive: bool = False,
 ) -> Result:
-    """Decide whether `history` is linearizable. Raises ModelError if its model fails.
+    """Decide whether a history is linearizable.
 
-    A key is unknown if its search needs more than `budget` states, or if it is undecided after `timeout` seconds. The
-    timeout is tested between keys and during searches. Once one key has a violation, keys that need a long search are
-    left unknown too, unless `exhaustive` or `orders` is set. `orders` keeps the order found for each key.
+    Each key is checked on its own. A violation is reported in the result and is not raised. Once one key has a
+    violation, keys that need a long search are left unknown, unless `exhaustive` or `orders` is set.
 
-    With `jobs` above 1, keys are checked in spawned processes, so a script needs an `if __name__ == "__main__"` guard.
+    Args:
+        history: The operations to check. To check a recorder's calls, pass its `history()`.
+        budget: The number of states that the search may visit for one key. A key that needs more is unknown.
+        orders: Whether to keep the order found for each key, in `KeyVerdict.order`.
+        on_key: Called with each key's final verdict, in any order, in the calling thread.
+        tick: Called from time to time, in the calling thread, with the number of states visited since its last call.
+        timeout: Seconds after which undecided keys are unknown, or None for no limit. It is tested between keys and
+            during searches.
+        jobs: The number of processes that check keys. Above 1 they are spawned, so a script needs an
+            `if __name__ == "__main__"` guard.
+        exhaustive: Whether to keep searching hard keys after another key has a violation.
 
-    Progress callbacks run in the calling thread. `on_key` gets each key's final verdict, in any order. `tick` gets the
-    number of states visited since its last call.
+    Returns:
+        The verdict on the history and on each key. Only `Verdict.OK` is a pass.
+
+    Raises:
+        ValueError: `jobs` is below 1, or `timeout` is negative.
+        ModelError: The history's model raised an exception or broke its contract.
     """
     if jobs < 1:
         raise ValueError(f"jobs must be at least 1, not {jobs}")

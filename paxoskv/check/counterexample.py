@@ -66,19 +66,31 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Counterexample:
-    """A valid order with as many answered operations as possible, and the point at which it ends."""
+    """Why operations do not fit a `Model`: the longest valid order, and the operations that cannot follow it.
+
+    The order has as many answered operations as possible. The bug may be in a blocked operation or in an earlier step.
+
+    Each entry of `steps` and `blocked` has the attributes `operation` (the `ModelOperation`), `call` (the model's
+    description of it) and `state` (the description of the state after it, or None if it is blocked).
+
+    Attributes:
+        order: The numbers of all operations in the order.
+        steps: The last 1,000 operations of the order, described.
+        state: The model's description of the state at the end of the order.
+        blocked: The answered operations that could come next in real time, by finish time. The model rejects each.
+    """
 
     order: tuple[int, ...]
-    """The numbers of all operations in the order."""
     steps: tuple[Step, ...]
-    """The last `STEPS_MAX` of them, described."""
     state: str
-    """The state at the end of the order."""
     blocked: tuple[Step, ...]
-    """The answered operations that could come next in real time, by finish time. The model rejects each of them."""
 
     def lines(self) -> list[str]:
-        """A short summary for a terminal."""
+        """Summarize the counterexample for a terminal.
+
+        Returns:
+            Lines without line breaks, which show the last five steps and the first five blocked operations.
+        """
         shown = self.steps[-_STEPS_PRINTED:]
         omitted = len(self.order) - len(shown)
         lines = [f"longest valid order (last {len(shown)} steps):" if omitted else "longest valid order:"]
@@ -89,7 +101,11 @@ class Counterexample:
         return lines
 
     def to_json(self) -> dict[str, Any]:
-        """The counterexample as JSON data."""
+        """Convert the counterexample to data that `json.dumps` accepts.
+
+        Returns:
+            A dictionary with the keys `order`, `steps`, `state` and `blocked`.
+        """
         return {
             "order": list(self.order),
             "steps": [step.to_json() for step in self.steps],

@@ -66,31 +66,36 @@ REFUSALS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One client call on one key.
+    """One call by one client on one key of a key-value store.
 
-    `argument` is the new value for put, cas and swap, the suffix for append, and the amount for incr. `condition` is
-    the required version for put and delete (0 for an absent key, None for any), and the expected value for cas (None
-    for an absent key).
+    The fields are not validated. A `Recorder` and `read()` do validate their input, so prefer them to building
+    operations yourself.
 
-    `outcome` is "ok", "failed" (no effect and no observation), "unknown" (it may take effect at any time after
-    `start`), or a rejection: "condition-failed", "not-an-integer", "integer-overflow" or "value-too-large".
-
-    `result` is the observed value for get, swap and rejections, with None for an absent key. It is the new number for
-    incr, the new length in bytes for append, and whether the key existed for delete; for these, None means not
-    reported. A successful put or cas has no result.
-
-    `version` is the key's version after the operation: 0 if the key is absent, None if not reported.
+    Attributes:
+        number: The operation's position in the history, from 1. For a file, its line number.
+        client: The name or number of the caller.
+        kind: "get", "put", "delete", "cas", "incr", "append" or "swap".
+        key: The key on which it operates.
+        start: The time of the invocation, in the history's unit. All clients must share one clock.
+        finish: The time of the response, or None if the outcome is unknown.
+        outcome: "ok", "failed" (it had no effect and observed nothing), "unknown" (it may take effect at any time after
+            `start`, or never), or a refusal: "condition-failed", "not-an-integer", "integer-overflow" or
+            "value-too-large".
+        argument: The new value for put, cas and swap, the suffix for append, and the amount for incr.
+        condition: For put and delete, the required version: 0 for an absent key, and None for any. For cas, the
+            expected value, or None for an absent key.
+        result: For get, swap and refusals, the value that was found, or None if the key was absent. It is the new
+            number for incr, the new length in bytes for append, and whether the key existed for delete; for these, None
+            means not reported. A successful put or cas has no result.
+        version: The key's version after the operation: 0 if the key is absent, and None if it was not reported.
     """
 
     number: int
-    """Position in the history, from 1. For a file, the line number."""
     client: int | str
     kind: str
     key: bytes
     start: float
-    """Invocation time in the history's unit. All clients share one clock."""
     finish: float | None
-    """Completion time, or None if the outcome is unknown."""
     outcome: str
     argument: Argument = None
     condition: Argument = None
@@ -100,15 +105,20 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """An injected fault. Reports show it; it does not affect the verdict."""
+    """A fault that was injected during a history. Reports show it, and it does not affect the verdict.
+
+    Attributes:
+        kind: A short name, such as "kill", "pause" or "partition".
+        start: When the fault began, on the history's clock.
+        finish: When it ended, or None if it lasted until the end of the history.
+        node: The affected node. None if all were affected, or if `text` names them.
+        text: A description for the report.
+    """
 
     kind: str
-    """For example "kill", "pause", "partition"."""
     start: float
     finish: float | None
-    """None: until the end of the history."""
     node: int | str | None = None
-    """The affected node. None if all were affected or `text` names them."""
     text: str = ""
 
 
@@ -208,10 +218,26 @@ def row_of(operation: Operation) -> Row:
 
 
 class History:
-    """Operations by key, initial values, and faults.
+    """The operations on a key-value store, grouped by key, with the keys' initial values and the injected faults.
 
-    Beyond `rows_max` operations, older ones spill to a file in `tempfile`'s directory, at about 100 bytes each. They
-    are read back one key at a time.
+    `len(history)` is the number of operations, and iterating over a history yields each `Operation`, key by key.
+
+    Args:
+        operations: The first operations, in any time order.
+        faults: The faults to show in reports.
+        rows_max: The number of operations to keep in memory. Beyond it, they move to a temporary file, at about 100
+            bytes each, and are read back one key at a time.
+
+    Attributes:
+        faults: The injected faults.
+        initial: The value and version of each key that existed before the history. The version may be None.
+        time_unit: "s" if times are seconds. For a file without timestamps, it is "line" if times are line numbers, or
+            "entry" if they count entries because several share a line.
+        warnings: Possible problems with the input file. They do not affect the verdict.
+        ignored: The number of input entries that are not checked, by reason.
+        keying: How the reader divided the input into keys. None if the history was not read from a file.
+        notation: How the input wrote values: "text", "edn", or "edn-list" and "edn-string" for keys that are appended
+            to. Messages print values the same way.
     """
 
     def __init__(
@@ -219,17 +245,11 @@ class History:
     ) -> None:
         self.faults: list[Fault] = list(faults)
         self.initial: dict[bytes, tuple[Value, int | None]] = {}
-        """The initial value and version of each key that existed before the history."""
         self.time_unit = "s"
-        """"s" for seconds. Without timestamps, "line" for line numbers, or "entry" if entries share lines."""
         self.warnings: list[str] = []
-        """Possible problems with the input file. They do not affect the verdict."""
         self.ignored: Counter[str] = Counter()
-        """How many input entries were not checked, by reason."""
         self.keying: Keying | None = None
-        """How the reader divided the input into keys. None if the history was not read from a file."""
         self.notation = "text"
-        """How the input wrote values: "text", "edn", or "edn-list" and "edn-string" for keys that are appended to."""
         self._columns: dict[bytes, Columns] = {}
         self._size = 0
         self._rows_in_memory = 0
@@ -243,11 +263,21 @@ class History:
         return self._size
 
     def add(self, operation: Operation) -> None:
-        """Add one operation. Operations need not be in time order."""
+        """Add one operation. Operations need not be added in time order.
+
+        Args:
+            operation: The operation to add.
+
+        Raises:
+            KeyError: Its kind or outcome is not one of those that `Operation` lists.
+        """
         self.extend(operation.key, (row_of(operation),))
 
     def extend(self, key: bytes, rows: Sequence[Row]) -> None:
-        """Add operations on one key."""
+        """Add operations on one key, without creating an object for each.
+
+        :meta private:
+        """
         columns = self._columns.get(key)
         if columns is None:
             columns = self._columns[key] = Columns()
@@ -276,7 +306,10 @@ class History:
         return list(self._columns)
 
     def columns(self, key: bytes) -> Columns:
-        """Return one key's operations as columns, which the caller must not modify."""
+        """Return one key's operations as columns, which the caller must not modify.
+
+        :meta private:
+        """
         in_memory = self._columns[key]
         segments = self._segments.get(key)
         if segments is None:
@@ -290,7 +323,17 @@ class History:
         return columns
 
     def operations(self, key: bytes) -> list[Operation]:
-        """The operations on one key, in the order in which they were recorded. Builds an object for each."""
+        """List the operations on one key.
+
+        Args:
+            key: One of `keys`.
+
+        Returns:
+            A new list, in the order in which the operations were added.
+
+        Raises:
+            KeyError: The history has no operation on this key.
+        """
         columns = self.columns(key)
         return [columns.operation(key, index) for index in range(len(columns))]
 

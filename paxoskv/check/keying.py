@@ -12,15 +12,24 @@ _DESCRIPTIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Keying:
-    """Where the keys of a history came from, and why."""
+    """How a reader divided a file's operations into keys, and why. `str(keying)` says both in words.
+
+    Attributes:
+        source: "field" if keys come from the key field, "pairs" if they come from values of the form `[key value]`, and
+            "none" if the whole history is about one object.
+        evidence: What in the input or the options led to this choice.
+    """
 
     source: str
-    """"field", "pairs" or "none"."""
     evidence: str
 
     def __str__(self) -> str:
         return f"{_DESCRIPTIONS[self.source]} ({self.evidence})"
 
     def to_json(self) -> dict[str, Any]:
-        """The decision as JSON data."""
+        """Convert the decision to data that `json.dumps` accepts.
+
+        Returns:
+            A dictionary with the keys `source` and `evidence`.
+        """
         return {"source": self.source, "evidence": self.evidence}

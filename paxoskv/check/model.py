@@ -39,7 +39,11 @@ UNSET: Final = _Unset.UNSET
 
 
 class ModelError(Exception):
-    """A model could not be loaded, raised an exception or broke its contract. There is no verdict."""
+    """A model could not be loaded, raised an exception or broke its contract, so there is no verdict.
+
+    A model breaks its contract if, for example, a state is not hashable or `Model.step()` changes the state that it was
+    given.
+    """
 
 
 class StateError(Exception):
@@ -48,27 +52,40 @@ class StateError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ModelOperation:
-    """One call by one client. The model gives `kind`, `argument` and `result` their meaning."""
+    """One call by one client. The model gives `kind`, `argument` and `result` their meaning.
+
+    Attributes:
+        number: Identifies the operation in its history: the line number, if it was read from a file.
+        client: The name or number of the caller.
+        kind: The operation's name.
+        start: The time of the invocation. All clients must share one clock.
+        finish: The time of the response, or None if the call was never answered.
+        outcome: "ok", "failed" (it had no effect) or "unknown" (it may take effect at any time after `start`, or
+            never).
+        argument: What the client passed.
+        result: What the call returned. It is meaningful only if `answered` is true.
+        key: The object that was called. Each key is a separate instance of the model.
+        lines: Set by a reader: the line of the invocation and, unless it is unanswered, that of the completion.
+        notation: Set by a reader: how messages and reports print the operation's values.
+        written: Set by a reader: the argument and the result as the input wrote them, if `notation` is not enough to
+            tell.
+
+    Raises:
+        ValueError: `outcome` is none of the three, it is "ok" without a `finish`, or `finish` is before `start`.
+    """
 
     number: int
-    """Identifies the operation in its history: the line number, if it was read from a file."""
     client: int | str
     kind: str
     start: float
     finish: float | None
-    """None if the call was never answered."""
     outcome: str
-    """"ok", "failed" (it had no effect) or "unknown" (it may take effect at any time after `start`, or never)."""
     argument: Any = None
     result: Any = None
     key: bytes = b""
-    """Each key is a separate instance of the model."""
     lines: tuple[int, ...] = field(default=(), compare=False, repr=False)
-    """If it was read from a file, the line of its invocation and, unless it is unanswered, that of its completion."""
     notation: Notation = field(default=PYTHON, compare=False, repr=False)
-    """How messages and reports print its values."""
     written: tuple[Any, Any] | None = field(default=None, compare=False, repr=False)
-    """The argument and the result as the input wrote them, if `notation` is not enough to tell."""
 
     def __post_init__(self) -> None:
         if self.outcome not in _OUTCOMES:
@@ -85,9 +102,16 @@ class ModelOperation:
         return self.outcome == "ok"
 
     def may_return(self, value: object) -> bool:
-        """Whether the call returned `value`, or was never answered and so could have returned anything.
+        """Test whether the call can have returned a value. Use this in `Model.step()`, instead of comparing `result`.
 
-        At any depth, a dict matches a map, a list or a tuple matches a vector, and a set matches a set.
+        At any depth, a list equals a tuple with the same elements, a set equals a frozenset, and a dict equals a
+        `FrozenMap`.
+
+        Args:
+            value: The result that the model expects.
+
+        Returns:
+            True if the call returned `value`, or was never answered and so could have returned anything.
         """
         result = self.result
         if self.outcome != "ok" or result == value:
@@ -96,32 +120,57 @@ class ModelOperation:
 
 
 class Model(abc.ABC, Generic[State]):
-    """How an object behaves when its operations run one at a time.
+    """Describes how an object behaves when its operations run one at a time.
 
-    States must be immutable and hashable, and equal states must behave the same. Only `initial` and `step` are
-    required.
+    Subclass `Model[State]`, where `State` is the type of the object's state, and define `initial()` and `step()`. The
+    other methods are optional. States must be immutable and hashable, and equal states must behave the same.
+
+    Attributes:
+        anonymous: Set this to True if `step()` ignores an operation's client, number and times. Unanswered calls with
+            equal kind and argument are then interchangeable, which makes the search much smaller.
     """
 
     anonymous: ClassVar[bool] = False
-    """Set this if `step` ignores an operation's client, number and times. Unanswered calls with equal kind and argument
-    are then interchangeable, which makes the search much smaller."""
 
     @abc.abstractmethod
     def initial(self) -> State:
-        """The state before the first operation."""
+        """Give the state in which the object starts.
+
+        Returns:
+            The state before the first operation.
+        """
 
     @abc.abstractmethod
     def step(self, state: State, operation: ModelOperation) -> list[State] | Iterator[State]:
-        """Yield, or return a list of, every state that `operation` can lead to: none if it is impossible in `state`.
+        """Apply one operation to a state.
 
-        Compare results with `operation.may_return`, because an unanswered call has none. The checker itself considers
-        that an unanswered call never ran, and does not pass failed calls to this method.
+        Compare results with `ModelOperation.may_return()`, because an unanswered call has none. The checker itself
+        considers that an unanswered call never ran, and does not pass failed calls to this method. It may repeat a
+        step, so the outcome must depend only on the arguments.
+
+        Args:
+            state: The state before the operation. Do not change it.
+            operation: The call, with the result that the client saw.
+
+        Returns:
+            Every state that the operation can lead to, yielded or as a list. That is none if the operation or its
+                result is impossible in `state`, and several if the object is nondeterministic.
         """
 
     def parse_initial(self, value: Any) -> State:
-        """The state that `--initial VALUE` stands for. Raise ValueError if there is none.
+        """Convert the value of `--initial`, or of `ModelHistory.set_initial()`, to a state.
 
-        By default the value is the state. If `initial()` is a collection, the value must be of the same kind.
+        By default the value is the state. If `initial()` returns a collection, the value must be of the same kind.
+        Override this method for any other conversion, or for a state of your own class.
+
+        Args:
+            value: The value, with lists as tuples, sets as frozensets and dicts as `FrozenMap`.
+
+        Returns:
+            The state in which every key and partition starts.
+
+        Raises:
+            ValueError: The value stands for no state.
         """
         own = self.initial()
         hash(own)
@@ -142,23 +191,62 @@ class Model(abc.ABC, Generic[State]):
         )
 
     def validate(self, operation: ModelOperation) -> None:
-        """Raise ValueError if the model has no such operation. That is an input error, not a violation."""
+        """Reject an operation that the model does not have, so that a typo is not reported as a violation.
+
+        This is called when an operation is added to a history. By default it accepts all operations.
+
+        Args:
+            operation: The operation, whatever its outcome.
+
+        Raises:
+            ValueError: The model has no such operation.
+        """
 
     def partition(self, operation: ModelOperation) -> Hashable:
-        """The independent part of the object that `operation` uses. Each part is checked alone, from `initial()`."""
+        """Name the independent part of the object that an operation uses.
+
+        Each part is checked on its own, from the initial state, which is much faster than checking all together.
+
+        Args:
+            operation: The operation, whatever its outcome.
+
+        Returns:
+            Any hashable value that identifies the part. By default it is None, so there is only one.
+        """
         return None
 
     def is_read_only(self, operation: ModelOperation) -> bool:
-        """Whether `operation` never changes any state. The search does not branch on such operations."""
+        """Tell whether an operation never changes any state. The search does not branch on such operations.
+
+        Args:
+            operation: The operation.
+
+        Returns:
+            True only if that holds in every state. The default is False, which is always safe.
+        """
         return False
 
     def describe_operation(self, operation: ModelOperation) -> str:
-        """The call and its result, for messages and reports."""
+        """Describe a call for messages and reports.
+
+        Args:
+            operation: The operation.
+
+        Returns:
+            One line of text. The default is `kind(argument) -> result`, without the result unless it succeeded.
+        """
         call = f"{operation.kind}({'' if operation.argument is None else abbreviate(operation.argument)})"
         return f"{call} -> {abbreviate(operation.result)}" if operation.answered else call
 
     def describe_state(self, state: State) -> str:
-        """The state, for messages and reports."""
+        """Describe a state for messages and reports.
+
+        Args:
+            state: The state.
+
+        Returns:
+            One line of text. The default is the state's value, abbreviated if it is long.
+        """
         return abbreviate(state)
 
 
@@ -218,7 +306,31 @@ def require_model(model: object) -> None:
 
 
 class ModelHistory:
-    """Operations to check against a model, grouped by key and partition. Results call each group a key."""
+    """Operations to check against a model, grouped by key and partition. Results call each group a key.
+
+    `len(history)` is the number of operations, and iterating over a history yields each `ModelOperation`, group by
+    group.
+
+    Args:
+        model: An instance of the `Model` that describes the object.
+        operations: The first operations, in any time order.
+        faults: The faults to show in reports.
+
+    Attributes:
+        model: The model.
+        faults: The injected faults.
+        initial: The state in which every group starts, once `set_initial()` has replaced the model's own.
+        time_unit: The unit of the operations' times, as in `History`.
+        notation: How the input wrote its values. Messages print them the same way.
+        warnings: Possible problems with the file that the history was read from.
+        ignored: The number of that file's entries that were skipped, by reason.
+        keying: How the reader divided that file into keys. None if the history was not read from a file.
+
+    Raises:
+        TypeError: `model` is not an instance of `Model`.
+        ValueError: `Model.validate()` rejects one of the operations.
+        ModelError: The model raised another exception.
+    """
 
     def __init__(
         self, model: Model[Any], operations: Iterable[ModelOperation] = (), faults: Iterable[Fault] = ()
@@ -227,17 +339,11 @@ class ModelHistory:
         self.model = model
         self.faults = list(faults)
         self.initial: Hashable = UNSET
-        """The state in which every group starts, if `set_initial` has replaced the model's own."""
         self.time_unit = "s"
-        """As in `History`."""
         self.notation = PYTHON
-        """How the input wrote its values."""
         self.warnings: list[str] = []
-        """Possible problems with the file that the history was read from."""
         self.ignored: collections.Counter[str] = collections.Counter()
-        """Entries of that file that were skipped, counted by reason."""
         self.keying: Keying | None = None
-        """As in `History`."""
         self._by_partition: dict[tuple[bytes, Hashable], list[ModelOperation]] = {}
         self._by_name: dict[bytes, list[ModelOperation]] = {}
         self._size = 0
@@ -253,14 +359,30 @@ class ModelHistory:
             yield from operations
 
     def set_initial(self, value: Any) -> None:
-        """Start every group from `model.parse_initial(value)`. Raises ValueError if the model rejects the value."""
+        """Start every group from another state than the model's own initial one.
+
+        Args:
+            value: What `Model.parse_initial()` converts to that state.
+
+        Raises:
+            ValueError: The model rejects the value.
+            ModelError: The model raised another exception, or returned a state that is not hashable.
+        """
         with model_errors(self.model, "parse_initial", ValueError):
             state = self.model.parse_initial(freeze(value))
             hash(state)
         self.initial = state
 
     def add(self, operation: ModelOperation) -> None:
-        """Add an operation, in any time order. Raises ValueError if the model has no such operation."""
+        """Add one operation. Operations need not be added in time order.
+
+        Args:
+            operation: The operation to add.
+
+        Raises:
+            ValueError: `Model.validate()` rejects the operation.
+            ModelError: The model raised another exception, or returned a partition that is not hashable.
+        """
         with model_errors(self.model, "validate", ValueError):
             self.model.validate(operation)
         with model_errors(self.model, "partition"):
@@ -284,9 +406,19 @@ class ModelHistory:
 
     @property
     def keys(self) -> list[bytes]:
-        """The names of the groups, in order of first appearance."""
+        """The names of the groups, in order of first appearance: the key, the partition, or `key/partition`."""
         return list(self._by_name)
 
     def operations(self, key: bytes) -> list[ModelOperation]:
-        """The operations of one group, in the order in which they were added."""
+        """List the operations of one group.
+
+        Args:
+            key: One of `keys`.
+
+        Returns:
+            A new list, in the order in which the operations were added.
+
+        Raises:
+            KeyError: There is no such group.
+        """
         return list(self._by_name[key])

@@ -25,7 +25,19 @@ class AssertConsistent(Protocol):
         overdrafts: bool | None = ...,
         budget: int = ...,
         timeout: float | None = ...,
-    ) -> "TransactionResult": ...
+    ) -> "TransactionResult":
+        """Check the transactions, and fail the test on an anomaly or without a verdict.
+
+        Args:
+            history: A history, or a recorder whose transactions so far are checked.
+            consistency: The level to check, as in `check_transactions()`. The default is "strict-serializable".
+            overdrafts: Whether a bank may have negative balances. By default, a read of one fails the test.
+            budget: The number of states that the search for a confirming order may visit. The default is `BUDGET`.
+            timeout: Seconds after which the check stops and the test fails. By default there is no limit.
+
+        Returns:
+            The result of a pass.
+        """
 
 
 class AssertLinearizable(Protocol):
@@ -33,12 +45,23 @@ class AssertLinearizable(Protocol):
 
     def __call__(
         self, history: "Checkable", *, budget: int = ..., timeout: float | None = ..., jobs: int = ...
-    ) -> None: ...
+    ) -> None:
+        """Check the history, and fail the test on a violation or without a verdict.
+
+        Args:
+            history: A history, or a recorder whose calls so far are checked.
+            budget: The number of states that the search may visit for one key. The default is `BUDGET`.
+            timeout: Seconds after which an undecided key fails the test. By default there is no limit.
+            jobs: The number of processes that check keys, 1 by default.
+        """
 
 
 @pytest.fixture(name="history")
 def history_fixture() -> "Recorder":
-    """A recorder of calls: `with history.call(client=1, kind="put", key="k", value="v") as call: ...`."""
+    """A new `Recorder`, for the calls of one test to a key-value store.
+
+    Record each call in a block: `with history.call(client=1, kind="put", key="k", value="v") as call: ...`.
+    """
     from paxoskv.check.recorder import Recorder
 
     return Recorder()
@@ -46,7 +69,10 @@ def history_fixture() -> "Recorder":
 
 @pytest.fixture(name="model_history")
 def model_history_fixture() -> "type[ModelRecorder]":
-    """Creates recorders for user-defined models: `history = model_history(MyModel())`."""
+    """The class `ModelRecorder`, for the calls to an object that a `Model` describes.
+
+    Call it with an instance of the model: `history = model_history(MyModel())`.
+    """
     from paxoskv.check.model_recorder import ModelRecorder
 
     return ModelRecorder
@@ -54,7 +80,11 @@ def model_history_fixture() -> "type[ModelRecorder]":
 
 @pytest.fixture(name="assert_linearizable")
 def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
-    """`assert_linearizable(history)` fails with an explanation and the path of a report in the test's `tmp_path`."""
+    """A function that fails the test unless a history is linearizable: `assert_linearizable(history)`.
+
+    It works like `assert_linearizable()` from `paxoskv.check`, but writes its files to the test's `tmp_path`, and fails
+    the test without a traceback instead of raising `NotLinearizable`.
+    """
     from paxoskv.check import BUDGET, NotLinearizable, assert_linearizable
 
     def check(history: "Checkable", *, budget: int = BUDGET, timeout: float | None = None, jobs: int = 1) -> None:
@@ -73,7 +103,10 @@ def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
 
 @pytest.fixture(name="transaction_history")
 def transaction_history_fixture() -> "type[TransactionRecorder]":
-    """Creates recorders of transactions: `history = transaction_history("list-append")`."""
+    """The class `TransactionRecorder`, for the transactions on a database.
+
+    Call it with the name of the workload: `history = transaction_history("list-append")`.
+    """
     from paxoskv.check.transactions.recorder import TransactionRecorder
 
     return TransactionRecorder
@@ -81,7 +114,11 @@ def transaction_history_fixture() -> "type[TransactionRecorder]":
 
 @pytest.fixture(name="assert_consistent")
 def assert_consistent_fixture(tmp_path: Path) -> AssertConsistent:
-    """`assert_consistent(history, consistency=...)` fails with the anomalies and the path of a report in `tmp_path`."""
+    """A function that fails the test if transactions have an anomaly or are undecided: `assert_consistent(history)`.
+
+    It works like `assert_consistent()` from `paxoskv.check`, but writes its files to the test's `tmp_path`, and fails
+    the test without a traceback instead of raising `NotConsistent`.
+    """
     from paxoskv.check import NotConsistent, assert_consistent
 
     def check(history: "TransactionHistory | TransactionRecorder", **options: Any) -> "TransactionResult":

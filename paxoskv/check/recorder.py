@@ -49,12 +49,30 @@ class BaseRecorder(Generic[Recorded]):
         self._faults: list[Fault] = []
 
     def now(self) -> float:
-        """Seconds since this recorder was created."""
+        """Read the recorder's clock.
+
+        Returns:
+            The seconds since this recorder was created. Recorded times are on the same scale.
+        """
         return self._clock() - self._origin
 
     @contextlib.contextmanager
     def fault(self, kind: str, node: int | str | None = None, text: str = "") -> Iterator[None]:
-        """Mark an injected fault for the duration of the block. It appears in reports and does not affect verdicts."""
+        """Mark an injected fault for the duration of a `with` block.
+
+        The fault is recorded when the block ends. It appears in reports and does not affect verdicts.
+
+        Args:
+            kind: A short name, such as "kill" or "partition".
+            node: The name or number of the affected node, if there is one.
+            text: A description for the report.
+
+        Returns:
+            A context manager. Inject the fault and heal it inside its block.
+
+        Raises:
+            TypeError: An argument has the wrong type.
+        """
         if node is not None:
             check_name(node, "node")
         to_bytes(kind, "the kind of a fault")
@@ -120,17 +138,26 @@ class BaseCall(Generic[Recorded]):
 
 
 class Call(BaseCall[Operation]):
-    """A key-value call in progress. Record its outcome with one of the methods.
+    """A key-value call in progress, as returned by `Recorder.call()`.
 
-    If the block ends without an outcome, for example by an exception, the call may or may not have taken effect.
+    Use it in `with` or `async with`, and record the outcome inside the block. If the block ends without one, for
+    example by an exception, the call is unanswered: it may take effect at any later time, or never.
     """
 
     def returned(self, result: Data | int | bool | None = None, *, version: int | None = None) -> None:
-        """Record a successful response.
+        """Record that the call succeeded, and that it finished now.
 
-        `result` is the value for get (None if absent) and the previous value for swap. It is optional for delete
-        (whether the key existed), incr (the new number) and append (the new length). `version` is the key's version
-        afterwards, if the store has versions that increase with every change; 0 means absent.
+        Args:
+            result: For get, the value, and for swap, the previous value; None means that the key was absent. It is
+                optional for delete (whether the key existed), incr (the new number) and append (the new length in
+                bytes), and ignored for put and cas.
+            version: The key's version afterwards, or 0 if it is absent. Give it only if the store has versions that
+                increase with every change.
+
+        Raises:
+            TypeError: `result` has the wrong type for this kind of call, or `version` is not an integer.
+            ValueError: `version` is negative.
+            RuntimeError: This was called outside the call's block.
         """
         kind = self._operation.kind
         answer: Answer = None
@@ -145,10 +172,21 @@ class Call(BaseCall[Operation]):
         self._complete("ok", answer, version)
 
     def refused(self, found: Data | None, *, version: int | None = None, because: str = "condition-failed") -> None:
-        """Record that the store left the key unchanged and reported the value that it `found`.
+        """Record that the store left the key unchanged, and reported the value that it found.
 
-        `because` is "condition-failed", "not-an-integer", "integer-overflow" or "value-too-large". Use `failed` if the
-        store does not report the value.
+        The checker verifies that the key had this value, and that it justifies the refusal. Use `failed()` if the store
+        does not report the value.
+
+        Args:
+            found: The key's value, or None if it was absent.
+            version: The key's version, as in `returned()`.
+            because: "condition-failed" for cas, and for put or delete with `if_version`. "not-an-integer" or
+                "integer-overflow" for incr. "value-too-large" for append.
+
+        Raises:
+            ValueError: This call cannot be refused for that reason, or `version` is negative.
+            TypeError: `found` or `version` has the wrong type.
+            RuntimeError: This was called outside the call's block.
         """
         refused = REFUSALS.get(OUTCOME_NUMBERS.get(because, -1))
         if refused is None:
@@ -165,7 +203,13 @@ class Call(BaseCall[Operation]):
         self._complete(because, _value(found, "what was found"), version)
 
     def failed(self) -> None:
-        """Record that the call definitely had no effect and never will."""
+        """Record that the call definitely had no effect and never will.
+
+        Do not use this after a timeout or a broken connection, because the request may still arrive.
+
+        Raises:
+            RuntimeError: This was called outside the call's block.
+        """
         self._complete("failed", None, None)
 
     def _complete(self, outcome: str, result: Answer, version: int | None) -> None:
@@ -174,7 +218,14 @@ class Call(BaseCall[Operation]):
 
 
 class Recorder(BaseRecorder[Operation]):
-    """Records a key-value history. Safe for the threads and tasks of one process; a call costs a few microseconds."""
+    """Records the calls that clients make to a key-value store.
+
+    The threads and tasks of one process can share a recorder. Keys and values are bytes or text, which is stored as
+    UTF-8.
+
+    Args:
+        clock: Returns the time in seconds. It must never go back.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(clock)
@@ -191,11 +242,24 @@ class Recorder(BaseRecorder[Operation]):
         by: int | None = None,
         if_version: int | None = None,
     ) -> Call:
-        """Start a call now. A client may have several calls in progress.
+        """Record the start of a call, now. A client may have several calls in progress.
 
-        `kind` is get, put, delete, cas, incr, append or swap. `value` is the data for put, cas, swap and append.
-        `expected` is the value that cas requires (None: absent). `by` is the amount for incr, 1 by default.
-        `if_version` is the version that put or delete requires (0: absent).
+        Args:
+            client: The name or number of the caller.
+            kind: "get", "put", "delete", "cas", "incr", "append" or "swap".
+            key: The key. Leave it out if the store is a single register.
+            value: The data to write. Required for put, cas, swap and append, and not allowed otherwise.
+            expected: The value that the key must have, or None if it must be absent. Required for cas, and not allowed
+                otherwise.
+            by: The amount that incr adds, 1 by default.
+            if_version: The version that put or delete requires, or 0 if the key must be absent.
+
+        Returns:
+            A context manager. Make the real call inside its block, and record the outcome on it.
+
+        Raises:
+            ValueError: `kind` is unknown, an argument is missing or does not belong to it, or `if_version` is negative.
+            TypeError: An argument has the wrong type.
         """
         if kind not in KIND_NUMBERS:
             raise ValueError(f"kind is {kind!r}; it must be one of {', '.join(KIND_NUMBERS)}")
@@ -229,14 +293,28 @@ class Recorder(BaseRecorder[Operation]):
         return Call(self, operation)
 
     def initially(self, key: Data, value: Data | None, version: int | None = None) -> None:
-        """Declare a key's value before the first call. Keys are absent by default."""
+        """Declare a key's state before the first call. Keys are absent by default.
+
+        Args:
+            key: The key.
+            value: Its value, or None if it is absent.
+            version: Its version, if the store has versions.
+
+        Raises:
+            ValueError: `version` is negative, or is 0 for a key that exists.
+            TypeError: An argument has the wrong type.
+        """
         initial = _value(value, "value")
         if initial is not None and version == 0:
             raise ValueError("version must not be 0 for an existing key; omit it if the store has no versions")
         self._initial[to_bytes(key, "key")] = initial, _version(version, "version")
 
     def history(self) -> History:
-        """The calls so far. Those in progress count as unanswered."""
+        """Take a copy of what has been recorded so far. Recording can continue afterwards.
+
+        Returns:
+            The history, in which calls whose block has not ended count as unanswered.
+        """
         with self._lock:
             history = History(self._operations, self._faults)
             history.initial.update(self._initial)

@@ -28,9 +28,13 @@ class Unquoted(Symbol):
 
 
 class FrozenMap(frozenset[tuple[Any, Any]]):
-    """An immutable, hashable map. It is a frozenset of (key, value) pairs, so iteration yields pairs.
+    """An immutable, hashable map, for use in the states of a `Model`. Maps in a Jepsen history are read as this type.
 
-    It also has the read methods of a dict, and equals a dict with the same contents.
+    Create one from a mapping or from pairs, as in `FrozenMap({"a": 1})`. Its keys and values must be hashable. To
+    change it, copy it with `dict(map)` and build a new one.
+
+    It supports `map[key]` and `key in map`, and equals a dict with the same contents. Unlike a dict, it is a frozenset
+    of `(key, value)` pairs, so **iterating over it yields pairs**.
     """
 
     __slots__ = ("_dict",)
@@ -63,19 +67,27 @@ class FrozenMap(frozenset[tuple[Any, Any]]):
         return repr(self._dict)
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """The value of `key`, or `default` if the map has no such key."""
+        """Look up a key that may be missing.
+
+        Args:
+            key: The key.
+            default: What to return if the map has no such key.
+
+        Returns:
+            The key's value, or `default`.
+        """
         return self._dict.get(key, default)
 
     def keys(self) -> KeysView[Any]:
-        """The keys, in their original order."""
+        """Return the keys, in their original order."""
         return self._dict.keys()
 
     def values(self) -> ValuesView[Any]:
-        """The values, in their original order."""
+        """Return the values, in their original order."""
         return self._dict.values()
 
     def items(self) -> ItemsView[Any, Any]:
-        """The (key, value) pairs, in their original order."""
+        """Return the `(key, value)` pairs, in their original order."""
         return self._dict.items()
 
 

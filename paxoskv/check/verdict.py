@@ -8,18 +8,18 @@ from paxoskv.check.history import Operation
 
 
 class Verdict(enum.Enum):
-    """The verdict on a key or a whole history."""
+    """The verdict on a key or a whole history. Compare it with `Verdict.OK`, because every verdict is truthy."""
 
     OK = "ok"
-    """Linearizable: there is an order that explains every answer."""
+    """A pass. The history is linearizable or, for transactions, no anomaly was found."""
     ILLEGAL = "illegal"
-    """Not linearizable: there is no such order."""
+    """A violation. No order of the operations explains every answer."""
     UNKNOWN = "unknown"
-    """Undecided: the search ran out of budget, time or memory, or was stopped. Never a pass."""
+    """Undecided, for example because the search ran out of budget, time or memory. This is never a pass."""
 
 
 class Way(enum.Enum):
-    """The algorithm that decided a key."""
+    """The algorithm that decided a key. The checker picks the fastest one that is exact for the key's operations."""
 
     ANSWER = "answer"
     """A single response contradicts itself."""
@@ -32,7 +32,7 @@ class Way(enum.Enum):
     LIST = "list"
     """All writes are distinct appends; near-linear."""
     SEARCH = "search"
-    """Wing, Gong and Lowe's search."""
+    """Wing, Gong and Lowe's search, for everything else; exponential in the worst case."""
 
 
 WITNESS_OPERATIONS_MAX = 6
@@ -40,50 +40,62 @@ WITNESS_OPERATIONS_MAX = 6
 
 @dataclass(slots=True)
 class KeyVerdict:
-    """The verdict on one key."""
+    """The verdict on one key.
+
+    Attributes:
+        key: The key. For a `ModelHistory`, the name of a group in `ModelHistory.keys`.
+        verdict: Whether the key's operations are linearizable.
+        way: The algorithm that was used.
+        why: The reason for the choice of algorithm, or for stopping early.
+        operations: The number of operations on the key.
+        sentence: The explanation of an illegal or unknown verdict. Otherwise empty.
+        witness: If the verdict is illegal, up to six operations that prove it. `sentence` is about the first.
+        order: If the verdict is ok and `orders` was set, operation numbers in an order that explains every response. It
+            omits failed operations, and unanswered ones that it treats as never having taken effect.
+        states: The number of states that the search visited, or 0 if no search was needed.
+        seconds: The time that it took to decide.
+        counterexample: Takes the place of `witness` if the key was checked against a `Model`.
+    """
 
     key: bytes
     verdict: Verdict
     way: Way
     why: str
-    """The reason for the choice of algorithm, or for stopping early."""
     operations: int
-    """How many operations the key had."""
     sentence: str = ""
-    """The explanation of an illegal or unknown verdict."""
     witness: tuple[Operation, ...] = ()
-    """If illegal, up to six operations that prove it. `sentence` is about the first."""
     order: list[int] | None = None
-    """If ok and `orders` was set, operation numbers in an order that explains every response. It omits failed
-    operations, and unanswered ones that it treats as never having taken effect."""
     states: int = 0
-    """The number of states that the search visited, or 0 if no search was needed."""
     seconds: float = 0.0
-    """Time it took to decide."""
     counterexample: Counterexample | None = None
-    """Takes the place of `witness` if the key was checked against a `Model`."""
 
 
 @dataclass(slots=True)
 class Result:
-    """The verdict on a history, with its statistics."""
+    """The verdict on a history, with its statistics, as returned by `check()`.
+
+    Attributes:
+        verdict: Illegal if any key is illegal. Otherwise it is unknown if any key is unknown, or if there were calls
+            but none was answered, and else ok.
+        keys: The verdict on each key, in the history's order.
+        operations: The number of operations in the history.
+        clients: The number of distinct clients.
+        outcomes: Operation counts by kind, then by outcome, as in `outcomes["get"]["ok"]`.
+        ways: Key counts by the value of their `Way`, as in `ways["zones"]`.
+        seconds: The time spent checking, which does not include reading the history.
+        timed_out: Whether the timeout left a key undecided.
+        warnings: Reasons why a pass proves less than it seems to.
+    """
 
     verdict: Verdict
-    """Illegal if any key is illegal. Otherwise unknown if any key is unknown or no call was answered, and else ok."""
     keys: list[KeyVerdict]
-    """One for each key, in the history's order."""
     operations: int
     clients: int
     outcomes: dict[str, dict[str, int]] = field(default_factory=dict)
-    """Operation counts by kind, then by outcome."""
     ways: dict[str, int] = field(default_factory=dict)
-    """Key counts by the algorithm that decided them."""
     seconds: float = 0.0
-    """Time spent checking, excluding reading the history."""
     timed_out: bool = False
-    """Whether the timeout left a key undecided."""
     warnings: list[str] = field(default_factory=list)
-    """Reasons why a pass proves less than it seems to."""
 
     @property
     def answered(self) -> int:

@@ -313,7 +313,15 @@ def line_of_initial(key: bytes, value: Value, version: int | None) -> str:
 
 
 def write(history: History | TransactionHistory, target: TextIO) -> None:
-    """Write a history to a UTF-8 text stream without newline translation."""
+    """Write a history to a stream as JSON Lines, with its initial values and faults.
+
+    `read()` or `read_transactions()` reads it back. A `ModelHistory` cannot be written, because its values can be any
+    objects.
+
+    Args:
+        history: The history to write.
+        target: A text stream, opened with UTF-8 encoding and without newline translation. It is left open.
+    """
     if isinstance(history, TransactionHistory):
         lines = itertools.chain(jsonl_transactions.to_lines(history), map(line_of_fault, history.faults))
         target.writelines(line + "\n" for line in lines)
@@ -327,7 +335,15 @@ def write(history: History | TransactionHistory, target: TextIO) -> None:
 
 
 def write_jsonl(path: str | os.PathLike[str], history: History | TransactionHistory) -> None:
-    """Write a history to a file."""
+    """Write a history to a file as JSON Lines, as `write()` does.
+
+    Args:
+        path: The file to create or overwrite.
+        history: The history to write.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
     with open(path, "w", encoding="utf-8", newline="\n") as target:
         write(history, target)
 

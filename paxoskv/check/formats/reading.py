@@ -51,11 +51,32 @@ def read(
     nil_reads: str = "absent",
     ignore_fields: Collection[str] = (),
 ) -> History:
-    """Read a key-value history from a binary stream. Raises Unreadable.
+    """Read a key-value history from JSON Lines, or from a Jepsen history or log.
 
-    `format` is one of FORMATS and `model` one of MODELS. `initial` is the initial value of every key for which the
-    history gives none: EDN for a Jepsen history, otherwise the value itself. `progress` is called with byte counts.
-    `ReadOptions` describes the remaining arguments.
+    The keyword arguments, other than `rows_max` and `progress`, match the options of `paxoskv check`.
+
+    Args:
+        source: A file or other stream, opened in binary mode.
+        format: "jsonl", "jepsen-edn", "jepsen-json" or "jepsen-log". "auto" detects it from the start of the input.
+        model: "register", "counter" or "append" refuses operations that this kind of object does not have.
+        initial: The initial value of every key for which the history gives none. It is EDN for a Jepsen history, and
+            otherwise the value itself.
+        rows_max: The number of operations to keep in memory, as in `History`.
+        progress: Called from time to time with the number of bytes read since its last call.
+        keys: Where keys come from: "field" for the key field, "pairs" for Jepsen values of the form `[key value]`, or
+            "none" if the history is about one object. "auto" decides from the input.
+        order: What orders the entries of a Jepsen history: "time" for their `:time`, or "file" for their position.
+        nil_reads: What a Jepsen read of nil means: "absent" if the key was absent, or "any" if it fits any state, as in
+            Knossos.
+        ignore_fields: Names of unknown fields that are not misspellings of known ones.
+
+    Returns:
+        The history. Look at its `warnings`, which tell of input that may have been misunderstood.
+
+    Raises:
+        Unreadable: The input is malformed, has no operations, or can be read in two ways.
+        ValueError: `format`, `model`, `keys`, `order` or `nil_reads` is none of its choices.
+        TypeError: `ignore_fields` is one string instead of a collection.
     """
     check_choice("model", model, MODELS)
     options = ReadOptions(keys, order, nil_reads, ignore_fields)
@@ -75,10 +96,28 @@ def read_transactions(
     order: str = "time",
     ignore_fields: Collection[str] = (),
 ) -> TransactionHistory:
-    """Read a history of transactions from a binary stream. Raises Unreadable.
+    """Read a history of transactions from JSON Lines, or from a Jepsen history or log.
 
-    `model` is "list-append", "rw-register" or "bank"; the first two can be detected. `initial` is the text of
-    `--initial`: the state of every key, or a map from keys to states. The other arguments are those of `read`.
+    Args:
+        source: A file or other stream, opened in binary mode.
+        format: The input's format, as in `read()`.
+        model: The workload: "list-append", "rw-register" or "bank". "auto" detects the first two from their steps.
+        initial: EDN or JSON text with the initial state of every key, or with a map from keys to states. States that
+            the history itself gives take precedence.
+        progress: Called from time to time with the number of bytes read since its last call.
+        keys: Whether the transactions are grouped under keys of their own, as with `jepsen.independent`. The choices
+            are those of `read()`.
+        order: What orders the entries of a Jepsen history, as in `read()`.
+        ignore_fields: Names of unknown fields that are not misspellings of known ones.
+
+    Returns:
+        The history. Look at its `warnings`, which tell of input that may have been misunderstood.
+
+    Raises:
+        Unreadable: The input is malformed, has no transactions, or does not fit the model, for example because two
+            transactions write the same value to a key.
+        ValueError: `format`, `model`, `keys` or `order` is none of its choices.
+        TypeError: `ignore_fields` is one string instead of a collection.
     """
     check_choice("model", model, ("auto", *TRANSACTION_MODELS))
     options = ReadOptions(keys, order, ignore_fields=ignore_fields)

@@ -8,7 +8,12 @@ _MESSAGE_CHARACTERS_MAX: Final = 400
 
 
 class Unreadable(Exception):
-    """A history cannot be read. `line` is the offending line, or 0 if the problem concerns the whole input."""
+    """A history file is malformed, empty or ambiguous. The message says where, and what is wrong.
+
+    Attributes:
+        line: The number of the offending line, or 0 if the problem concerns the whole input.
+        message: The problem, without the line number.
+    """
 
     def __init__(self, line: int, message: str) -> None:
         # Messages quote the input, which may be huge or contain terminal control sequences.

@@ -74,11 +74,19 @@ def write_html(
     source: str = "",
     operations_max: int = OPERATIONS_MAX,
 ) -> None:
-    """Write the report for `result`, the return value of `check(history)` or `check_transactions(history)`.
+    """Write a report on a checked history, as one self-contained HTML file.
 
-    `source` labels the history, for example with a file name. Beyond `operations_max` operations, those near violations
-    are kept, and witnesses always are. The reports for a `ModelHistory` and a `TransactionHistory` have fixed limits
-    instead. Raises OSError, or TypeError if `result` is for another kind of history.
+    Args:
+        path: The file to create or overwrite.
+        history: The history that was checked.
+        result: What `check()` or `check_transactions()` returned for it.
+        source: A label for the history, such as the name of its file.
+        operations_max: The number of operations to include from a `History`. Beyond it, the report keeps those near
+            violations, and always the witnesses. Reports on other histories have fixed limits instead.
+
+    Raises:
+        OSError: The file cannot be written.
+        TypeError: `result` is for another kind of history.
     """
     if isinstance(history, TransactionHistory):
         if not isinstance(result, TransactionResult):

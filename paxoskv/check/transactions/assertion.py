@@ -16,7 +16,10 @@ from paxoskv.check.verdict import Verdict
 
 
 class NotConsistent(AssertionError):
-    """The message explains the anomalies and gives the path of the report."""
+    """Raised by `assert_consistent()` if transactions have an anomaly or are undecided.
+
+    The message explains the anomalies and gives the path of the report.
+    """
 
 
 def assert_consistent(
@@ -28,11 +31,26 @@ def assert_consistent(
     budget: int = BUDGET,
     timeout: float | None = None,
 ) -> TransactionResult:
-    """Raise NotConsistent if `history` has an anomaly or is undecided. See `check_transactions` for the arguments.
+    """Check transactions, and raise an exception if they have an anomaly or are undecided.
 
-    On failure the history and a report are written to `directory`, by default a new temporary one. On success the
-    result says whether the pass is `confirmed`, and doubts are issued as HistoryWarning.
-    Raises ValueError if no transaction committed.
+    On failure, this writes the report `history.html`, and saves the history as `history.jsonl`. Doubts about a pass,
+    including that it is not confirmed, are issued as `HistoryWarning`.
+
+    Args:
+        history: A history, or a recorder whose transactions so far are checked.
+        directory: An existing directory for the files. By default, a temporary one is created on failure.
+        consistency: The level to check, as in `check_transactions()`.
+        overdrafts: Whether a bank may have negative balances. With None, a read of one leaves the history undecided.
+        budget: The number of states that the search for a confirming order may visit.
+        timeout: Seconds after which the check stops, or None for no limit.
+
+    Returns:
+        The result of a pass. Assert its `confirmed` attribute if finding no anomaly is not enough.
+
+    Raises:
+        NotConsistent: The history has an anomaly, or is undecided.
+        ValueError: No transaction committed, or `check_transactions()` rejects the history or an argument.
+        TypeError: The history does not hold transactions. Use `assert_linearizable()` for single operations.
     """
     __tracebackhide__ = True
     if isinstance(history, TransactionRecorder):

@@ -45,13 +45,27 @@ def check_transactions(
     timeout: float | None = None,
     tick: Tick | None = None,
 ) -> TransactionResult:
-    """Look for anomalies that `consistency` forbids. Raises ValueError if the history does not fit its model.
+    """Look for isolation anomalies that a consistency level forbids.
 
-    `consistency` is "strict-serializable", "serializable", "snapshot-isolation" or "read-committed". `overdrafts` says
-    whether a bank may have negative balances; without it, a negative balance makes the verdict unknown.
+    An anomaly is reported in the result and is not raised. If none is found but the reads leave the order of writes
+    open, a search tries to confirm the history by finding an order that explains it.
 
-    If no anomaly is found but the reads leave the order of writes open, a search of up to `budget` states tries to
-    confirm the history. `tick` gets the number of steps done since its last call.
+    Args:
+        history: The transactions to check. To check a recorder's, pass its `history()`.
+        consistency: "strict-serializable", "serializable", "snapshot-isolation" or "read-committed".
+        overdrafts: Whether a bank may have negative balances. With None, a read of one makes the verdict unknown.
+        budget: The number of states that the search may visit. If it needs more, the verdict is ok but not confirmed.
+        timeout: Seconds after which the check stops, or None for no limit. The verdict is then unknown, unless an
+            anomaly has been found.
+        tick: Called from time to time with the number of steps done since its last call.
+
+    Returns:
+        The verdict, with one example of each anomaly.
+
+    Raises:
+        ValueError: The history does not fit its model, for example because a written value is not unique. Also raised
+            for an unknown level, a negative timeout, or a bank at "read-committed".
+        TypeError: `history` is not a `TransactionHistory`.
     """
     if not isinstance(history, TransactionHistory):
         raise TypeError(

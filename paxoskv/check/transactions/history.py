@@ -39,16 +39,32 @@ Step = tuple[str, Any, Any]
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """One attempt at a transaction. A retry is another transaction."""
+    """One attempt at a transaction. A retry is another transaction.
+
+    Each step is one of these tuples, in which keys, elements and values are integers or strings:
+
+    - `("append", key, element)` in the list-append model.
+    - `("w", key, value)` in the rw-register model.
+    - `("transfer", (source, target), amount)` in the bank model.
+    - `("r", key, result)` in any model. The result is a tuple, a value or a balance, or None for an absent key.
+
+    Attributes:
+        number: Identifies the transaction in its history: the line number, if it was read from a file.
+        client: The name or number of the caller.
+        start: The time at which it began. All clients must share one clock.
+        finish: The time of the response, or None if it was never answered.
+        outcome: "ok" (committed), "failed" (aborted) or "unknown". The results of reads count only if it is "ok".
+        steps: Its reads and writes, in order.
+
+    Raises:
+        ValueError: `outcome` is none of the three, it is "ok" without a `finish`, or `finish` is before `start`.
+    """
 
     number: int
-    """Identifies the transaction in its history: the line number, if it was read from a file."""
     client: int | str
     start: float
     finish: float | None
-    """None if it was never answered."""
     outcome: str
-    """"ok" (committed), "failed" (aborted) or "unknown". The results of reads count only if it is "ok"."""
     steps: tuple[Step, ...]
 
     def __post_init__(self) -> None:
@@ -62,12 +78,36 @@ class Transaction:
 
     @property
     def deadline(self) -> float:
-        """The time by which it had taken effect, if it ever did."""
+        """The time by which it had taken effect: `finish` if it is known to have committed, and else infinity."""
         return self.finish if self.outcome == "ok" and self.finish is not None else math.inf
 
 
 class TransactionHistory:
-    """The transactions of one workload. `model` is "list-append", "rw-register" or "bank"."""
+    """The transactions of one workload, with the keys' initial states and the injected faults.
+
+    `len(history)` is the number of transactions, and iterating over a history yields each `Transaction`.
+
+    Args:
+        model: The workload: "list-append", "rw-register" or "bank".
+        transactions: The transactions, each with a different number.
+        faults: The faults to show in reports.
+        initial: The state of each key that existed before the history: a tuple of elements, a value or a balance.
+
+    Attributes:
+        model: The workload.
+        transactions: The list of transactions.
+        faults: The injected faults.
+        initial: The initial state of each key that has one.
+        time_unit: The unit of the transactions' times, as in `History`.
+        has_real_time: False if the input did not say when transactions began. Strict serializability is then never
+            confirmed.
+        warnings: Possible problems with the file that the history was read from.
+        ignored: The number of that file's entries that were skipped, by reason.
+        keying: Set if that file's transactions are under keys of their own, as with `jepsen.independent`.
+
+    Raises:
+        ValueError: `model` is none of the three.
+    """
 
     def __init__(
         self,
@@ -83,17 +123,11 @@ class TransactionHistory:
         self.transactions = list(transactions)
         self.faults = list(faults)
         self.initial = dict(initial or {})
-        """The list, value or balance of each key that existed before the history."""
         self.time_unit = "s"
-        """As in `History`."""
         self.has_real_time = True
-        """False if the input did not say when transactions began. Strict serializability is then never confirmed."""
         self.warnings: list[str] = []
-        """Possible problems with the file that the history was read from."""
         self.ignored: collections.Counter[str] = collections.Counter()
-        """Entries of that file that were skipped, counted by reason."""
         self.keying: Keying | None = None
-        """Set if that file's transactions are under keys of their own, as with jepsen.independent."""
 
     def __len__(self) -> int:
         return len(self.transactions)

@@ -14,9 +14,15 @@ Scalar = int | Data
 
 
 class TransactionCall(BaseCall[Transaction]):
-    """A transaction in progress. If its block ends without `committed` or `failed`, it counts as unanswered.
+    """A transaction in progress, as returned by `TransactionRecorder.transaction()`.
+
+    Use it in `with` or `async with`. Inside the block, record the steps in order and then the outcome. If the block
+    ends without `committed()` or `failed()`, the transaction is unanswered and may have committed.
 
     Record each write before sending it. Otherwise an exception could leave a write that took effect unrecorded.
+
+    Every method raises `RuntimeError` outside the block, or once the transaction has an outcome. Those that record a
+    step raise `TypeError` for a key or value that is not an integer, text or bytes.
     """
 
     def __init__(self, recorder: BaseRecorder[Transaction], transaction: Transaction, model: str) -> None:
@@ -24,27 +30,60 @@ class TransactionCall(BaseCall[Transaction]):
         self._model = model
 
     def read(self, key: Scalar, result: Scalar | Sequence[Scalar] | None) -> None:
-        """Record what a read returned: a list, a value or a balance, or None if the key was absent."""
+        """Record what a read returned.
+
+        Args:
+            key: The key or account that was read.
+            result: The whole list, the value or the balance, depending on the model. None if the key was absent.
+
+        Raises:
+            ValueError: A key of this model cannot hold such a result.
+        """
         self._add(("r", _to_value(key), _to_value(result)))
 
     def append(self, key: Scalar, element: Scalar) -> None:
-        """Record an append of an element that no other transaction appends to this key."""
+        """Record an append to a list.
+
+        Args:
+            key: The list's key.
+            element: An element that is appended to this key only once. Only a failed attempt may share it.
+
+        Raises:
+            ValueError: The model is not "list-append".
+        """
         self._add(("append", _to_value(key), _to_value(element)))
 
     def write(self, key: Scalar, value: Scalar) -> None:
-        """Record a write of a value that no other transaction writes to this key."""
+        """Record a write to a register.
+
+        Args:
+            key: The register's key.
+            value: A value that is written to this key only once. Only a failed attempt may share it.
+
+        Raises:
+            ValueError: The model is not "rw-register".
+        """
         self._add(("w", _to_value(key), _to_value(value)))
 
     def transfer(self, source: Scalar, target: Scalar, amount: int) -> None:
-        """Record a transfer between two accounts."""
+        """Record a transfer between two accounts. Do not record the reads that the transfer makes.
+
+        Args:
+            source: The account that pays.
+            target: The account that receives.
+            amount: The amount. If the transaction commits, it must have moved all of it.
+
+        Raises:
+            ValueError: The model is not "bank", or `amount` is not an integer.
+        """
         self._add(("transfer", (_to_value(source), _to_value(target)), amount))
 
     def committed(self) -> None:
-        """Record that the store confirmed the commit."""
+        """Record that the store confirmed the commit, and that the transaction finished now."""
         self._complete("ok")
 
     def failed(self) -> None:
-        """Record that the transaction definitely had no effect and never will."""
+        """Record that the transaction definitely had no effect and never will, as after a serialization error."""
         self._complete("failed")
 
     def _add(self, step: Step) -> None:
@@ -66,7 +105,18 @@ class TransactionCall(BaseCall[Transaction]):
 
 
 class TransactionRecorder(BaseRecorder[Transaction]):
-    """Records a "list-append", "rw-register" or "bank" workload. Safe for the threads and tasks of one process."""
+    """Records the transactions that clients run on a database.
+
+    The threads and tasks of one process can share a recorder. Keys and values are integers or text, and `1` differs
+    from `"1"`. Bytes stand for the text that they encode, and raise `ValueError` unless they are UTF-8.
+
+    Args:
+        model: The workload: "list-append", "rw-register" or "bank".
+        clock: Returns the time in seconds. It must never go back.
+
+    Raises:
+        ValueError: `model` is none of the three.
+    """
 
     def __init__(self, model: str, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(clock)
@@ -74,20 +124,43 @@ class TransactionRecorder(BaseRecorder[Transaction]):
         self._initial: dict[Any, Any] = {}
 
     def transaction(self, *, client: int | str) -> TransactionCall:
-        """Start a transaction now. Use the result in `with` or `async with`."""
+        """Record the start of a transaction, now. Record each retry as a new transaction.
+
+        Args:
+            client: The name or number of the caller.
+
+        Returns:
+            A context manager. Run the real transaction inside its block, and record the steps and the outcome on it.
+
+        Raises:
+            TypeError: `client` is neither an integer nor text.
+        """
         check_name(client, "client")
         transaction = self._begin(lambda number, now: Transaction(number, client, now, None, "unknown", ()))
         return TransactionCall(self, transaction, self._model)
 
     def initially(self, key: Scalar, value: Scalar | Sequence[Scalar]) -> None:
-        """Declare a key's list, value or balance before the first transaction."""
+        """Declare a key's state before the first transaction.
+
+        Args:
+            key: The key or account.
+            value: Its list, value or balance, depending on the model.
+
+        Raises:
+            ValueError: A key of this model cannot hold such a value.
+            TypeError: The key or a value is not an integer, text or bytes.
+        """
         name, state = _to_value(key), _to_value(value)
         check_step(self._model, ("r", name, state))
         with self._lock:
             self._initial[name] = state
 
     def history(self) -> TransactionHistory:
-        """The transactions so far. Those in progress count as unanswered."""
+        """Take a copy of what has been recorded so far. Recording can continue afterwards.
+
+        Returns:
+            The history, in which transactions whose block has not ended count as unanswered.
+        """
         with self._lock:
             return TransactionHistory(self._model, self._operations, self._faults, initial=self._initial)
 

@@ -22,49 +22,73 @@ CONSISTENCY_LEVELS: Final = tuple(_HEADLINES)
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """Why the transaction numbered `source` must precede the one numbered `target`."""
+    """One dependency in a cycle: the reason why one transaction must precede another.
+
+    Attributes:
+        source: The number of the transaction that must come first.
+        target: The number of the transaction that must follow it.
+        kind: "ww" if the target overwrote, or appended after, a write of the source. "wr" if the target read a write of
+            the source. "rw" if the source read a state older than a write of the target. "realtime" if the source
+            finished before the target began.
+        key: The key as the input wrote it. Empty for a real-time edge.
+        sentence: The reason in words.
+    """
 
     source: int
     target: int
     kind: str
-    """"ww", "wr", "rw" or "realtime"."""
     key: str
-    """The key as the input wrote it. Empty for a real-time edge."""
     sentence: str
 
 
 @dataclass(frozen=True, slots=True)
 class Anomaly:
-    """One example of an anomaly that the consistency level forbids."""
+    """One example of an anomaly that the consistency level forbids.
+
+    Attributes:
+        name: The anomaly's name. It is Elle's where Elle has one, such as "G-single" or "lost-update".
+        sentence: The explanation of this example.
+        transactions: The transactions involved.
+        cycle: The dependencies, if the anomaly is a cycle. `cycle[i]` leads from `transactions[i]` to the next one.
+        count: How often the anomaly occurs. None for cycles and for "no-valid-order", which are not counted.
+    """
 
     name: str
-    """Elle's name where it has one, such as "G-single" or "lost-update"."""
     sentence: str
     transactions: tuple[Transaction, ...]
-    """The transactions involved. In a cycle, `cycle[i]` leads from `transactions[i]` to the next one."""
     cycle: tuple[Edge, ...] = ()
     count: int | None = None
-    """How often it occurs. None for cycles, which are not counted."""
 
 
 @dataclass(slots=True)
 class TransactionResult:
-    """The verdict on a history of transactions, with its statistics."""
+    """The verdict on a history of transactions, with its statistics, as returned by `check_transactions()`.
+
+    Attributes:
+        verdict: Illegal if there is an anomaly, and ok if none was found. It is unknown if no transaction committed, if
+            time ran out, or if a bank needs `overdrafts` to be set.
+        model: The history's workload.
+        consistency: The level that was checked.
+        anomalies: One example of each kind of anomaly that was found.
+        confirmed: Whether an execution is known to exist that explains the history at this level. An ok verdict without
+            it means only that no anomaly was found.
+        reason: Why the verdict is unknown, or ok but not confirmed.
+        outcomes: Transaction counts by outcome.
+        clients: The number of distinct clients.
+        warnings: What the check had to assume, and why a pass may mean little.
+        seconds: The time spent checking.
+        timed_out: Whether the timeout ended the check.
+    """
 
     verdict: Verdict
-    """Illegal if there is an anomaly, and ok if none was found. See `confirmed`."""
     model: str
     consistency: str
     anomalies: list[Anomaly] = field(default_factory=list)
     confirmed: bool = False
-    """Whether an execution is known to exist that explains the history at this level."""
     reason: str = ""
-    """Why the verdict is unknown, or ok but not confirmed."""
     outcomes: dict[str, int] = field(default_factory=dict)
-    """Transaction counts by outcome."""
     clients: int = 0
     warnings: list[str] = field(default_factory=list)
-    """What the check had to assume, and why a pass may mean little."""
     seconds: float = 0.0
     timed_out: bool = False
 
