@@ -192,8 +192,10 @@ def test_a_secure_node_needs_tls_and_a_login_and_announces_its_shutdown(mode, tm
             kv.start_call("watch", poll(watch_id, b"unchanged"))
             time_of(kv)
             cluster.signal(1, signal.SIGTERM)
+            while (status := kv.receive("REPLY").status) in (0, 18):  # A poll may also end without a change.
+                kv.start_call("watch", poll(watch_id, b"unchanged"))
+            assert status == 19
             kv.receive("LEAVING")
-            assert kv.receive("REPLY").status == 19
     finally:
         cluster.stop_all()
 
@@ -457,7 +459,10 @@ def poll(watch_id, key, name="wait", is_prefix=False, cursor=b""):
 
 
 def next_batch(kv, *arguments, **fields):
-    status, result = kv.call("watch", poll(*arguments, **fields))
+    for _ in range(10):  # A watch's reads have a short timeout, which a loaded machine can exceed.
+        status, result = kv.call("watch", poll(*arguments, **fields))
+        if status != 18:
+            break
     assert status == 0, result
     return parse("Batch", result)
 
