@@ -41,7 +41,7 @@ class HistoryWarning(UserWarning):
 
 def assert_linearizable(
     history: Checkable,
-    directory: Path | None = None,
+    directory: str | Path | None = None,
     budget: int = BUDGET,
     *,
     timeout: float | None = None,
@@ -92,8 +92,7 @@ def assert_linearizable(
         lines.append(f"and {len(failing) - _KEYS_SHOWN_MAX:,} more keys")
     lines += [f"warning: {message}" for message in history.warnings]
     try:
-        if directory is None:
-            directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-"))
+        directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-") if directory is None else directory)
         if isinstance(history, History):
             write_jsonl(directory / HISTORY_NAME, history)
         write_html(directory / REPORT_NAME, history, result)

@@ -52,9 +52,15 @@ def check(
         The verdict on the history and on each key. Only `Verdict.OK` is a pass.
 
     Raises:
+        TypeError: `history` is of another type, such as a recorder.
         ValueError: `jobs` is below 1, or `timeout` is negative.
         ModelError: The history's model raised an exception or broke its contract.
     """
+    if not isinstance(history, History | ModelHistory):
+        raise TypeError(
+            f"check() takes a History or a ModelHistory, not a {type(history).__name__}; "
+            "pass a recorder's history(), and use check_transactions() for transactions"
+        )
     if jobs < 1:
         raise ValueError(f"jobs must be at least 1, not {jobs}")
     if timeout is not None and not timeout >= 0:

@@ -28,6 +28,11 @@ def quote(value: Value, notation: str = "text") -> str:
     return f'"{escape(shown)}"'
 
 
+def count_of(count: int, noun: str) -> str:
+    """A count with its noun, such as "1 key" or "2,000 keys"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def printable(text: str) -> str:
     """`text` with control characters escaped, so that a terminal does not interpret them."""
     return "".join(each if each.isprintable() else f"\\u{{{ord(each):x}}}" for each in text)

@@ -283,3 +283,15 @@ def test_buffers_are_copied_when_recorded() -> None:
         call.returned(buffer)
     result = check(recorder.history())
     assert 'returned "b", which no operation wrote' in result.violations[0].sentence
+
+
+def test_the_directory_may_be_a_string(tmp_path):
+    stale_read = History([Operation(1, "a", "get", b"k", 0, 1, "ok", result=b"never written")])
+    with pytest.raises(NotLinearizable):
+        assert_linearizable(stale_read, str(tmp_path))
+    assert (tmp_path / "history.html").exists()
+
+
+def test_checking_a_recorder_names_the_remedy():
+    with pytest.raises(TypeError, match=r"pass a recorder's history\(\)"):
+        check(Recorder())

@@ -24,7 +24,7 @@ class NotConsistent(AssertionError):
 
 def assert_consistent(
     history: TransactionHistory | TransactionRecorder,
-    directory: Path | None = None,
+    directory: str | Path | None = None,
     *,
     consistency: str = STRICT_SERIALIZABLE,
     overdrafts: bool | None = None,
@@ -64,8 +64,7 @@ def assert_consistent(
         return result
     lines = [result.headline, *(line for anomaly in result.anomalies for line in explain(anomaly, history.time_unit))]
     try:
-        if directory is None:
-            directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-"))
+        directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-") if directory is None else directory)
         write_jsonl(directory / HISTORY_NAME, history)
         write_html(directory / REPORT_NAME, history, result)
         lines.append(f"report: {directory / REPORT_NAME}")

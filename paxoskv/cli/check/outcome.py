@@ -10,7 +10,7 @@ import click
 from paxoskv.check import History, KeyVerdict, Result, Verdict, Way
 from paxoskv.check.formats import line_of_operation
 from paxoskv.check.model import ModelHistory
-from paxoskv.check.sentences import describe, printable, quote
+from paxoskv.check.sentences import count_of, describe, printable, quote
 from paxoskv.cli import make_console
 
 LINEARIZABLE: Final = 0
@@ -180,7 +180,7 @@ def _statistics(result: Result, read_s: float) -> list[str]:
     for kind, outcomes in result.outcomes.items():
         lines.append(f"{printable(kind):>8}  " + ", ".join(f"{count:,} {name}" for name, count in outcomes.items()))
     lines.append(
-        f"{result.operations:,} operations of {result.clients:,} clients on {len(result.keys):,} keys, "
-        f"read in {read_s:.2f} s, checked in {result.seconds:.2f} s"
+        f"{count_of(result.operations, 'operation')} of {count_of(result.clients, 'client')} "
+        f"on {count_of(len(result.keys), 'key')}, read in {read_s:.2f} s, checked in {result.seconds:.2f} s"
     )
     return lines

@@ -182,6 +182,6 @@ def _error_of(status: int, position: int, action: Action, result: Result) -> Pax
     state = f"has version {result.version}" if result.version else "is absent"
     message = (
         f"action {position} ({name} of {key_text(action.key)}) failed: {answers.FAILURES[status]}; "
-        f"the transaction changed nothing, so the key {state}"
+        f"the key {state}, and the transaction changed nothing"
     )
     return kind(message, result.value if type(result.value) is bytes else None, result.version, action.key, position)
