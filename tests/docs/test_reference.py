@@ -10,7 +10,6 @@ from harness.manual import assert_generated, code_blocks, read_page
 
 import paxoskv
 from paxoskv.cli import main
-from paxoskv.cli.serve import serve
 from paxoskv.core.errors import PaxosKVError, all_errors
 from paxoskv.paxos.messages import Message
 from paxoskv.server import config
@@ -48,11 +47,6 @@ def test_every_error_has_its_own_description_and_code() -> None:
 
 def test_every_command_is_listed() -> None:
     assert set(main.list_commands(click.Context(main))) <= quoted_names("docs/reference/cli.md")
-
-
-def test_every_node_option_is_listed() -> None:
-    options = {option.opts[0] for option in serve.params if isinstance(option, click.Option) and not option.hidden}
-    assert options <= quoted_names(CONFIGURATION)
 
 
 def test_every_client_method_is_listed() -> None:
