@@ -308,8 +308,9 @@ def value_fields(value: bytes | None, name: str = "value") -> dict[str, object]:
         70   internal error, or disk failure on a node
         74   I/O error on a file or standard stream
         130  interrupted; a write in flight may have taken effect
+        141  the reader of standard output closed the pipe
 
-    For bench, compare, demo, verify, simulate, explore and check, see the command's --help for codes 1 and 3.
+    Some commands give codes 1, 3 and 4 a meaning of their own, which their --help states.
     """,
 )
 @click.version_option(

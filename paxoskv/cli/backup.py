@@ -166,7 +166,8 @@ def restore(
 
     The whole file is verified before anything is written. After an interruption, run the command again to continue,
     or give up with --abandon. New versions are above those of the old cluster, so fencing tokens stay valid. The
-    cluster keeps its own users. Exits with 3 if FILE is damaged.
+    cluster keeps its own users. Exits with 3 if FILE is damaged, and with 4
+    if the restore is incomplete.
 
     \b
     Examples:
@@ -307,7 +308,7 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
 
 
 @click.command(short_help="Return free disk space to the file system.")
-@click.option("--node", "nodes", type=int, metavar="ID", multiple=True, help="Compact only this node. Repeatable.")
+@click.option("--node", "nodes", type=int, metavar="ID", multiple=True, help="Compact only this node. May be repeated.")
 @endpoints_option
 @timeout_option
 @_json_option

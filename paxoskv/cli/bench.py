@@ -49,7 +49,8 @@ from paxoskv.tools.load.transfers import read_total
 @click.option(
     "--retry-writes/--no-retry-writes",
     default=True,
-    help="The Python client's retry_writes option. The generator never retries.  [default: retry-writes]",
+    help="Let the Python client resend a write through another node after a failure. --driver generator never "
+    "resends.  [default: retry-writes]",
 )
 @click.option(
     "--transaction",

@@ -74,7 +74,12 @@ _UNSET_CREDENTIALS = "unset PAXOSKV_TLS_CA PAXOSKV_USER PAXOSKV_PASSWORD"
     envvar="PAXOSKV_SECURE",
     help="Create the cluster with TLS and an admin user, and write the client settings to DIR/client.env.",
 )
-@click.option("--cache-bytes", type=Size(), envvar="PAXOSKV_CACHE_BYTES", help="Size of each node's record cache.")
+@click.option(
+    "--cache-bytes",
+    type=Size(),
+    envvar="PAXOSKV_CACHE_BYTES",
+    help="Size of each node's record cache.  [default: as for `paxoskv serve`]",
+)
 @click.option(
     "--fault-injection",
     is_flag=True,

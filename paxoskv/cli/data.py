@@ -50,8 +50,8 @@ def endpoints_option(command: F) -> F:
         envvar="PAXOSKV_ENDPOINTS",
         show_envvar=True,
         metavar="HOST:PORT,...",
-        help="Node addresses or tcp:// or redis:// URLs, separated by commas or whitespace.  [default: ports 7401 to "
-        "7403 of 127.0.0.1]",
+        help="Client addresses of the nodes, or tcp:// or redis:// URLs, separated by commas or whitespace.  [default: "
+        "ports 7401 to 7403 of 127.0.0.1]",
     )(command)
 
 
@@ -62,6 +62,7 @@ def timeout_option(command: F) -> F:
         type=Number(min=0, min_open=True),
         default=5.0,
         envvar="PAXOSKV_TIMEOUT",
+        show_envvar=True,
         show_default=True,
         metavar="SECONDS",
         help="Time limit for connecting and for each request.",
@@ -73,8 +74,9 @@ def connection_options(command: F) -> F:
     prefer = click.option(
         "--prefer",
         envvar="PAXOSKV_PREFER",
+        show_envvar=True,
         metavar="HOST:PORT",
-        help="Use this endpoint while it is reachable.  [default: chosen by key]",
+        help="Send all requests to this node while it is reachable.  [default: chosen by key]",
     )
     return endpoints_option(prefer(timeout_option(json_option("Print the result or error as JSON.")(command))))
 
@@ -246,7 +248,7 @@ def put(key: str, value: str, if_version: int | None, ttl: float | None, keep_tt
 @_IF_VERSION
 @connection_options
 def expire(key: str, ttl: float, if_version: int | None, **options: Any) -> None:
-    """Make KEY expire after TIME and print its new version. Exits with 1 if the key is absent.
+    """Make KEY expire after TIME, such as 30s or 7d, and print its new version. Exits with 1 if the key is absent.
 
     \b
     Examples:

@@ -69,19 +69,40 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
     default=_EXAMPLES,
     show_default=True,
     callback=_parse_operations,
-    help="Client operations as NODE: KIND KEY [VALUE] [if VALUE], separated by semicolons.",
-)
-@click.option("--nodes", type=click.IntRange(1, _NODES_MAX), default=3, show_default=True, help="Number of nodes.")
-@click.option("--losses", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of lost frames.")
-@click.option(
-    "--duplicates", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of duplicated frames."
+    help="Client operations, separated by semicolons. Each is `NODE: KIND KEY [VALUE] [if VALUE]`, where KIND is get, "
+    "put, delete, cas, incr, append or swap.",
 )
 @click.option(
-    "--crashes", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of crashes with restart."
+    "--nodes", type=click.IntRange(1, _NODES_MAX), metavar="N", default=3, show_default=True, help="Number of nodes."
+)
+@click.option(
+    "--losses",
+    type=click.IntRange(0),
+    metavar="N",
+    default=0,
+    show_default=True,
+    help="Maximum number of lost network frames.",
+)
+@click.option(
+    "--duplicates",
+    type=click.IntRange(0),
+    metavar="N",
+    default=0,
+    show_default=True,
+    help="Maximum number of duplicated network frames.",
+)
+@click.option(
+    "--crashes",
+    type=click.IntRange(0),
+    metavar="N",
+    default=0,
+    show_default=True,
+    help="Maximum number of crashes with restart.",
 )
 @click.option(
     "--ticks",
     type=click.IntRange(0),
+    metavar="N",
     default=0,
     show_default=True,
     help="Maximum number of timer expirations (heartbeats in Raft mode).",
@@ -89,9 +110,10 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
 @click.option(
     "--forgets",
     type=click.IntRange(0),
+    metavar="N",
     default=0,
     show_default=True,
-    help="Paxos only: maximum number of tombstone collections.",
+    help="Paxos only: maximum number of times that deleted keys are garbage-collected.",
 )
 @click.option(
     "--crowded",
@@ -101,6 +123,7 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
 @click.option(
     "--timeouts",
     type=click.IntRange(0),
+    metavar="N",
     default=0,
     show_default=True,
     help="Raft only: maximum number of election timeouts.",
@@ -118,14 +141,24 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
     metavar="ID,...",
     default="",
     callback=_parse_members,
-    help="Start near the end of a move to these members, and race its finish against aborts.",
+    help="Start near the end of a membership change to these nodes, and let its completion race with aborts.",
 )
 @click.option(
-    "--aborts", type=click.IntRange(0), default=1, show_default=True, help="With --move-to: maximum number of aborts."
+    "--aborts",
+    type=click.IntRange(0),
+    metavar="N",
+    default=1,
+    show_default=True,
+    help="With --move-to: maximum number of aborts.",
 )
 @click.option("--slow-disks", is_flag=True, help="Interleave other events between a disk write and its commit.")
 @click.option(
-    "--states", type=click.IntRange(1), default=200_000, show_default=True, help="Maximum number of states to visit."
+    "--states",
+    type=click.IntRange(1),
+    metavar="N",
+    default=200_000,
+    show_default=True,
+    help="Maximum number of states to visit.",
 )
 @json_option("Print the result or error as JSON.")
 def explore(

@@ -43,6 +43,7 @@ _MODES = (*MODE_NAMES, _BOTH)
 @click.option(
     "--events-max",
     type=click.IntRange(1),
+    metavar="N",
     default=200_000,
     show_default=True,
     help="Maximum number of events. Truncation is reported.",

@@ -17,7 +17,7 @@ from paxoskv.server.monitoring.survey import view_of
 from paxoskv.server.monitoring.view import Report
 
 
-@click.command(short_help="Check that every slot has a quorum.")
+@click.command(short_help="Check that all keys have a quorum, and list problems.")
 @endpoints_option
 @timeout_option
 @click.option("--strict", is_flag=True, help="Also fail if there is any finding, even a warning.")
@@ -25,11 +25,15 @@ from paxoskv.server.monitoring.view import Report
     "--without",
     metavar="NODE",
     multiple=True,
-    help="Also fail unless it is safe to stop this node now. Give its id, host name or client address. Repeatable.",
+    help="Also fail unless it is safe to stop this node now. Give its id, host name or client address. May be "
+    "repeated.",
 )
 @json_option("Print the verdict, the members and the findings as one JSON object.")
 def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...], as_json: bool) -> None:
-    """Check that every slot has a quorum, show how many more nodes may fail, and list findings with their remedies.
+    """Check that all keys have a quorum, show how many more nodes may fail, and list findings with their remedies.
+
+    Keys are hashed into slots, and a slot has a quorum while a majority of its replicas works. A finding is a problem
+    that needs attention, such as a member that is down.
 
     One endpoint is enough to find all members. A member counts as failed if it does not answer in time, is joining, is
     cut off from its peers, or has a full or hung disk. Broken links between working nodes lower the margin too.

@@ -33,6 +33,8 @@ _CAUSE_S: Final = 0.05
 class _Wait(Number):
     """A number of seconds from 0 up, or a duration with a unit."""
 
+    name = "duration"
+
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         has_unit = isinstance(value, str) and value.rstrip().endswith(("s", "m", "h", "d"))
         return DURATION.convert(value, param, ctx) if has_unit else super().convert(value, param, ctx)
@@ -47,7 +49,8 @@ class _Wait(Number):
     default="10s",
     show_default=True,
     metavar="TIME",
-    help="How long a dead holder keeps the lock.",
+    help="Time to live of the lock, which is renewed while the command runs. If the holder dies, the lock is free "
+    "after this long.",
 )
 @click.option(
     "--wait",
@@ -61,7 +64,8 @@ class _Wait(Number):
     default=1,
     show_default=True,
     metavar="N",
-    help="Let up to N commands hold the lock at once. The highest N in use counts.",
+    help="Let up to N commands hold the lock at once, as a semaphore. If callers give different limits, the highest "
+    "applies.",
 )
 @connection_options
 def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, limit: int, **options: Any) -> None:
@@ -69,7 +73,8 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, li
 
     Put -- before COMMAND, so that its options are not taken for those of paxoskv.
 
-    The command finds its fencing token in PAXOSKV_LOCK_TOKEN, and its slot, from 0 to N-1, in PAXOSKV_LOCK_SLOT.
+    The command finds its fencing token in PAXOSKV_LOCK_TOKEN. With --limit N, PAXOSKV_LOCK_SLOT says which of the N
+    slots it holds, from 0 to N-1, and tokens increase within each slot.
 
     If the lock is lost, the command and its descendants get SIGTERM, and SIGKILL a twentieth of the TTL later. They are
     also stopped before the lock is free if paxoskv is interrupted, killed or suspended. SIGUSR1 and SIGUSR2 are passed

@@ -40,7 +40,8 @@ def member() -> None:
         paxoskv member remove 4 --dry-run
         paxoskv member set-replicas 3
 
-    A change starts a move, which the nodes finish by themselves. After Ctrl-C, repeat the command to follow it again.
+    A change starts a move, in which the nodes copy keys to their new replicas while they keep serving. The move
+    continues after Ctrl-C; repeat the command to follow its progress again.
     """
 
 
@@ -94,7 +95,7 @@ def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, yes: bool, dr
     "standby",
     metavar="HOST:PORT",
     default="",
-    help="The new node's peer address.  [default: that of node ID]",
+    help="The new node's peer address.  [default: the peer address of node ID]",
 )
 @endpoints_option
 @timeout_option

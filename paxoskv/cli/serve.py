@@ -65,7 +65,10 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     help="With --join: take the place of this member.",
 )
 @click.option(
-    "--standby", is_flag=True, envvar="PAXOSKV_STANDBY", help="With --join: wait for `paxoskv member replace`."
+    "--standby",
+    is_flag=True,
+    envvar="PAXOSKV_STANDBY",
+    help="With --join: wait until `paxoskv member replace` gives this node a member's place.",
 )
 @click.option(
     "--rejoin",
@@ -75,9 +78,17 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
 )
 @click.option("--data", envvar="PAXOSKV_DATA", metavar="DIR", help="Data directory.  [default: from cluster.toml]")
 @click.option(
-    "--listen-client", envvar="PAXOSKV_LISTEN_CLIENT", metavar="HOST:PORT", help="Address to bind for clients."
+    "--listen-client",
+    envvar="PAXOSKV_LISTEN_CLIENT",
+    metavar="HOST:PORT",
+    help="Address to bind for clients.  [default: from cluster.toml]",
 )
-@click.option("--listen-peer", envvar="PAXOSKV_LISTEN_PEER", metavar="HOST:PORT", help="Address to bind for peers.")
+@click.option(
+    "--listen-peer",
+    envvar="PAXOSKV_LISTEN_PEER",
+    metavar="HOST:PORT",
+    help="Address to bind for peers.  [default: from cluster.toml]",
+)
 @click.option(
     "--listen-http",
     envvar="PAXOSKV_LISTEN_HTTP",
@@ -94,19 +105,21 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     "--advertise-client",
     envvar="PAXOSKV_ADVERTISE_CLIENT",
     metavar="HOST:PORT",
-    help="Address at which clients reach this node.",
+    help="Address at which clients reach this node.  [default: from cluster.toml]",
 )
 @click.option(
     "--advertise-peer",
     envvar="PAXOSKV_ADVERTISE_PEER",
     metavar="HOST:PORT",
-    help="Address at which peers reach this node, unless their own cluster.toml gives one.",
+    help="Address at which peers reach this node, unless their own cluster.toml gives one.  [default: from "
+    "cluster.toml]",
 )
 @click.option(
     "--tls-dir",
     type=UserPath(file_okay=False),
     envvar="PAXOSKV_TLS_DIR",
-    help="Directory with ca.crt, tls.crt and tls.key. Enables TLS on the client and peer ports.",
+    help="Directory with ca.crt, tls.crt and tls.key. Enables TLS on the client and peer ports.  [default: from "
+    "cluster.toml, or no TLS]",
 )
 @click.option(
     "--no-tls",
@@ -128,7 +141,7 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     default="32m",
     show_default=True,
     envvar="PAXOSKV_JOURNAL_BYTES",
-    help="Journal size that triggers a checkpoint. Bounds recovery time.",
+    help="Journal size that triggers a checkpoint. Bounds recovery time. The file grows to about twice this size.",
 )
 @click.option(
     "--operations-max",

@@ -51,10 +51,15 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
 @click.option(
     "--system", is_flag=True, help="Simulate whole nodes, clients and operator commands, not only the engines."
 )
-@click.option("--seeds", default="0:1000", show_default=True, callback=parse_seeds, help=_SEEDS_HELP)
-@click.option("--nodes", type=click.IntRange(1, 9), help="Number of nodes.  [default: random, usually 3]")
 @click.option(
-    "--replicas", type=click.IntRange(1, 9), help="Paxos only: start with this many replicas per key. Implies --moves."
+    "--seeds", metavar="FIRST[:LAST]", default="0:1000", show_default=True, callback=parse_seeds, help=_SEEDS_HELP
+)
+@click.option("--nodes", type=click.IntRange(1, 9), metavar="N", help="Number of nodes.  [default: random, usually 3]")
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, 9),
+    metavar="N",
+    help="Paxos only: start with this many replicas per key. Implies --moves.",
 )
 @click.option(
     "--moves", is_flag=True, help="Add, remove and replace nodes online during each run. Always on with --system."
@@ -68,14 +73,15 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     "--ops",
     "operations",
     type=click.IntRange(1),
+    metavar="N",
     help="Operations per run.  [default: 300, or 30 with --transactions; with --system, about 60 or 12]",
 )
 @click.option(
     "--jobs",
     type=click.IntRange(1),
+    metavar="N",
     default=os.cpu_count() or 1,
-    show_default="all cores",
-    help="Number of worker processes.",
+    help="Number of worker processes.  [default: one per core]",
 )
 @click.option("--swarm", is_flag=True, help="Use harsher settings that combine rare faults.")
 @click.option(
@@ -97,7 +103,11 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     callback=check_writable,
     help="Write every fault, call and node event to this text file. Requires --system and a single seed.",
 )
-@click.option("--shrink/--no-shrink", default=True, help="Minimize the first failing run.  [default: shrink]")
+@click.option(
+    "--shrink/--no-shrink",
+    default=True,
+    help="Reduce the first failing run to a smaller one that still fails.  [default: shrink]",
+)
 @json_option("Print the result or error as JSON.")
 def simulate(
     mode: str,

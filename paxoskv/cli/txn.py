@@ -71,7 +71,7 @@ def txn(text: str | None, file: BinaryIO | None, **options: Any) -> None:
     suffix_base64. Checks see the state before the transaction, and other actions see the effects of earlier ones.
 
     Prints a line for each action: its op, key, version and any value, separated by tabs and escaped as by scan. If a
-    condition fails, nothing changes and the exit code is 1. An absent key is no failure.
+    condition fails, nothing changes and the exit code is 1. Reading or deleting an absent key is not a failure.
 
     \b
     Examples:

@@ -39,16 +39,31 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     type=UserPath(file_okay=False),
     help="New directory for the history, report and summary.  [default: verify, verify-2, ...]",
 )
-@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes.")
-@click.option("--replicas", type=click.IntRange(1, 9), help="Paxos only: nodes that store each key.  [default: all]")
-@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
-@click.option("--duration", type=Number(0.5), default=30.0, show_default=True, help="Seconds of load and faults.")
+@click.option("--nodes", type=click.IntRange(1, 9), metavar="N", default=3, show_default=True, help="Number of nodes.")
 @click.option(
-    "--clients", type=click.IntRange(1, 10_000), default=24, show_default=True, help="Number of concurrent clients."
+    "--replicas", type=click.IntRange(1, 9), metavar="N", help="Paxos only: nodes that store each key.  [default: all]"
+)
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
+@click.option(
+    "--duration",
+    type=Number(0.5),
+    metavar="SECONDS",
+    default=30.0,
+    show_default=True,
+    help="Duration of the load and faults.",
+)
+@click.option(
+    "--clients",
+    type=click.IntRange(1, 10_000),
+    metavar="N",
+    default=24,
+    show_default=True,
+    help="Number of concurrent clients.",
 )
 @click.option(
     "--keys",
     type=click.IntRange(1, 1000),
+    metavar="N",
     default=8,
     show_default=True,
     help="Number of keys. Fewer keys mean more contention.",
@@ -58,7 +73,8 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     type=Keyword(["mixed", "register", "counter", "append", "contended", "churn"]),
     default="mixed",
     show_default=True,
-    help="Mix of operations.",
+    help="Writes to mix with the reads. mixed has every kind. register has put, delete, cas and swap. counter has "
+    "only incr. append has only appends. contended has mostly cas and incr. churn deletes keys often.",
 )
 @click.option(
     "--transactions",
@@ -68,20 +84,27 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 )
 @click.option(
     "--faults",
+    metavar="NAME,...",
     default=",".join(_DEFAULT_FAULTS),
     show_default=True,
     callback=_faults,
     help="Comma-separated faults to inject, or none. Add membership to remove, replace and add nodes throughout.",
 )
 @click.option("--locks/--no-locks", default=True, show_default=True, help="Also test a lock and a semaphore.")
-@click.option("--seed", type=int, default=1, show_default=True, help="Random seed for the workload and faults.")
+@click.option(
+    "--seed", type=int, metavar="N", default=1, show_default=True, help="Random seed for the workload and faults."
+)
 @click.option(
     "--endpoints",
+    metavar="HOST:PORT,...",
     help="Test a running cluster, using keys under paxoskv-verify/. No faults are injected by default; disk-stall "
     "and clock are available if its nodes run with --fault-injection.",
 )
 @click.option(
-    "--base-port", type=click.IntRange(1, 65_000), help="Base of the cluster's port range.  [default: a free range]"
+    "--base-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    help="Base of the cluster's port range.  [default: a free range]",
 )
 @click.option("--trace", is_flag=True, help="Also write all nodes' events to trace.jsonl, for `paxoskv film`.")
 @json_option("Print summary.json.")
@@ -109,12 +132,12 @@ def verify(
     node, and writes history.jsonl, report.html and summary.json to --out. Ctrl-C stops early and checks the history so
     far.
 
-    Further clients compete for a lock and a semaphore, which must keep to their limits and give rising tokens. Their
-    history and report are locks.jsonl and locks.html.
+    Other clients compete for a lock and a semaphore. The number of holders must stay within the limit, and fencing
+    tokens must increase. Their history and report are locks.jsonl and locks.html.
 
-    With --transactions, half of the clients append to --keys lists and read them, and the others transfer money between
-    --keys accounts and audit them. Both histories must be strictly serializable. They and their reports are
-    list-append.jsonl, bank.jsonl, list-append.html and bank.html.
+    With --transactions, half of the clients append to lists and read them, and the others transfer money between
+    accounts and audit them. --keys sets the number of lists and of accounts. Both histories must be strictly
+    serializable. They are saved as list-append.jsonl and bank.jsonl, each with an HTML report.
 
     Exits with 0 if no history has a violation, 1 if one has, and 3 if a check is undecided or a node did not recover.
 
@@ -127,8 +150,9 @@ def verify(
             --faults membership,kill,pause,partition
         paxoskv verify --endpoints 127.0.0.1:7401,127.0.0.1:7402 --faults none
 
-    kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and
-    one-way or two-way partitions. A seed fixes the faults and operations, but not their exact timing.
+    Of the faults, kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays,
+    resets and one-way or two-way partitions. disk-stall delays a node's disk writes, and clock makes its clock jump.
+    A seed fixes the faults and operations, but not their exact timing.
     """
     from paxoskv.cli.verify_output import show, show_interruption
     from paxoskv.tools.verify.nemesis import WITHOUT_PROCESSES

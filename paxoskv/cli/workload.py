@@ -73,16 +73,16 @@ _OPTIONS: Final = (
         type=Keyword(["uniform", "zipf", "latest", "one-key", "sequential"]),
         default="uniform",
         show_default=True,
-        help="Key distribution. sequential cycles through the keys. latest inserts new keys and mostly reads "
-        "recent ones.",
+        help="How keys are chosen. zipf favours a few keys. latest inserts new keys and mostly reads recent ones. "
+        "one-key uses a single key. sequential cycles through the keys.",
     ),
     click.option(
         "--op",
         type=Keyword(["put", "incr", "rmw", "scan"]),
         default="put",
         show_default=True,
-        help="Operation mixed with the reads. rmw retries a get and a conditional put until it succeeds. scan mixes "
-        "range scans with inserts.",
+        help="Operation mixed with the reads. rmw (read-modify-write) retries a get and a conditional put until it "
+        "succeeds. scan mixes range scans with inserts.",
     ),
     click.option(
         "--scan-length",
@@ -93,8 +93,9 @@ _OPTIONS: Final = (
     click.option(
         "--route",
         type=Keyword(["key", "any"]),
-        help="key routes like the client library: by key hash, with Raft writes sent to the leader. any keeps each "
-        "client on one node until it is refused.  [default: key; any with one-key]",
+        help="How requests choose a node. key routes like the Python client: by key hash, with Raft writes sent to the "
+        "leader. any keeps each client on one node until it is refused.  [default: key; any with --distribution "
+        "one-key]",
     ),
     click.option(
         "--linger/--no-linger",

@@ -61,7 +61,11 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     show_default=True,
     help=f"The level that transactions must satisfy: {', '.join(CONSISTENCY_LEVELS)}.",
 )
-@click.option("--overdrafts/--no-overdrafts", default=None, help="Whether the balances of a bank may be negative.")
+@click.option(
+    "--overdrafts/--no-overdrafts",
+    default=None,
+    help="With the bank model: whether a balance may be negative. Needed only if the history has such a balance.",
+)
 @click.option(
     "--initial",
     metavar="VALUE",
@@ -86,18 +90,20 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     type=click.Choice(NIL_READS),
     default="absent",
     show_default=True,
-    help="Whether a Jepsen read of nil found the key absent, or fits any state as in Knossos.",
+    help="Meaning of a Jepsen read that returned nil: the key was absent, or it had any value, as the Knossos "
+    "checker assumes.",
 )
 @click.option(
     "--ignore-field",
     "ignore_fields",
     metavar="NAME",
     multiple=True,
-    help="Ignore an unknown field that resembles a known one. May be repeated.",
+    help="Ignore this unknown field, which would otherwise be reported as a misspelling. May be repeated.",
 )
 @click.option(
     "--budget",
     type=click.IntRange(1),
+    metavar="N",
     default=BUDGET,
     show_default=True,
     help="Maximum search states per key. Each takes about 2 KB.",
@@ -106,16 +112,19 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     "--timeout",
     type=Number(0, min_open=True),
     metavar="SECONDS",
-    help="Time limit per file, including reading. After it the verdict is undecided.",
+    help="Time limit per file, including reading. After it the verdict is undecided.  [default: no limit]",
 )
 @click.option(
     "--jobs",
     type=click.IntRange(1),
+    metavar="N",
     default=1,
     show_default=True,
     help="Number of processes. They share the files, or the keys of a single file.",
 )
-@click.option("--exhaustive", is_flag=True, help="Keep searching hard keys after another key has shown a violation.")
+@click.option(
+    "--exhaustive", is_flag=True, help="Finish the search of every key, even after one key has shown a violation."
+)
 @click.option("--html", type=_OUTPUT_FILE, callback=check_writable, help="Write a self-contained HTML report.")
 @click.option(
     "--linearization",
@@ -128,8 +137,7 @@ def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
     """Check whether the history in each FILE is linearizable, or its transactions are isolated.
 
     Each file is checked on its own; - is standard input. Reads paxoskv's JSON Lines, and Jepsen and Elle histories as
-    EDN, JSON, history.txt or jepsen.log (docs/reference/history-format.md). Explains each violation and lists the
-    operations that prove it.
+    EDN, JSON, history.txt or jepsen.log. Explains each violation and lists the operations that prove it.
 
     \b
     Exit codes (for several files, the first that applies):
