@@ -1,0 +1,170 @@
+"""Renders the help texts of the command line as the Markdown of docs/reference/cli.md."""
+
+import inspect
+import re
+import textwrap
+from collections.abc import Iterator
+
+import click
+
+from paxoskv.cli import _SECTIONS, main
+
+_WIDTH = 125
+# Options that compute their default describe it at the end of their help.
+_DESCRIBED_DEFAULT = re.compile(r"\s*\[default: (.*)\]$")
+# Help is plain text. Match its code spans, and the flags, variables and file names that should become one.
+_CODE = re.compile(
+    r"`[^`]+`|(?<![\w-])--(?:(?:op|driver|distribution) [a-z-]+|[a-z][a-z-]*(?: \d\w*| N\b)?)|(?<!\S)--?(?=[\s,])"
+    r"|\b[A-Za-z]+_\w+(?:=\w+)?|\b\w+://|\\\w+|''|\[key value\]"
+    r"|\b\w[\w/-]*\.(?:toml|jsonl|json|html|log|env|crt|key|txt|py|previous)\b(?::Class)?|\bmodule:Class"
+)
+
+
+def commands(group: click.Group = main, path: str = "paxoskv") -> Iterator[tuple[str, click.Command]]:
+    """Yield the full name and the command for everything below `group`, each group before its subcommands."""
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        yield f"{path} {name}", command
+        if isinstance(command, click.Group):
+            yield from commands(command, f"{path} {name}")
+
+
+def _prose(text: str) -> str:
+    return _CODE.sub(lambda match: f"`{match[0].strip('`')}`", " ".join(text.split()))
+
+
+def _wrap(text: str) -> str:
+    return textwrap.fill(text, _WIDTH, break_long_words=False, break_on_hyphens=False)
+
+
+def _fenced(language: str, text: str) -> str:
+    return f"```{language}\n{textwrap.dedent(text)}\n```"
+
+
+def _description(command: click.Command) -> Iterator[str]:
+    for paragraph in inspect.cleandoc(command.help).split("\n\n"):
+        # Click does not rewrap a paragraph that starts with \b. Such a block may have a title.
+        if not paragraph.startswith("\b\n"):
+            yield _wrap(_prose(paragraph))
+            continue
+        block = paragraph.removeprefix("\b\n")
+        title = ""
+        if not block.startswith(" "):
+            title, _, block = block.partition("\n")
+            yield _prose(title)
+        yield _fenced("sh" if title == "Examples:" else "text", block)
+
+
+def _number(value: float) -> str:
+    return str(int(value) if value == int(value) else value)
+
+
+def _type(parameter: click.Parameter) -> str:
+    kind = parameter.type
+    if isinstance(kind, click.Choice):
+        return ", ".join(f"`{choice}`" for choice in kind.choices)
+    name = (
+        kind.name.removesuffix(" range")
+        .replace("float", "number")
+        .replace("boolean", "flag")
+        .replace("filename", "file")
+    )
+    if not isinstance(kind, click.IntRange | click.FloatRange) or kind.min is None:
+        return name
+    if kind.max is not None:
+        return f"{name}, {_number(kind.min)} to {_number(kind.max)}"
+    return f"{name}, {'above' if kind.min_open else 'at least'} {_number(kind.min)}"
+
+
+def _default(option: click.Option) -> str:
+    if described := _DESCRIBED_DEFAULT.search(option.help):
+        text = described[1]
+        if f"--{text}" in option.opts:
+            return f"`--{text}`"
+        return re.sub(r"^\d+\b", r"`\g<0>`", _prose(text))
+    if option.required:
+        return "required"
+    value = option.to_info_dict()["default"]
+    if value is None or value == "" or (option.is_flag and not option.secondary_opts):
+        return ""
+    if option.is_flag:
+        return f"`{(option.opts if value else option.secondary_opts)[0]}`"
+    if isinstance(value, str) and "," in value:
+        return ", ".join(f"`{part}`" for part in value.split(","))  # A long list must be able to wrap.
+    return f"`{_number(value) if isinstance(value, float) else value}`"
+
+
+def _option_row(option: click.Option) -> str:
+    takes_placeholder = not option.is_flag and not isinstance(option.type, click.Choice)
+    placeholder = f" {option.make_metavar(click.Context(main))}" if takes_placeholder else ""
+    names = ", ".join(f"`{flag}{placeholder}`" for flag in (*option.opts, *option.secondary_opts))
+    description = _prose(_DESCRIBED_DEFAULT.sub("", option.help))
+    for choice in getattr(option.type, "choices", ()):
+        description = re.sub(rf"(^|\. ){choice}(?=[ :])", rf"\1`{choice}`", description)
+    if option.envvar:
+        description += f" Variable: `{option.envvar}`."
+    return f"| {names} | {_type(option)} | {_default(option)} | {description} |"
+
+
+def _option_rows(command: click.Command) -> list[str]:
+    return [_option_row(each) for each in command.params if isinstance(each, click.Option) and not each.hidden]
+
+
+def _table(rows: list[str]) -> str:
+    return "\n".join(["| Option | Type | Default | Description |", "| --- | --- | --- | --- |", *rows])
+
+
+def _argument(argument: click.Argument) -> str:
+    facts = [_type(argument)]
+    if not argument.required:
+        default = argument.to_info_dict()["default"]
+        facts.append(f"default `{default}`" if default else "optional")
+    return f"`{argument.human_readable_name.strip('[]').removeprefix('-- ')}` ({'; '.join(facts)})"
+
+
+def _anchor(heading: str) -> str:
+    return "#" + heading.lower().replace(" ", "-")
+
+
+def _command(name: str, command: click.Command, shared: dict[str, list[str]]) -> Iterator[str]:
+    yield f"{'#' * (name.count(' ') + 2)} `{name}`"
+    yield _fenced("text", " ".join([name, *command.collect_usage_pieces(click.Context(command))]))
+    yield from _description(command)
+    if isinstance(command, click.Group):
+        yield "\n".join(f"- [`{path}`]({_anchor(path)}): {each.short_help}" for path, each in commands(command, name))
+    if arguments := [_argument(each) for each in command.params if isinstance(each, click.Argument)]:
+        yield _wrap(f"Arguments: {', '.join(arguments)}.")
+    rows = _option_rows(command)
+    if own := [row for row in rows if not any(row in each for each in shared.values())]:
+        yield _table(own)
+    for heading, group in shared.items():
+        link = f"[{heading.lower()}]({_anchor(heading)})"
+        flags = [re.search(r"--[\w-]+", row)[0] for row in group if row in rows]
+        if len(flags) == len(group):
+            yield f"It also takes all {link}."
+        elif flags:
+            yield _wrap(f"It also takes these {link}: {', '.join(f'`{flag}`' for flag in flags)}.")
+
+
+def render() -> str:
+    """Return the shared options, and then the commands in the sections of `paxoskv --help`."""
+    by_name = dict(commands())
+
+    def common_rows(first: str, second: str) -> list[str]:
+        others = _option_rows(by_name[second])
+        return [row for row in _option_rows(by_name[first]) if row in others and not row.startswith("| `--json`")]
+
+    shared = {
+        "Connection options": common_rows("paxoskv get", "paxoskv put"),
+        "Workload options": common_rows("paxoskv bench", "paxoskv compare"),
+    }
+    parts = ["## Shared options", "Each command below says which of these options it takes."]
+    for heading, rows in shared.items():
+        parts += [f"### {heading}", _table(rows)]
+    for title, names in _SECTIONS.items():
+        parts.append(f"## {title}")
+        for name, command in by_name.items():
+            if name.split()[1] in names:
+                parts += _command(name, command, shared)
+    return "\n\n".join(parts) + "\n"
