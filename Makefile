@@ -23,10 +23,11 @@ PARALLEL := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-
 
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
+DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-lowest lint types lint-and-types pytest \
-	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled clean
+	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled docs test-docs soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -38,14 +39,17 @@ help:
 	@echo "make test-all      run test and test-long"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
+	@echo "make docs          build the manual as a searchable site; open site/index.html"
+	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make fuzz          fuzz each parser for ten minutes"
 	@echo "make sim           run 2,000 simulations with faults, on all cores"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
+	@echo "make soak          run a cluster under load and faults for 30 minutes; report memory, descriptors and disk"
 	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"
 	@echo "make bench         run the micro-benchmarks; AGAINST=COMMIT compares with that commit"
 	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
 	@echo "make compiled      compile the hot modules with mypyc into $(COMPILED_VENV); needs a C compiler"
-	@echo "make clean         remove the virtual environments and caches"
+	@echo "make clean         remove the virtual environments, the site and caches"
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
 $(INSTALLED): pyproject.toml
@@ -114,6 +118,22 @@ sim: $(INSTALLED)
 verify: $(INSTALLED)
 	$(BIN)/paxoskv verify --mode $(MODE) --duration 60
 
+soak: bytecode
+	$(BIN)/python -m bench.soak
+
+$(DOCS_INSTALLED): $(INSTALLED)
+	@echo "installing Sphinx into $(VENV) ..."
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[docs]'
+	@touch $@
+
+docs: $(DOCS_INSTALLED)
+	@rm -rf site
+	$(BIN)/python docs/build.py site
+	@echo "open site/index.html"
+
+test-docs: docs
+	PAXOSKV_SITE=site $(BIN)/python -m pytest tests/docs/site
+
 fuzz: $(INSTALLED)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris
 	$(BIN)/python -m tests.fuzz
@@ -159,4 +179,4 @@ test-compiled: $(INSTALLED) compiled
 		tests/storage tests/cli/test_ttl_and_scan.py -m "not interpreted and not slow"
 
 clean:
-	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist *.egg-info
+	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist site *.egg-info

@@ -12,6 +12,7 @@ from harness.manual import REPOSITORY, read_page
 from paxoskv.cli import main
 
 MANUAL = sorted(REPOSITORY.glob("docs/**/*.md"))
+CONTENTS = "docs/README.md"
 OTHER_PAGES = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "bench/README.md", "comparison/README.md")
 PAGES = [*OTHER_PAGES, *(str(page.relative_to(REPOSITORY)) for page in MANUAL)]
 
@@ -37,8 +38,13 @@ def test_links_and_source_paths_resolve(page: str) -> None:
         assert (REPOSITORY / path).exists()
 
 
-def test_the_readme_links_to_every_page() -> None:
-    assert {page.resolve() for page in MANUAL} <= {target for target, _ in local_links("README.md")}
+def test_the_contents_page_links_to_every_page() -> None:
+    listed = {target for target, _ in local_links(CONTENTS)}
+    assert [page for page in PAGES if page != CONTENTS and (REPOSITORY / page).resolve() not in listed] == []
+
+
+def test_the_readme_links_to_the_contents_page() -> None:
+    assert (REPOSITORY / CONTENTS).resolve() in {target for target, _ in local_links("README.md")}
 
 
 def test_example_commands_use_existing_options() -> None:
