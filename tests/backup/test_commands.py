@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from harness.backups import read_backup, run, write_backup
-from harness.manual import code_blocks
+from harness.manual import example
 from harness.native import wait_until
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
@@ -181,7 +181,7 @@ def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
     with connect(clear(sharded)) as kv:
         for key in "abc":
             kv.put(key, key)
-    for session in code_blocks("docs/guides/backup.md", "console"):
+    for session in (example("docs/guides/backup.md", "--dry-run"), example("docs/guides/backup.md", "restored 3 keys")):
         for command, output in re.findall(r"^\$ paxoskv (.+)\n(.+)$", session, re.M):
             assert run(sharded, *shlex.split(command)).stdout.strip() == output
         assert len(contents(sharded)) == 3

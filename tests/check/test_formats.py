@@ -3,7 +3,6 @@
 import io
 import json
 import re
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -15,8 +14,6 @@ from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import History
 from paxoskv.check.verdict import Verdict
 from paxoskv.cli import main
-
-DOCS = Path(__file__).parents[2] / "docs" / "reference" / "history-format.md"
 
 GOOD = {
     "EDN, a map on each line": """
@@ -336,12 +333,3 @@ def test_histories_round_trip() -> None:
     assert [(each.kind, each.key, each.argument, each.result, each.outcome) for each in again] == [
         (each.kind, each.key, each.argument, each.result, each.outcome) for each in history
     ]
-
-
-def test_the_documented_examples_are_readable_and_linearizable() -> None:
-    text, _ = DOCS.read_text(encoding="utf-8").split("\n## Transactions\n")
-    for language, operations in (("json", 5), ("clojure", 2)):
-        blocks = re.findall(rf"```{language}\n(.*?)```", text, flags=re.DOTALL)
-        history = read(io.BytesIO("".join(blocks).encode()))
-        assert len(history) == operations
-        assert check(history).verdict is Verdict.OK

@@ -1,13 +1,15 @@
 """`--model file.py:Class`."""
 
 import json
-import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from harness.examples import commands, invoke
+from harness.manual import example
 
 from check.test_jepsen import call
 from paxoskv.check import ModelError
@@ -15,7 +17,7 @@ from paxoskv.check.models import load_model
 from paxoskv.cli import main
 
 CASES = Path(__file__).parent / "model_cases"
-GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "write-a-model.md"
+GUIDE = "docs/guides/write-a-model.md"
 OWN = "from paxoskv.check.models import Queue\nclass Own(Queue):\n    name = {!r}\n"
 
 
@@ -24,17 +26,19 @@ def keep_path(monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))
 
 
-def test_the_guides_model_checks_a_history_of_maps(tmp_path):
-    source = re.search(r"`accounts.py`.*?```python\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)[1]
-    (tmp_path / "accounts.py").write_text(source)
+def test_the_guides_model_checks_a_history_of_maps(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("accounts.py").write_text(example(GUIDE, "class Accounts"))
+    [command] = commands(example(GUIDE, "--model accounts.py"))
 
-    def run(name, *arguments):
-        model = f"{tmp_path}/accounts.py:Accounts"
-        return CliRunner().invoke(main, ["check", "--model", model, str(CASES / name), *arguments])
+    def run(name, *arguments, code):
+        shutil.copy(CASES / name, "history.edn")
+        return invoke(command, *arguments, codes=[code])
 
-    assert run("map-result-never-equals-dict.good.edn").exit_code == 0
-    assert run("map-result-never-equals-dict.good.edn", "--initial", "{0 70, 1 30}").exit_code == 1
-    assert "read() -> {0 45, 1 50} by client 2 (lines 11 to 13, " in run("accounts.bad.edn").stdout
+    run("map-result-never-equals-dict.good.edn", code=0)
+    run("map-result-never-equals-dict.good.edn", "--initial", "{0 70, 1 30}", code=1)
+    assert "read() -> {0 45, 1 50} by client 2 (lines 11 to 13, " in run("accounts.bad.edn", code=1)
+    assert "Longest valid order" in Path("report.html").read_text(encoding="utf-8")
 
 
 def test_a_file_name_may_be_taken_or_not_be_an_identifier(tmp_path, monkeypatch):

@@ -3,21 +3,22 @@
 from typing import Any
 
 from client.fake_node import FakeNode
-from harness.manual import code_blocks
+from harness.manual import example
 
 import paxoskv
 
+GUIDE = "docs/guides/recipes.md"
 
-def recipe(name: str) -> Any:
-    """Return the named function from its example in the guide."""
-    [program] = [block for block in code_blocks("docs/guides/recipes.md", "python") if f"async def {name}(" in block]
+
+def define(name: str, program: str) -> Any:
+    """Run the program and return its function of this name."""
     names: dict[str, Any] = {}
     exec(program, names)
     return names[name]
 
 
 async def test_the_rate_limiter_enforces_its_limit_and_its_counters_expire(node: FakeNode) -> None:
-    is_allowed = recipe("is_allowed")
+    is_allowed = define("is_allowed", example(GUIDE, "def is_allowed"))
     async with paxoskv.connect(node.address) as kv:
         window_s = 10**9  # Long enough that no new window starts during the test.
         assert [await is_allowed(kv, "ada", 3, window_s) for _ in range(5)] == [True] * 3 + [False] * 2
@@ -28,5 +29,5 @@ async def test_the_rate_limiter_enforces_its_limit_and_its_counters_expire(node:
 async def test_a_bulk_load_writes_every_item(node: FakeNode) -> None:
     items = {f"key {index}": b"%d" % index for index in range(50)}
     async with paxoskv.connect(node.address) as kv:
-        await recipe("load")(kv, items.items())
+        await define("load", example(GUIDE, "def load"))(kv, items.items())
         assert {key: (await kv.get(key)).value for key in items} == items

@@ -9,7 +9,7 @@ import warnings
 
 import pytest
 from click.testing import CliRunner
-from harness.manual import code_blocks
+from harness.manual import example
 
 import paxoskv
 import paxoskv.sync
@@ -34,7 +34,8 @@ def kv(endpoints):
 
 
 def examples(is_blocking):
-    program, names = "\n".join(code_blocks(GUIDE, "python")), {"paxoskv": paxoskv}
+    writes = [example(GUIDE, "def register"), example(GUIDE, "def transfer"), example(GUIDE, "def publish")]
+    program, names = "\n".join([*writes, example(GUIDE, "def total")]), {}
     exec(re.sub(r"\b(async|await) ", "", program) if is_blocking else program, names)
     return names
 
@@ -64,8 +65,7 @@ async def test_the_guides_examples_work_in_both_clients(endpoints, kv, is_blocki
 
 
 def test_the_guides_command_prints_what_is_shown(endpoints):
-    [session] = code_blocks(GUIDE, "console")
-    command, shown = session.split("\n", 1)
+    command, shown = example(GUIDE, "$ paxoskv txn").split("\n", 1)
     arguments = [*shlex.split(command)[2:], "--endpoints", endpoints, "--timeout", "60"]
     printed = CliRunner().invoke(main, arguments).stdout
     assert re.sub(r"\d{2,}", "V", printed) == re.sub(r"\d{2,}", "V", shown)

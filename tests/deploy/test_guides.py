@@ -2,6 +2,7 @@
 
 `@follows` gives a test the commands that match a pattern in a guide, in the guide's order, and the test must run all of
 them. A command that no test follows, and that is not in `NOT_RUN`, fails `test_every_command_is_run_or_exempt`.
+The blocks that show output have their own tests, which tests/docs/test_every_example.py requires.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ import subprocess
 import pytest
 from harness import members
 from harness.deployment import DEPLOY, FOUNDERS, IMAGE_VARIABLES, Kubernetes, Systemd, image_command, run_compose
-from harness.guides import COMMANDS, commands_in
+from harness.guides import COMMANDS
 from harness.monitoring import fetch, require_program, wait_until
 
 import paxoskv
@@ -22,8 +23,6 @@ NOT_RUN = {
     ("deploy", r"^python3 -m venv "): "installs from the network; the tests use the package under test",
     ("deploy", r"^useradd "): "changes the machine's users",
     ("replace-a-node", r"^chown "): "needs the user from useradd",
-    ("monitor", r"^(node \d|degraded|healthy|warning)\b|^\d{4}-\d\d-\d\dT"): "is output",
-    ("upgrade", r"^transactions: off "): "is output",
 }
 FOLLOWED = []
 
@@ -64,13 +63,9 @@ def follows(**groups):
 
 def test_every_command_is_run_or_exempt():
     claims = [*FOLLOWED, *NOT_RUN]
-    assert [command for command in COMMANDS if not any(command.matches(*claim) for claim in claims)] == []
+    unclaimed = [command for command in COMMANDS if not any(command.matches(*claim) for claim in claims)]
+    assert [command for command in unclaimed if not command.shows_output] == []
     assert [claim for claim in claims if not matching(*claim)] == []
-
-
-def test_commands_are_found_in_every_kind_of_block():
-    page = "a\n\n    one \\\n        two  # why\n\n1. b\n\n       three\n\n```console\n$ four\noutput\n```\n"
-    assert commands_in(page + "```sh\nfive\n```\n```toml\nsix = 6\n```\n") == ["one two", "three", "four", "five"]
 
 
 def with_client(hosts, action):
@@ -242,14 +237,11 @@ def test_pods_are_replaced_added_and_removed(steps, hosts):
     assert read_keys(hosts) == expected
 
 
-@follows(compose=("deploy", r"^docker compose "), check=("monitor", r"^paxoskv (health|status)\b"))
+@follows(compose=("deploy", r"^docker compose "))
 def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
-    require_program("jq", "jq")
     for line in steps.compose:
         run_compose(hosts, line)
     settle(hosts, 1, 2, 3)
-    for line in steps.check:
-        wait_for_success(hosts, line)
     wait_for_success(hosts, image_command("HEALTHCHECK"), IMAGE_VARIABLES)
     hosts.stop(1, 2)
     hosts.run(image_command("HEALTHCHECK"), variables=IMAGE_VARIABLES, code=1)

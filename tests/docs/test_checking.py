@@ -8,11 +8,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from harness.examples import assert_shown, invoke, transcript
+from harness.manual import example
 
 from paxoskv.check import Verdict, check, read
 
-GUIDES = Path(__file__).parents[2] / "docs" / "guides"
-TEXT = "".join((GUIDES / name).read_text(encoding="utf-8") for name in ("check-a-history.md", "write-a-model.md"))
+GUIDE = "docs/guides/check-a-history.md"
+MODEL_GUIDE = "docs/guides/write-a-model.md"
+FORMATS = "docs/reference/history-format.md"
 RIGHT = """
 import threading
 
@@ -54,17 +57,17 @@ class Store:
 """
 
 
-def block(language: str, after: str) -> str:
-    """Return the first code block in this language that follows the text `after`."""
-    found = re.search(rf"```{language}\n(.*?)```", TEXT[TEXT.index(after) :], re.DOTALL)
-    assert found is not None
-    return found[1]
+def assert_same_wording(shown: str, printed: str) -> None:
+    """Compare a failure that depends on thread timing: each phrase between the values must have been printed."""
+    values = r'"[^"]*"|\d+(?:\.\d+)?|\S+\.html'
+    for phrase in re.split(values, " ".join(shown.split())):
+        assert phrase.strip() in " ".join(printed.split())
 
 
 def run(folder: Path, store: str) -> "subprocess.CompletedProcess[str]":
     """Run the guide's example test against this store's source."""
     (folder / "store.py").write_text(store)
-    return run_pytest(folder, block("python", "<!-- test_store.py -->"))
+    return run_pytest(folder, example(GUIDE, "from store import Store"))
 
 
 def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
@@ -88,7 +91,7 @@ def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(
     done = run(tmp_path, CACHED)
     assert done.returncode == 1
     assert done.stdout.count("the history is not linearizable\n") == 1, "the verdict is printed once"
-    assert "but before it began put" in done.stdout
+    assert_same_wording(example(GUIDE, "the history is not linearizable"), done.stdout)
     (report,) = re.findall(r"^report: (.*)$", done.stdout, re.MULTILINE)
     assert Path(report).is_relative_to(tmp_path / "tmp")
     assert "Not linearizable" in Path(report).read_text(encoding="utf-8")
@@ -100,10 +103,11 @@ def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(
 def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
     # The race is real, so a run in which the threads happen not to overlap is correct and passes.
     for _ in range(10):
-        done = run_pytest(tmp_path, block("python", "## Find a race"))
+        done = run_pytest(tmp_path, example(MODEL_GUIDE, "class Tickets"))
         if done.returncode:
             break
     assert done.returncode == 1, done.stdout
+    assert_same_wording(example(MODEL_GUIDE, "the history is not linearizable"), done.stdout)
     assert re.search(r"cannot follow:\n +take\(\) -> \d+", done.stdout)
     (report,) = re.findall(r"^report: (.*)$", done.stdout, re.MULTILINE)
     assert "Longest valid order" in Path(report).read_text(encoding="utf-8")
@@ -111,18 +115,51 @@ def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
 
 @pytest.mark.extended
 def test_the_model_example_passes_with_a_lock(tmp_path: Path) -> None:
-    done = run_pytest(tmp_path, block("python", "## Find a race") + LOCKED)
+    done = run_pytest(tmp_path, example(MODEL_GUIDE, "class Tickets") + LOCKED)
     assert done.returncode == 0, done.stdout
 
 
-def test_the_json_example_is_a_valid_history() -> None:
-    history = read(io.BytesIO(block("json", "From other languages").encode()))
+@pytest.mark.parametrize(
+    ("text", "operations", "faults"),
+    [
+        (example(GUIDE, '"fault": "kill"'), 3, 1),
+        (example(FORMATS, '"if_version": 1') + example(FORMATS, '"fault": "partition"'), 5, 1),
+        (example(FORMATS, ":timed-out"), 2, 0),
+    ],
+    ids=["recorded", "jsonl", "edn"],
+)
+def test_the_example_histories_are_linearizable(text: str, operations: int, faults: int) -> None:
+    history = read(io.BytesIO(text.encode()))
     assert check(history).verdict is Verdict.OK
-    assert (len(history), len(history.faults)) == (3, 1)
+    assert (len(history), len(history.faults)) == (operations, faults)
 
 
-def test_the_library_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_example_log_has_one_unanswered_write() -> None:
+    [write] = read(io.BytesIO(example(FORMATS, "jepsen.print").encode()))
+    assert (write.kind, write.outcome) == ("put", "unknown")
+
+
+def test_the_command_and_the_library_explain_the_stale_read(tmp_path, monkeypatch, capsys) -> None:
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "history.jsonl").write_text(block("json", "From other languages"))
-    exec(compile(block("python", "## Use the library"), "check-a-history.md", "exec"), {})
-    assert (tmp_path / "report.html").exists()
+    Path("history.jsonl").write_text(example(GUIDE, '"value": "pear"'))
+    [(command, shown)] = transcript(example(GUIDE, "$ paxoskv check history.jsonl"))
+    assert_shown(shown, invoke(command, codes=[1]))
+    Path("report.html").unlink()
+    exec(example(GUIDE, "write_html("), {})
+    assert 'returned "apple", but before it began put "pear"' in capsys.readouterr().out
+    assert "Not linearizable" in Path("report.html").read_text(encoding="utf-8")
+
+
+def test_the_mutex_model_rejects_two_holders(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("lock.edn").write_text(example(MODEL_GUIDE, ":f :acquire"))
+    [(command, shown)] = transcript(example(MODEL_GUIDE, "--model mutex"))
+    assert_shown(shown, invoke(command, codes=[1]))
+
+
+def test_the_command_says_where_the_keys_come_from(tmp_path) -> None:
+    (tmp_path / "pairs.edn").write_text(
+        "{:process 0, :type :invoke, :f :write, :value [5 1]}\n{:process 0, :type :ok, :f :write, :value [5 1]}\n"
+        "{:process 0, :type :invoke, :f :read, :value [5 nil]}\n{:process 0, :type :ok, :f :read, :value [5 1]}\n"
+    )
+    assert example(FORMATS, "keys: from") in invoke("paxoskv check", tmp_path / "pairs.edn")

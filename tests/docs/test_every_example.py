@@ -1,0 +1,112 @@
+"""Every code block in the README and the manual is run by a test, or is exempt for a stated reason.
+
+A test claims one block by taking its text with `harness.manual.example`. A test that runs every block of some language
+on a page, including those that are added later, gets a line in `RUN_IN_FULL` instead.
+"""
+
+import ast
+import shlex
+
+import click
+import pytest
+from harness.examples import commands, is_shown, transcript
+from harness.guides import GUIDES
+from harness.manual import REPOSITORY, example, parse_blocks, read_page
+
+from paxoskv.cli import main
+
+PAGES = ["README.md", *sorted(str(path.relative_to(REPOSITORY)) for path in REPOSITORY.glob("docs/**/*.md"))]
+
+# The page, the languages, and the test file. The language "generated" stands for the blocks between `<!-- name -->` and
+# `<!-- /name -->`.
+RUN_IN_FULL = [
+    ("README.md", "console python", "tests/docs/test_examples.py"),
+    ("docs/guides/coordinate.md", "python", "tests/client/test_guide_under_faults.py"),
+    ("docs/reference/configuration.md", "toml", "tests/docs/test_reference.py"),
+    ("docs/reference/python-api.md", "python", "tests/docs/test_examples.py"),
+]
+
+# The page, an excerpt of one block, and the reason. tests/deploy/test_guides.py has the commands that need root.
+EXEMPT = [
+    ("README.md", "make demo", "installs from the network, and runs these tests"),
+    ("README.md", "make install", "installs from the network; the deployment guide's test runs the other command"),
+    ("README.md", "paxoskv compare", "a benchmark that takes minutes"),
+    ("docs/guides/compare.md", "paxoskv compare --quick", "a benchmark that takes minutes"),
+    ("docs/guides/compare.md", "--read-ratio", "a benchmark that takes minutes"),
+    ("docs/guides/compare.md", "python -m comparison", "a benchmark that takes minutes, and installs etcd as root"),
+    ("docs/guides/compare.md", "dpkg-deb", "needs a downloaded package"),
+    ("docs/internals/architecture.md", "-> dispatcher ->", "a diagram"),
+    ("docs/internals/architecture.md", "sequenceDiagram", "a diagram"),
+    ("docs/internals/locks.md", "--Ask-->", "a diagram"),
+    ("docs/internals/protocol.md", "stateDiagram", "a diagram"),
+    ("docs/internals/sharding.md", "stateDiagram", "a diagram"),
+    ("docs/internals/watch.md", "--Hints-->", "a diagram"),
+]
+
+
+def find_claims(source):
+    """Yield the page and excerpt of each call of `example` whose arguments are literals or module constants."""
+    module = ast.parse(source)
+    constants = {ast.unparse(each.targets[0]): each.value for each in module.body if isinstance(each, ast.Assign)}
+    for call in ast.walk(module):
+        if isinstance(call, ast.Call) and ast.unparse(call.func) == "example":
+            arguments = [constants.get(ast.unparse(each), each) for each in call.args]
+            if all(isinstance(each, ast.Constant) for each in arguments):
+                yield tuple(each.value for each in arguments)
+
+
+def imports_example(source):
+    lines = [line for line in source.splitlines() if line.startswith("from harness.manual import ")]
+    return any("example" in line.replace(",", " ").split() for line in lines)
+
+
+def test_every_example_is_run_or_exempt():
+    sources = [path.read_text(encoding="utf-8") for path in REPOSITORY.glob("tests/**/test_*.py")]
+    claims = [claim for source in filter(imports_example, sources) for claim in find_claims(source)]
+    single = {(page, example(page, excerpt)) for page, excerpt, *_ in claims + EXEMPT}
+    in_full = {(page, language) for page, languages, _ in RUN_IN_FULL for language in languages.split()}
+    in_full |= {(f"docs/guides/{guide}.md", "sh") for guide in GUIDES}  # test_guides.py checks them line by line.
+    missing = [
+        f"{page}:{block.line}"
+        for page in PAGES
+        for block in parse_blocks(read_page(page))
+        if (page, block.text) not in single
+        and (page, "generated" if block.is_generated else block.language) not in in_full
+    ]
+    assert not missing, f"no test runs these examples; see the top of {__file__}:\n" + "\n".join(missing)
+
+
+@pytest.mark.parametrize(("page", "languages", "test_file"), RUN_IN_FULL)
+def test_a_page_that_is_run_in_full_has_such_blocks_and_a_test_that_reads_it(page, languages, test_file):
+    present = {"generated" if block.is_generated else block.language for block in parse_blocks(read_page(page))}
+    assert set(languages.split()) <= present
+    assert page.rpartition("/")[2] in read_page(test_file)
+
+
+def test_exempt_paxoskv_commands_have_valid_arguments():
+    lines = [line for page, excerpt, _ in EXEMPT for line in commands(example(page, excerpt))]
+    parsed = [shlex.split(line)[1:] for line in lines if line.startswith("paxoskv ")]
+    assert parsed
+    for name, *arguments in parsed:
+        main.get_command(click.Context(main), name).make_context(name, arguments)
+
+
+def test_every_kind_of_block_is_found():
+    page = "a\n\n    one\n\n1. b\n\n   ~~~sh\n   two\n   ~~~\n\n<!-- c -->\n```text\nthree\n```\n<!-- /c -->\n"
+    assert parse_blocks(page) == [(3, "", "one\n", False), (7, "sh", "two\n", False), (12, "text", "three\n", True)]
+
+
+def test_commands_are_told_from_comments_and_output():
+    assert commands("one \\\n    two  # why\n# what\nthree\n") == ["one two", "three"]
+    assert transcript("$ one\n$ two\n2\n\n3\n") == [("one", ""), ("two", "2\n\n3\n")]
+
+
+def test_only_an_ellipsis_on_its_own_line_matches_other_output():
+    assert is_shown("a\n...\nd e\n", "a\nb\nc\nd\ne\n")
+    assert not is_shown("a ...\n", "a b\n")
+    assert not is_shown("a\n", "a\nb\n")
+
+
+def test_a_mention_of_an_example_does_not_claim_it():
+    source = 'PAGE = "a.md"\n# example(PAGE, "x")\n"example(PAGE, 1)"\nrun(example(PAGE, "y"), example(other, "z"))\n'
+    assert list(find_claims(source)) == [("a.md", "y")]

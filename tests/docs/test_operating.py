@@ -1,0 +1,95 @@
+"""The output that the operations guides show is what real nodes and commands print."""
+
+import re
+from pathlib import Path
+
+import pytest
+from compat.conftest import export_release  # noqa: F401
+from compat.release import FIRST, LATEST
+from compat.test_upgrade import new_cluster
+from harness.deployment import Hosts
+from harness.examples import assert_shown, invoke, is_shown, transcript
+from harness.manual import code_blocks, example, read_page
+from harness.monitoring import require_program, wait_until
+from harness.processes import running_cluster
+from server.test_clocks import set_clock  # noqa: F401
+
+import paxoskv.sync
+from paxoskv.server.modes import MODES
+
+MONITOR = "docs/guides/monitor.md"
+UPGRADE = "docs/guides/upgrade.md"
+MIB = 1 << 20
+
+
+def wait_until_shown(block, run):
+    """Repeat a command that only reads until the nodes have reached the state that the page shows."""
+    [(command, shown)] = transcript(block)
+    try:
+        wait_until(lambda: is_shown(shown, run(command)))
+    except AssertionError:
+        assert_shown(shown, run(command))
+
+
+@pytest.mark.extended
+def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch, set_clock):  # noqa: F811
+    def run(command):
+        printed = invoke(command, codes=[0, 1, 3], cluster=cluster)
+        return printed.replace(cluster.endpoints[2], "127.0.0.1:7403")
+
+    monkeypatch.chdir(tmp_path)
+    with running_cluster(tmp_path / "cluster") as cluster:
+        with paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
+            for key in "abc":
+                kv.put(key, key)
+        set_clock(3, 8 * 3600)
+        wait_until_shown(example(MONITOR, "ahead on node 3"), run)
+        cluster.stop(3)
+        wait_until_shown(example(MONITOR, "node 3: down"), run)
+        wait_until_shown(example(MONITOR, "--without"), run)
+        [(command, shown)] = transcript(example("docs/guides/backup.md", "consistent per key only"))
+        without_progress = re.sub(r"saved \d+ keys \.\.\.\n", "", invoke(command, cluster=cluster))
+        assert_shown(shown, without_progress)
+    timestamp, event = example(MONITOR, "event=").split(" ", 1)
+    assert re.search(re.sub(r"\d", r"\\d", timestamp) + " " + event, cluster.nodes[2].log_path.read_text())
+
+
+@pytest.mark.extended
+def test_the_status_tells_the_three_releases_apart(tmp_path, export_release):  # noqa: F811
+    def run(command):
+        return hosts.run(command).replace(paxoskv.__version__, "0.2.0")
+
+    require_program("jq", "jq")
+    identify = example(UPGRADE, "has_cluster_id")
+    cluster = new_cluster(tmp_path, "paxos")
+    with export_release(LATEST).running(cluster), Hosts(tmp_path) as hosts:
+        hosts.shell["PAXOSKV_ENDPOINTS"] = ",".join(cluster.endpoints)
+        assert cluster.stop(1) == 0
+        cluster.start(1)
+        cluster.wait_ready(1)
+        wait_until_shown(identify, run)
+        wait_until_shown(example(UPGRADE, "transactions: off"), lambda command: invoke(command, cluster=cluster))
+        row = re.search(r"release .*", invoke("paxoskv status", cluster=cluster))[0]
+        assert re.findall(r"[\w.-]+", row) == ["release", paxoskv.__version__, "-", "-"]
+
+        with export_release(FIRST).running(new_cluster(tmp_path / "first", "paxos", nodes=1)) as first:
+            hosts.shell["PAXOSKV_ENDPOINTS"] = first.endpoints[0]
+            [(command, _)] = transcript(identify)
+            assert run(command) == '{"node":1,"release":null,"has_cluster_id":false}\n'
+
+
+def test_a_renewal_covers_the_listed_and_the_joined_nodes(tmp_path, monkeypatch):
+    def without_dates(text):
+        return re.sub(r"\d{4}-\d\d-\d\d \d\d:\d\d", "DATE", text)
+
+    monkeypatch.chdir(tmp_path)
+    Path("cluster.toml").write_text(*code_blocks("docs/reference/configuration.md", "toml"))
+    [(command, shown)] = transcript(example("docs/guides/secure.md", "renewed certs/node-1"))
+    invoke(command, "--host", "kv.example.com")
+    invoke(command, "--peer", "10.0.0.4:7501")
+    assert_shown(without_dates(shown), without_dates(invoke(command)))
+
+
+def test_the_memory_example_follows_the_rule_that_nodes_apply():
+    paxos, raft = (MODES[mode].memory_needed(256 * MIB, 5_000_000) // MIB for mode in ("paxos", "raft"))
+    assert f"{paxos} MiB in Paxos mode and {raft} MiB in Raft mode" in read_page("docs/guides/tune.md")

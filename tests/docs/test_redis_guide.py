@@ -1,0 +1,77 @@
+"""The examples in the guide for Redis clients print what it shows."""
+
+import contextlib
+import re
+import subprocess
+
+import pytest
+import redis
+from harness.commands import paused
+from harness.deployment import Hosts
+from harness.examples import transcript
+from harness.manual import example
+from harness.monitoring import require_program, wait_until
+from harness.processes import started
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from paxoskv.tools.local.launcher import free_ports
+
+GUIDE = "docs/guides/use-a-redis-client.md"
+
+
+def localize(text, cluster):
+    return re.sub(r"\b740(\d)\b", lambda found: str(cluster.config.node(int(found[1])).client.port), text)
+
+
+def assert_prints_its_comments(program, capsys):
+    exec(program, {})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*  # (.*)", program)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_command_a_transaction_and_a_script_run(shared_cluster, mode, capsys):
+    require_program("redis-cli", "redis-tools")
+    cluster = shared_cluster(mode)
+    [(command, shown)] = transcript(example(GUIDE, "$ redis-cli"))
+    assert subprocess.check_output(localize(command, cluster), shell=True, text=True) == shown
+    assert_prints_its_comments(localize(example(GUIDE, "client.pipeline()"), cluster), capsys)
+
+
+@pytest.mark.extended
+def test_a_cluster_client_lists_each_key_once(shared_cluster, capsys):
+    assert_prints_its_comments(localize(example(GUIDE, "RedisCluster"), shared_cluster("sharded")), capsys)
+
+
+@pytest.mark.extended
+def test_a_client_logs_in_over_tls(tmp_path, monkeypatch, capsys):
+    with Hosts(tmp_path) as hosts:
+        start = f"paxoskv cluster --nodes 1 --secure --dir secure --base-port {hosts.base}"
+        assert any("client.env" in line for line in hosts.start(0, start, stdout=subprocess.PIPE).stdout)
+        hosts.run(". secure/client.env; paxoskv user add app --write greeting", stdin="PASSWORD\n")
+        monkeypatch.chdir(tmp_path / "secure/certs")
+        assert_prints_its_comments(hosts.localize(0, example(GUIDE, "rediss://")), capsys)
+        hosts.stop(0)
+
+
+@pytest.mark.extended
+def test_haproxy_leaves_a_paused_node(shared_cluster, tmp_path):
+    def every_connection_is_served():
+        """The proxy gives consecutive connections to different nodes."""
+        with contextlib.suppress(redis.ConnectionError, redis.TimeoutError):
+            for _ in cluster.endpoints:
+                with redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), socket_timeout=1) as client:
+                    client.set("greeting", "hello")
+            return True
+        return False
+
+    haproxy = require_program("haproxy", "haproxy")
+    cluster, [port] = shared_cluster("paxos"), free_ports(1)
+    configuration = tmp_path / "haproxy.cfg"
+    configuration.write_text(localize(example(GUIDE, "listen paxoskv"), cluster).replace(":6379", f":{port}"))
+    with started([haproxy, "-db", "-n", "100", "-f", configuration]) as proxy:
+        wait_until(every_connection_is_served)
+        with paused(cluster, 1):
+            wait_until(every_connection_is_served)
+        proxy.terminate()

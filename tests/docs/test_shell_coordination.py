@@ -1,0 +1,55 @@
+"""The `paxoskv lock` and `paxoskv watch` examples run in a shell, with scripts for the programs they name."""
+
+import os
+
+import pytest
+from harness.deployment import BIN, Hosts
+from harness.examples import commands
+from harness.manual import example
+from harness.monitoring import wait_until
+
+import paxoskv.sync
+
+pytestmark = pytest.mark.extended
+GUIDE = "docs/guides/coordinate.md"
+
+
+@pytest.fixture(scope="module")
+def endpoints(shared_cluster):
+    return ",".join(shared_cluster("paxos").endpoints)
+
+
+@pytest.fixture
+def hosts(endpoints, tmp_path):
+    with Hosts(tmp_path) as hosts:
+        hosts.shell |= {"PAXOSKV_ENDPOINTS": endpoints, "PATH": f"{tmp_path}:{BIN}:{os.environ['PATH']}"}
+        yield hosts
+
+
+def install_script(path, text):
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
+def test_commands_run_under_a_lock_and_a_busy_report_is_skipped(hosts, endpoints):
+    for name in ("migrate.sh", "report.sh", "make"):
+        install_script(hosts.folder / name, 'echo "$PAXOSKV_LOCK_TOKEN"')
+    migrate, report, build = commands(example(GUIDE, "paxoskv lock"))
+    assert int(hosts.run(migrate)) > 0
+    with paxoskv.sync.connect(endpoints, timeout=60) as kv, kv.lock("locks/report", 60), kv.lock("locks/builds", 60):
+        assert hosts.run(report, code=3) == ""
+        assert int(hosts.run(build)) > 0
+
+
+def test_commands_run_on_each_change(hosts, endpoints):
+    configuration, log = hosts.path(0, "/etc/nginx/app.conf"), hosts.folder / "log"
+    configuration.parent.mkdir(parents=True)
+    log.touch()
+    install_script(hosts.folder / "nginx", f'echo "nginx $* $(cat {configuration})" >> log')
+    install_script(hosts.folder / "update-upstream.sh", 'echo "$PAXOSKV_WATCH_KEY $(cat)" >> log')
+    for host, command in enumerate(commands(example(GUIDE, "paxoskv watch"))):
+        hosts.start(host, command)
+    with paxoskv.sync.connect(endpoints, timeout=60) as kv:
+        kv.put("config/nginx", "gzip on;")
+        kv.put("services/web", "here")
+    wait_until(lambda: sorted(log.read_text().splitlines()) == ["nginx -s reload gzip on;", "services/web here"])

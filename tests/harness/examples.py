@@ -1,0 +1,45 @@
+"""Runs the shell examples of the manual, and compares their output with what a page shows."""
+
+import re
+import shlex
+from glob import glob
+
+from click.testing import CliRunner
+
+from paxoskv.cli import main
+
+
+def transcript(block):
+    """Return each command of a block with `$` prompts, and the output that is shown for it."""
+    return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", _join_continued_lines(block), re.M)
+
+
+def commands(block):
+    """Return the commands of a block, without comments. If it has `$` prompts, the other lines are output."""
+    lines = [command for command, _ in transcript(block)] or _join_continued_lines(block).splitlines()
+    return [text for line in lines if (text := re.sub(r"(^| +)#.*", "", line))]
+
+
+def _join_continued_lines(block):
+    return re.sub(r" *\\\n *", " ", block)
+
+
+def invoke(command, *more_arguments, codes=(0,), cluster=None):
+    """Run a paxoskv command in this process and return all its output. A later option overrides an earlier one."""
+    program, *words = shlex.split(command)
+    assert program == "paxoskv"
+    arguments = [each for word in words for each in (sorted(glob(word)) if "*" in word else [word])]
+    environment = cluster and {"PAXOSKV_ENDPOINTS": ",".join(cluster.endpoints)}
+    result = CliRunner().invoke(main, [*arguments, *map(str, more_arguments)], env=environment, catch_exceptions=False)
+    assert result.exit_code in codes, result.output
+    return result.output
+
+
+def is_shown(shown, printed):
+    """Compare all but the white space. On the page, a line with only `...` stands for any lines."""
+    parts = [re.escape(" ".join(part.split())) for part in re.split(r"^\.\.\.$", shown, flags=re.M)]
+    return re.fullmatch(".*".join(parts), " ".join(printed.split())) is not None
+
+
+def assert_shown(shown, printed):
+    assert is_shown(shown, printed), f"the page shows:\n{shown}\nbut the output is:\n{printed}"
