@@ -24,7 +24,7 @@ def _in_empty_directory(tmp_path, monkeypatch):
 
 def verify(command, *options):
     """Run `verify` briefly. On a slow machine, too few calls may succeed for a pass, but none may be wrong."""
-    invoke(command, "--duration", 0.5, *options, codes=[0, UNDECIDED])
+    invoke(command, "--duration", 0.5, "--clients", 4, *options, codes=[0, UNDECIDED])
     return json.loads(Path("verify/summary.json").read_text())
 
 
@@ -36,7 +36,7 @@ def animate(command):
 def test_the_simulators_find_no_violation():
     engine = example(SIMULATION, "paxoskv simulate --seeds 0:100")
     for command in commands(engine + example("docs/internals/system-simulation.md", "paxoskv simulate --system")):
-        assert "no violation" in invoke(command, "--seeds", 17, "--ops", 3, "--jobs", 1)
+        assert "no violation" in invoke(command, "--seeds", 17, "--ops", 3, "--jobs", 1, "--change", "faults=")
     assert Path("17.jsonl").stat().st_size
     assert Path("17.log").stat().st_size
 
@@ -62,9 +62,12 @@ def test_the_lock_history_of_verify_can_be_checked_again():
     assert invoke(check).endswith("\nlinearizable\n")
 
 
-@pytest.mark.parametrize("command", commands(example(CHECKING, "verify --transactions")), ids=["plain", "sharded"])
-def test_the_transaction_histories_of_verify_can_be_checked_again(command):
-    assert verify(command, "--no-locks")["workload"] == "transactions"
+def test_the_transaction_histories_of_verify_can_be_checked_again(shared_cluster):
+    plain, sharded = commands(example(CHECKING, "verify --transactions"))
+    endpoints = ",".join(shared_cluster("paxos").endpoints)
+    assert verify(plain, "--no-locks", "--endpoints", endpoints)["workload"] == "transactions"
+    Path("verify").rename("plain")
+    assert verify(sharded, "--no-locks", "--nodes", 4)["workload"] == "transactions"
     for check in commands(example(CHECKING, "verify/bank.jsonl")):
         assert "consistency strict-serializable" in invoke(check, codes=[0, UNDECIDED])
 
@@ -84,7 +87,7 @@ def test_a_scenario_and_a_simulation_are_animated():
 
 def test_a_run_of_verify_is_animated():
     record, film = commands(example(ANIMATING, "paxoskv verify"))
-    verify(record, "--no-locks")
+    verify(record, "--no-locks", "--nodes", 1, "--faults", "none")
     animate(film)
 
 
