@@ -1,6 +1,7 @@
 """`paxoskv demo` passes on a correct cluster and detects injected data loss."""
 
 import json
+import re
 import subprocess
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 from check import reading_reports
 from cli.conftest import PROGRAM, program
+from harness.manual import example
 from harness.processes import started
 
 import paxoskv
@@ -45,6 +47,17 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     again = program("demo", "--dir", str(tmp_path / "demo"))
     assert again.returncode == 2
     assert b"holds a cluster already; give the demo a folder of its own" in again.stderr
+
+
+@pytest.mark.extended
+def test_the_demo_ends_as_the_readme_shows(tmp_path):
+    def without_figures(text):
+        # A stalled machine can cause errors, which the first line then lists.
+        return re.sub(r"\d[\d,.]*", "N", re.sub(r" calls \(.*", " calls", text))
+
+    done = program("demo", "--seconds", "1", "--clients", "3", "--out", str(tmp_path))
+    assert done.returncode == 0, done.stderr.decode()
+    assert without_figures(example("README.md", "slowest call")) in without_figures(done.stdout.decode())
 
 
 @pytest.mark.extended

@@ -23,7 +23,15 @@ RUN_IN_FULL = [
     ("README.md", "console python", "tests/docs/test_examples.py"),
     ("docs/guides/coordinate.md", "python", "tests/client/test_guide_under_faults.py"),
     ("docs/reference/configuration.md", "toml", "tests/docs/test_reference.py"),
-    ("docs/reference/python-api.md", "python", "tests/docs/test_examples.py"),
+    ("docs/tutorial.md", "console python", "tests/docs/test_tutorial.py"),
+    ("docs/guides/from-etcd.md", "console python", "tests/docs/test_from_etcd.py"),
+    ("docs/how-it-works.md", "python", "tests/docs/test_how_it_works.py"),
+    ("docs/reference/python-api.md", "python generated", "tests/docs/test_api_reference.py"),
+    ("docs/reference/sync-api.md", "python generated", "tests/docs/test_api_reference.py"),
+    ("docs/reference/errors.md", "python generated", "tests/docs/test_api_reference.py"),
+    ("docs/reference/cli.md", "generated", "tests/docs/test_cli_reference.py"),
+    ("docs/reference/check-api.md", "python generated", "tests/docs/test_check_reference.py"),
+    ("docs/reference/wire-format.md", "python text", "tests/docs/test_wire_exchanges.py"),
 ]
 
 # The page, an excerpt of one block, and the reason. tests/deploy/test_guides.py has the commands that need root.
@@ -34,12 +42,15 @@ EXEMPT = [
     ("docs/guides/compare.md", "paxoskv compare --quick", "a benchmark that takes minutes"),
     ("docs/guides/compare.md", "--read-ratio", "a benchmark that takes minutes"),
     ("docs/guides/compare.md", "python -m comparison", "a benchmark that takes minutes, and installs etcd as root"),
-    ("docs/guides/compare.md", "dpkg-deb", "needs a downloaded package"),
+    ("docs/guides/from-etcd.md", "etcdctl txn", "etcd's side of a comparison"),
+    ("docs/guides/from-etcd.md", "etcdctl watch", "etcd's side of a comparison"),
+    ("docs/guides/from-etcd.md", "etcdctl lease", "etcd's side of a comparison"),
+    ("docs/guides/from-etcd.md", "> etcd.json", "needs etcd; the test imports a file that this command wrote"),
+    ("docs/tutorial.md", "pip install", "installs from the network"),
+    ("docs/how-it-works.md", "--+--", "a diagram"),
     ("docs/internals/architecture.md", "-> dispatcher ->", "a diagram"),
-    ("docs/internals/architecture.md", "sequenceDiagram", "a diagram"),
     ("docs/internals/locks.md", "--Ask-->", "a diagram"),
-    ("docs/internals/protocol.md", "stateDiagram", "a diagram"),
-    ("docs/internals/sharding.md", "stateDiagram", "a diagram"),
+    ("docs/internals/sharding.md", "joint(old, new)", "a diagram"),
     ("docs/internals/watch.md", "--Hints-->", "a diagram"),
 ]
 

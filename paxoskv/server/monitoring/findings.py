@@ -90,7 +90,7 @@ KINDS: Final = {
     "node-down": Kind(
         WARNING,
         "The node does not answer, so its keys have one copy fewer",
-        "Start the node. If its data is lost, replace it.",
+        "Start or resume the node, and check its network. If its data is lost, replace it.",
     ),
     "node-joining": Kind(WARNING, "The node adds no fault tolerance yet", "Wait; see `paxoskv member list`."),
     "node-lagging": Kind(
