@@ -1,6 +1,6 @@
 """The leaderless engine: one Paxos register per key, specified in docs/internals/protocol.md.
 
-Start with `reference`: the whole protocol in one module, with the argument for why it is safe. The other modules
+Start with `reference`: the whole protocol in one module, with an outline of why it is safe. The other modules
 implement it with batching and storage. docs/internals/architecture.md follows one put through them.
 
     reference                    implemented in                   which adds

@@ -3,7 +3,7 @@
 This module is the specification. It replicates one key, sends one message at a time, and is never run by a server. The
 engine simulator checks the engine's votes, proposals and answers against the `Acceptor` and the rules below
 (`paxoskv.sim.engine.refinement`). Labels such as A1 and B3 refer to the rules and counterexamples in
-docs/internals/protocol.md. docs/how-it-works.md walks through this module with diagrams.
+docs/internals/protocol.md. docs/how-it-works.md walks through this module with diagrams, and has the proof.
 
 Theory of operation
 -------------------
@@ -30,55 +30,27 @@ Messages may be lost, duplicated, delayed and reordered, and nodes may crash and
 acceptor's state is durable before it replies (D1). A quorum is a majority, so any two quorums share an acceptor. No
 argument below mentions time: timeouts and backoff matter only for progress.
 
-Why the chosen registers form one chain
----------------------------------------
+Why it is safe
+--------------
 
-First, a version names one proposal (A3). A ballot contains its node's id, and an acceptor promises it at most once, so
-phase 1 succeeds at most once per ballot, even if the node restarts and forgets it. That one owner numbers the steps.
+This is the outline. The full argument is under "Why it is safe" in docs/how-it-works.md.
 
-Claim: if version v is chosen, now or later, then every proposal p with a higher version descends from v. By induction
-on p's version:
+A version names one proposal (A3), an acceptor's vote never goes back, and a parent is below its child (A2). A quorum
+that promises a ballot overlaps every quorum that chooses a lower version, and refuses that version afterwards (A1). So
+if version v is ever chosen, every proposal with a higher version descends from v. The chosen versions and their
+ancestors therefore form one *chain*, which is the key's history. A proposal that reached only a minority joins the
+chain if a later owner builds on it, and otherwise never does. So a write that times out has an unknown outcome.
 
-- If p has v's ballot, it is a later step of the same owner, who computed each step from the one before.
-- If p is a later step of a higher ballot, its parent is also above v, and descends from v by induction.
-- Otherwise p is step 1 of a higher ballot, which a quorum promised. One acceptor of that quorum is also in the quorum
-  that chooses v. It voted before it promised, because afterwards it would have refused (A1). An acceptor's vote never
-  goes back: it refuses lower ballots, and ignores earlier steps. So its promise reported v or higher. The parent of p
-  is the highest vote reported, so it is at least v. It is also below p (A2). So it is v, or descends from v by
-  induction.
+A retried write takes effect once. It has an *origin*, the node that received it, and a number that increases per
+origin. A register's *lineage* holds the number of each origin's last write, and `apply` skips a write that it covers.
+The lineage also holds the version that applied the write, which tells the origin which attempt's result is the true one
+(B5). The origin may say so only once its own step is chosen, as a branch that it finds in a promise may still lose
+(B3). A write that changes nothing, such as a failed compare-and-swap, takes a step like any other. Otherwise its retry
+could succeed after it had failed (B2).
 
-Of any two chosen versions, then, the higher descends from the lower. They and their ancestors form one *chain*, which
-is the key's history. A proposal that reached only a minority is undecided: it joins the chain if a later owner builds
-on it, and otherwise never does. That is why a write that times out has an unknown outcome.
-
-Why a retried write takes effect once
--------------------------------------
-
-A proposer that fails to get a quorum cannot tell whether its write will join the chain, so it must try again without
-applying it twice. Each write has an *origin*, the node that received it, and a number that increases per origin. A
-register's *lineage* holds the number of each origin's last write. `apply` skips a write that the lineage covers, and
-registers inherit their parent's lineage, so no branch contains a write twice. The chain is one branch.
-
-The attempts may have computed different results on different branches. The lineage also holds the version that applied
-the write, which tells the origin which result is the true one (B5). It may say so only once its own step is chosen:
-finding the write in a promise proves nothing, as that branch may still lose (B3). A write that changes nothing, such as
-a failed compare-and-swap, takes a step like any other. Otherwise its retry could succeed after it had failed (B2).
-
-Why operations are linearizable
--------------------------------
-
-Order the writes by their place in the chain. Put each read right after the version that it returns, and reads of one
-version in the order in which they began. Every result is then that of a sequential execution. It remains to show that
-this order respects real time. An operation returns only when its version, or a descendant, is chosen. So suppose that
-some version v was chosen before an operation began.
-
-- A write comes after v, because v and its ancestors were computed before the write existed.
-- A read asks a quorum for its votes. One of them is at least v, so the highest is v or descends from it. But that vote
-  may be undecided, and a later read could miss it. The reader therefore *writes it back*: it repeats the owner's
-  Accept, and returns only when the vote is chosen. To the acceptors this is just a duplicated message, so it is safe.
-  If a higher promise blocks it, the reader proposes an unchanged register, and the argument for writes applies.
-
-An owner cannot answer a read from memory: it would not know that a higher ballot had replaced it.
+Operations are linearizable in the order of the chain, because each returns only when its version, or a descendant, is
+chosen. A reader that finds an undecided vote must therefore *write it back* first. An owner cannot answer a read from
+memory: it would not know that a higher ballot had replaced it.
 
 What the engine adds
 --------------------
