@@ -49,7 +49,8 @@ def resolve(node):
             return CLASSES.get(name) or (getattr(paxoskv, name),)
         case ast.Attribute(owner, name):
             for each in resolve(owner):
-                assert hasattr(each, name) or f"self.{name} = " in inspect.getsource(each), ast.unparse(node)
+                assigned = rf"self\.{name}(: .+)? = "
+                assert hasattr(each, name) or re.search(assigned, inspect.getsource(each)), ast.unparse(node)
             return None
         case ast.Call(ast.Attribute(owner, name), arguments, keywords):
             owners = resolve(owner)

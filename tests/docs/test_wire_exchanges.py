@@ -1,4 +1,4 @@
-"""Real clusters of both modes behave as the wire format page says, towards a client that knows only the page."""
+"""Real clusters of both modes behave as wire-format.md says, towards a client that knows only the page."""
 
 import asyncio
 import binascii
