@@ -45,7 +45,7 @@ from paxoskv.tools.load.transfers import read_total
     show_default=True,
     help="generator pipelines raw requests to measure server capacity. client runs tasks that share one Python client "
     "with default settings, like an application. client-each gives each task its own client and connections. "
-    "blocking runs threads that share one blocking client.",
+    "blocking runs threads that share one blocking client, and supports only --op put or incr in a closed loop.",
 )
 @click.option(
     "--retry-writes/--no-retry-writes",

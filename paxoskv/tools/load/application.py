@@ -64,7 +64,7 @@ class Application:
             for caller in range(self._plan.clients):
                 tasks.create_task(self._call(clients[caller % len(clients)], caller, time.perf_counter(), True))
 
-    async def _measure(self, start_callers: Callable[[asyncio.TaskGroup], None]) -> None:
+    async def _measure(self, start_callers: Callable[[asyncio.TaskGroup], object]) -> None:
         plan, outcome = self._plan, self.outcome
         outcome.began_unix = time.time() + plan.warmup_s
         outcome.timeline = Timeline() if plan.timeline else None

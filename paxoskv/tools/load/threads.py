@@ -4,7 +4,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 
 from paxoskv import sync
 from paxoskv.core.errors import PaxosKVError
@@ -20,6 +20,7 @@ class ThreadedApplication(Application):
         super().__init__(plan)
         self._lock = threading.Lock()
         """Guards the key sampler and the outcome."""
+        self._released = threading.Event()
 
     async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
         plan = self._plan
@@ -28,23 +29,25 @@ class ThreadedApplication(Application):
             sync.connect, plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes
         )
         with kv, ThreadPoolExecutor(plan.clients) as pool:
-
-            async def call_in_thread(caller: int) -> None:
-                await asyncio.wrap_future(pool.submit(self._call_repeatedly, kv, caller))
-
-            def start_callers(tasks: asyncio.TaskGroup) -> None:
-                for caller in range(plan.clients):
-                    tasks.create_task(call_in_thread(caller))
-
-            await ready()
             try:
-                await self._measure(start_callers)
+                # Starting a thread is slow while others compete for the GIL, so all start before the load.
+                threads = [pool.submit(self._call_repeatedly, kv, caller) for caller in range(plan.clients)]
+                await ready()
+                await self._measure(lambda tasks: tasks.create_task(self._release(threads)))
             finally:
-                self._end = 0.0  # Threads cannot be cancelled, and the pool waits for them.
+                # Threads cannot be cancelled, and the pool waits for them.
+                self._end = 0.0
+                self._released.set()
         return self.outcome
+
+    async def _release(self, threads: list[Future[None]]) -> None:
+        """Let the threads make calls, and wait until they have finished."""
+        self._released.set()
+        await asyncio.gather(*map(asyncio.wrap_future, threads))
 
     def _call_repeatedly(self, kv: sync.BlockingClient, caller: int) -> None:
         plan, keys = self._plan, self._keys
+        self._released.wait()
         while (began := time.perf_counter()) < self._end:
             with self._lock:
                 is_read = self._rng.random() < plan.read_ratio
