@@ -265,6 +265,12 @@ def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
     assert result.stderr == "out-of-limits: values of 2000000 bytes; this cluster takes 1048576 at most\n"
 
 
+@pytest.mark.parametrize("driver", ["client", "blocking"])
+def test_a_huge_value_is_refused_before_it_is_allocated(paxoskv, driver):
+    result = paxoskv(*SHORT, "--driver", driver, "--value-size", str(10**12))
+    assert result.stderr.startswith("out-of-limits: values of 1000000000000 bytes")
+
+
 @pytest.mark.parametrize("option", [("--rate", "10"), ("--transaction",), ("--op", "rmw"), ("--op", "scan")])
 def test_the_blocking_driver_refuses_loads_that_it_cannot_make(paxoskv, option):
     result = paxoskv(*SHORT, "--driver", "blocking", *option)

@@ -30,7 +30,7 @@ class Application:
         self._rng = random.Random(plan.seed)
         self._keys = Keys(plan, self._rng)
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
-        self._value = self._rng.randbytes(plan.value_size)
+        self._value = b""
         self._stop = asyncio.Event()
         self._start = self._end = 0.0
         """The measurement window."""
@@ -45,7 +45,7 @@ class Application:
     async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
         """Preload, connect, await `ready` and measure. Raises like `Generator.run`."""
         plan = self._plan
-        await Generator(plan).prepare()
+        await self._prepare()
         async with contextlib.AsyncExitStack() as stack:
             clients = [
                 await stack.enter_async_context(
@@ -56,6 +56,10 @@ class Application:
             await ready()
             await self._measure(lambda tasks: self._start_callers(tasks, clients))
         return self.outcome
+
+    async def _prepare(self) -> None:
+        await Generator(self._plan).prepare()  # Refuses an oversized value before it is allocated.
+        self._value = self._rng.randbytes(self._plan.value_size)
 
     def _start_callers(self, tasks: asyncio.TaskGroup, clients: list[Client]) -> None:
         if self._plan.rate:

@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from paxoskv import sync
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.tools.load.application import PAUSE_AFTER_ERROR_S, Application
-from paxoskv.tools.load.generator import Generator
 from paxoskv.tools.load.plan import Outcome, Plan
 
 
@@ -23,7 +22,7 @@ class ThreadedApplication(Application):
 
     async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
         plan = self._plan
-        await Generator(plan).prepare()
+        await self._prepare()
         kv = await asyncio.to_thread(
             sync.connect, plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes
         )
