@@ -8,6 +8,7 @@ import sys
 import griffe
 import pytest
 from harness.api_reference import Reference, anchor
+from harness.examples import with_long_timeouts
 from harness.manual import assert_generated, code_blocks, read_page
 
 import paxoskv
@@ -125,7 +126,7 @@ def endpoints(shared_cluster):
 def test_the_example_prints_what_its_comment_shows(page, endpoints):
     [program] = [block for block in code_blocks(page, "python") if not re.match("(async )?def |class ", block)]
     assert DOCUMENTED_ENDPOINTS in program
-    command = [sys.executable, "-c", program.replace(DOCUMENTED_ENDPOINTS, endpoints)]
+    command = [sys.executable, "-c", with_long_timeouts(program).replace(DOCUMENTED_ENDPOINTS, endpoints)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.splitlines() == re.findall(r"print\(.*\)  # (.*)", program)

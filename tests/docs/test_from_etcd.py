@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 import pytest
 from click.testing import CliRunner
+from harness.examples import VARIABLES, with_long_timeouts
 from harness.manual import code_blocks, read_page
 
 import paxoskv
@@ -98,7 +99,7 @@ def block_with(text, language="python"):
 
 def example(function):
     names = {}
-    exec(block_with(f"def {function}("), names)
+    exec(with_long_timeouts(block_with(f"def {function}(")), names)
     return names[function]
 
 
@@ -112,7 +113,7 @@ def test_only_the_first_claim_succeeds(kv):
 @pytest.mark.extended
 def test_the_txn_command_prints_what_is_shown_and_then_fails(kv, endpoints):
     actions, shown = block_with("paxoskv txn", "console").removeprefix("$ paxoskv txn <<'EOF'\n").split("EOF\n")
-    first, second = (CliRunner().invoke(txn, ["--endpoints", endpoints], input=actions) for _ in range(2))
+    first, second = (CliRunner(env=VARIABLES).invoke(txn, ["--endpoints", endpoints], input=actions) for _ in range(2))
     assert re.fullmatch(re.sub(r"\d{7}", r"[1-9]\\d*", shown), first.stdout)
     assert (first.exit_code, second.exit_code) == (0, 1)
     assert kv.get("jobs/7/owner").value == b"worker-a"
@@ -131,7 +132,7 @@ def test_a_follower_sees_a_service_come_and_go(kv):
 
 
 def run_import(endpoints, export):
-    command = [sys.executable, "-c", block_with("base64")]
+    command = [sys.executable, "-c", with_long_timeouts(block_with("base64"))]
     environment = os.environ | {"PAXOSKV_ENDPOINTS": endpoints}
     return subprocess.run(command, input=export, env=environment, capture_output=True, text=True, check=False)
 

@@ -1,6 +1,7 @@
 """The output that the operations guides show is what real nodes and commands print."""
 
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -8,9 +9,9 @@ from compat.conftest import export_release  # noqa: F401
 from compat.release import FIRST, LATEST
 from compat.test_upgrade import new_cluster
 from harness.deployment import Hosts
-from harness.examples import assert_shown, invoke, is_shown, transcript
+from harness.examples import assert_shown, invoke, transcript, without_disk_warnings
 from harness.manual import code_blocks, example, read_page
-from harness.monitoring import require_program, wait_until
+from harness.monitoring import require_program
 from harness.processes import running_cluster
 from server.test_clocks import set_clock  # noqa: F401
 
@@ -23,18 +24,23 @@ MIB = 1 << 20
 
 
 def wait_until_shown(block, run):
-    """Repeat a command that only reads until the nodes have reached the state that the page shows."""
+    """Repeat a command that only reads until it succeeds and prints what is shown. A slow node counts as down."""
     [(command, shown)] = transcript(block)
-    try:
-        wait_until(lambda: is_shown(shown, run(command)))
-    except AssertionError:
-        assert_shown(shown, run(command))
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            return assert_shown(shown, run(command))
+        except AssertionError:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.1)
 
 
 @pytest.mark.extended
 def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch, set_clock):  # noqa: F811
     def run(command):
-        printed = invoke(command, codes=[0, 1, 3], cluster=cluster)
+        printed = without_disk_warnings(invoke(command, codes=[0, 1, 3], cluster=cluster))
+        printed = re.sub(r"28,(79|80)\d\.\d s", "28,800.0 s", printed)  # The offset is an estimate.
         return printed.replace(cluster.endpoints[2], "127.0.0.1:7403")
 
     monkeypatch.chdir(tmp_path)
@@ -59,6 +65,10 @@ def test_the_status_tells_the_three_releases_apart(tmp_path, export_release):  #
     def run(command):
         return hosts.run(command).replace(paxoskv.__version__, "0.2.0")
 
+    def release_row(command):
+        rows = re.findall(r"release .*", invoke(command, cluster=cluster))
+        return " ".join(re.findall(r"[\w.-]+", "".join(rows[:1])))
+
     require_program("jq", "jq")
     identify = example(UPGRADE, "has_cluster_id")
     cluster = new_cluster(tmp_path, "paxos")
@@ -69,13 +79,12 @@ def test_the_status_tells_the_three_releases_apart(tmp_path, export_release):  #
         cluster.wait_ready(1)
         wait_until_shown(identify, run)
         wait_until_shown(example(UPGRADE, "transactions: off"), lambda command: invoke(command, cluster=cluster))
-        row = re.search(r"release .*", invoke("paxoskv status", cluster=cluster))[0]
-        assert re.findall(r"[\w.-]+", row) == ["release", paxoskv.__version__, "-", "-"]
+        wait_until_shown(f"$ paxoskv status\nrelease {paxoskv.__version__} - -\n", release_row)
 
         with export_release(FIRST).running(new_cluster(tmp_path / "first", "paxos", nodes=1)) as first:
             hosts.shell["PAXOSKV_ENDPOINTS"] = first.endpoints[0]
             [(command, _)] = transcript(identify)
-            assert run(command) == '{"node":1,"release":null,"has_cluster_id":false}\n'
+            wait_until_shown(f"$ {command}\n" + '{"node":1,"release":null,"has_cluster_id":false}\n', run)
 
 
 def test_a_renewal_covers_the_listed_and_the_joined_nodes(tmp_path, monkeypatch):

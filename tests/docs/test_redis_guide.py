@@ -59,10 +59,10 @@ def test_a_client_logs_in_over_tls(tmp_path, monkeypatch, capsys):
 def test_haproxy_leaves_a_paused_node(shared_cluster, tmp_path):
     def every_connection_is_served():
         """The proxy gives consecutive connections to different nodes."""
-        with contextlib.suppress(redis.ConnectionError, redis.TimeoutError):
+        with contextlib.suppress(redis.RedisError):
             for _ in cluster.endpoints:
                 with redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), socket_timeout=1) as client:
-                    client.set("greeting", "hello")
+                    client.get("greeting")  # The paused node could execute a write during a later test.
             return True
         return False
 

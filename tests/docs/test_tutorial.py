@@ -8,6 +8,7 @@ import sys
 import time
 
 import pytest
+from harness.examples import VARIABLES, with_long_timeouts, without_disk_warnings
 from harness.manual import read_page
 
 from paxoskv.tools.local.launcher import free_base_port
@@ -29,6 +30,7 @@ VARYING = {
 
 
 def normalize(output):
+    output = without_disk_warnings(output)
     for pattern, replacement in VARYING.items():
         output = re.sub(pattern, replacement, output)
     return " ".join(output.split())
@@ -42,7 +44,7 @@ def matches(output, shown):
 def shell(folder, **variables):
     """Yield a function that runs a command in one long-lived shell, and returns its output and exit status."""
     path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
-    environment = os.environ | variables | {"PATH": path}
+    environment = os.environ | VARIABLES | variables | {"PATH": path}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(["bash"], cwd=folder, env=environment, text=True, **pipes) as bash:
 
@@ -79,7 +81,9 @@ def test_the_tutorial_works_as_shown(tmp_path):
     with shell(tmp_path, PAXOSKV_BASE_PORT=str(base)) as run:
         for name, language, text in BLOCK.findall(page):
             if language == "python":
-                (tmp_path / name).write_text(text)
+                # The test waits for the lease of worker b to expire.
+                program = with_long_timeouts(text).replace("lease(ttl=60)", 'lease(ttl=10 if name == "b" else 60)')
+                (tmp_path / name).write_text(program)
             else:
                 for command, shown in STEP.findall(text):
                     follow_step(run, command, shown)

@@ -85,6 +85,7 @@ def outcome(answer):
 def test_the_minimal_client_prints_what_its_comments_say(cluster, capsys):
     client, usage = code_blocks(PAGE, "python")
     assert re.findall(r"^(?:import|from) (\w+)", client + usage, re.M) == ["socket", "msgpack"]
+    client = client.replace("timeout=10", "timeout=60").replace("5000]", "30_000]")  # For a stalled machine.
     exec(client + usage.replace("7401", cluster.endpoints[0].rsplit(":", 1)[1]), {})
     assert capsys.readouterr().out.splitlines() == re.findall(r"# (.*)", usage)
 

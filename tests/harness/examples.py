@@ -8,6 +8,21 @@ from click.testing import CliRunner
 
 from paxoskv.cli import main
 
+VARIABLES = {"COLUMNS": "80", "TTY_COMPATIBLE": "0", "PAXOSKV_TIMEOUT": "30"}
+"""These make a command's output independent of the terminal and of the machine's speed."""
+
+
+def with_long_timeouts(program):
+    """Raise the timeouts of an example's clients and its TTLs, so that a stalled machine cannot exceed them."""
+    program = re.sub(r"""\bconnect\((os\.environ\[.*?\]|"[^"]*")\)""", r"connect(\1, timeout=60)", program)
+    return re.sub(r"\b(lock|lease)\((.*?)ttl=\d+", r"\1(\2ttl=60", program)
+
+
+def without_disk_warnings(output):
+    """Remove what `paxoskv health` adds on a machine with little free space."""
+    output, count = re.subn(r"^warning: the disk of node \d+ has .* free .*\n(?:  .*\n)*", "", output, flags=re.M)
+    return re.sub(rf"; {count} (warning|more finding)s?$", "", output, flags=re.M)
+
 
 def transcript(block):
     """Return each command of a block with `$` prompts, and the output that is shown for it."""
@@ -29,7 +44,7 @@ def invoke(command, *more_arguments, codes=(0,), cluster=None):
     program, *words = shlex.split(command)
     assert program == "paxoskv"
     arguments = [each for word in words for each in (sorted(glob(word)) if "*" in word else [word])]
-    environment = cluster and {"PAXOSKV_ENDPOINTS": ",".join(cluster.endpoints)}
+    environment = VARIABLES | ({"PAXOSKV_ENDPOINTS": ",".join(cluster.endpoints)} if cluster else {})
     result = CliRunner().invoke(main, [*arguments, *map(str, more_arguments)], env=environment, catch_exceptions=False)
     assert result.exit_code in codes, result.output
     return result.output
