@@ -330,7 +330,7 @@ class Zones:
         replacer = self._writers[cluster]
         witness = [late, first, replacer]
         text = f"{fmt.describe(late)}, but before it began {fmt.describe(first)}"
-        if first != replacer and self._value_of(late) == self._value_of(self._writers[source]):
+        if first != replacer:
             text += f", a newer value written by {fmt.identify(replacer)}"
         if late != self._writers[source] and source != _INITIAL:
             witness.append(self._writers[source])
@@ -376,7 +376,12 @@ class Zones:
             older = min(members[0], key=finishes.__getitem__)
             then = max(members[1], key=starts.__getitem__)
             witness += [older, then]
-            text += f", which is newer: {fmt.describe(older)} before {fmt.identify(then)} began."
+            text += f", which is newer: {fmt.describe(older)} before {fmt.identify(then)} began"
+            if then in self._readers:
+                # A read stands for the write of its value, which may overlap `older`.
+                seen = self._value_of(then)
+                text += f", and that call saw {'an absent key' if seen is None else fmt.value(seen)}"
+            text += "."
         for row in (late, newer):
             writer = self._writers[self._clusters[self._value_of(row)]]
             if writer != _NONE:

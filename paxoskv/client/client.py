@@ -57,7 +57,7 @@ class Client(KeyOperations):
     treat a cancelled write like one that raised `OutcomeUnknown`.
 
     Every call that contacts the cluster can raise the errors below, so the methods list only their additional ones.
-    Only after `OutcomeUnknown` can the operation have taken effect.
+    Of these errors, only `OutcomeUnknown` means that the operation may have taken effect.
 
     Raises:
         BadRequest: An argument is invalid, the client is used in another event loop, or the cluster was rebuilt.

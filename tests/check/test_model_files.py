@@ -1,7 +1,6 @@
 """`--model file.py:Class`."""
 
 import json
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -31,13 +30,14 @@ def test_the_guides_model_checks_a_history_of_maps(tmp_path, monkeypatch):
     Path("accounts.py").write_text(example(GUIDE, "class Accounts"))
     [command] = commands(example(GUIDE, "--model accounts.py"))
 
-    def run(name, *arguments, code):
-        shutil.copy(CASES / name, "history.edn")
+    def run(history, *arguments, code):
+        Path("history.edn").write_text(history)
         return invoke(command, *arguments, codes=[code])
 
-    run("map-result-never-equals-dict.good.edn", code=0)
-    run("map-result-never-equals-dict.good.edn", "--initial", "{0 70, 1 30}", code=1)
-    assert "read() -> {0 45, 1 50} by client 2 (lines 11 to 13, " in run("accounts.bad.edn", code=1)
+    good = (CASES / "map-result-never-equals-dict.good.edn").read_text()
+    run(good, code=0)
+    run(good, "--initial", "{0 70, 1 30}", code=1)
+    assert "read() -> {0 45, 1 50} by client 2 (lines 11 to 13, " in run(example(GUIDE, ":f :transfer"), code=1)
     assert "Longest valid order" in Path("report.html").read_text(encoding="utf-8")
 
 

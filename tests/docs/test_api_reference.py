@@ -116,6 +116,16 @@ def test_the_generator_rejects_an_incomplete_reference(monkeypatch):
                 reference.render("operations")
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("title", ["Returns", "Yields"])
+def test_the_generator_keeps_the_text_before_a_colon(monkeypatch, title):
+    reference = asyncio_reference()
+    item = reference.find("Election.observe")
+    text = f"Follow.\n\n{title}:\n    Two things: one,\n    and another.\n\nRaises:\n    ValueError: Never."
+    monkeypatch.setattr(item, "docstring", griffe.Docstring(text, parent=item))
+    assert f"**{title}:** Two things: one, and another." in reference.render_description("Election.observe")
+
+
 @pytest.fixture(scope="module")
 def endpoints(shared_cluster):
     return ",".join(shared_cluster("paxos").endpoints)

@@ -16,17 +16,9 @@ from paxoskv.check import Verdict, check, read
 GUIDE = "docs/guides/check-a-history.md"
 MODEL_GUIDE = "docs/guides/write-a-model.md"
 FORMATS = "docs/reference/history-format.md"
-RIGHT = """
-import threading
+UNCACHED = """
 
-
-class Store:
-    def __init__(self):
-        self.values = {}
-
-    def put(self, key, value):
-        self.values[key] = value
-
+class Store(Store):
     def get(self, key):
         return self.values.get(key)
 """
@@ -40,20 +32,6 @@ class Tickets(Tickets):
     def take(self):
         with self.lock:
             return super().take()
-"""
-CACHED = """
-class Store:
-    def __init__(self):
-        self.values, self.cache, self.reads = {}, {}, 0
-
-    def put(self, key, value):
-        self.values[key] = value
-
-    def get(self, key):
-        self.reads += 1
-        if self.reads % 3 == 0 or key not in self.cache:
-            self.cache[key] = self.values.get(key)
-        return self.cache[key]
 """
 
 
@@ -81,13 +59,13 @@ def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
 
 @pytest.mark.extended
 def test_the_example_passes_for_a_correct_store(tmp_path: Path) -> None:
-    done = run(tmp_path, RIGHT)
+    done = run(tmp_path, example(GUIDE, "class Store") + UNCACHED)
     assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.extended
 def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(tmp_path: Path) -> None:
-    done = run(tmp_path, CACHED)
+    done = run(tmp_path, example(GUIDE, "class Store"))
     assert done.returncode == 1
     assert done.stdout.count("the history is not linearizable\n") == 1, "the verdict is printed once"
     assert_both_say("but before it began put", example(GUIDE, "the history is not linearizable"), done.stdout)

@@ -102,6 +102,15 @@ def test_exempt_paxoskv_commands_have_valid_arguments():
         main.get_command(click.Context(main), name).make_context(name, arguments)
 
 
+def test_runs_of_verify_do_not_share_a_directory():
+    """A reader may follow the pages in one directory, and `verify` does not overwrite an earlier run."""
+    pages = ["README.md", "docs/guides/check-a-history.md", "docs/guides/animate-a-trace.md"]
+    lines = [line for page in pages for block in parse_blocks(read_page(page)) for line in block.text.splitlines()]
+    runs = [line.split() for line in lines if line.startswith("paxoskv verify")]
+    directories = [words[words.index("--out") + 1] if "--out" in words else "verify" for words in runs]
+    assert len(set(directories)) == len(directories) > 1
+
+
 def test_every_kind_of_block_is_found():
     page = "a\n\n    one\n\n1. b\n\n   ~~~sh\n   two\n   ~~~\n\n<!-- c -->\n```text\nthree\n```\n<!-- /c -->\n"
     assert parse_blocks(page) == [(3, "", "one\n", False), (7, "sh", "two\n", False), (12, "text", "three\n", True)]

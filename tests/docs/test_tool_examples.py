@@ -22,10 +22,16 @@ def _in_empty_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+def output_of(command):
+    """The directory that a `verify` command writes to."""
+    words = command.split()
+    return Path(words[words.index("--out") + 1] if "--out" in words else "verify")
+
+
 def verify(command, *options):
     """Run `verify` briefly. On a slow machine, too few calls may succeed for a pass, but none may be wrong."""
     invoke(command, "--duration", 0.5, "--clients", 4, *options, codes=[0, UNDECIDED])
-    return json.loads(Path("verify/summary.json").read_text())
+    return json.loads((output_of(command) / "summary.json").read_text())
 
 
 def animate(command):
@@ -56,9 +62,9 @@ def test_the_readme_records_and_checks_a_history(shared_cluster):
 
 def test_the_lock_history_of_verify_can_be_checked_again():
     [record] = commands(example(CHECKING, "paxoskv verify --duration"))
-    [check] = commands(example(CHECKING, "verify/locks.jsonl"))
+    [check] = commands(example(CHECKING, "/locks.jsonl"))
     assert verify(record)["locks"]["violations"] == []
-    assert all(Path("verify", name).exists() for name in ("history.jsonl", "report.html", "locks.html"))
+    assert all((output_of(record) / name).exists() for name in ("history.jsonl", "report.html", "locks.html"))
     assert invoke(check).endswith("\nlinearizable\n")
 
 
@@ -66,9 +72,8 @@ def test_the_transaction_histories_of_verify_can_be_checked_again(shared_cluster
     plain, sharded = commands(example(CHECKING, "verify --transactions"))
     endpoints = ",".join(shared_cluster("paxos").endpoints)
     assert verify(plain, "--no-locks", "--endpoints", endpoints)["workload"] == "transactions"
-    Path("verify").rename("plain")
     assert verify(sharded, "--no-locks", "--nodes", 4)["workload"] == "transactions"
-    for check in commands(example(CHECKING, "verify/bank.jsonl")):
+    for check in commands(example(CHECKING, "/bank.jsonl")):
         assert "consistency strict-serializable" in invoke(check, codes=[0, UNDECIDED])
 
 

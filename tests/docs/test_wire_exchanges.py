@@ -316,6 +316,7 @@ def test_a_malformed_request_ends_the_connection_and_its_frame_does_not_run(clus
     for malformed in [
         [2, KINDS["get"], "a str", None, None, 1000],
         [2, 99, key, None, None, 1000],
+        [2, KINDS["put"], key, b"v", None, 1000, 2e12],
         request("put", key, 7),
         request("get", key, condition=1),
         request("cas", key, b"v", condition=1),
@@ -419,6 +420,20 @@ def transact(kv, actions, retry=b"", **fields):
     answer = kv.run("transaction", min(parse("Action", each).key for each in actions), argument, retry=retry)
     assert answer.status < 16, answer
     return answer.status, parse("Outcome", msgpack.unpackb(answer.value))
+
+
+def test_a_transaction_needs_no_negotiation_but_a_valid_hold(cluster, key):
+    with PageClient(cluster.endpoints[0]) as client:
+        assert not client.shake_hands(capabilities=[]).capabilities
+        for hold, begins, status in [
+            (0, False, 0),
+            (2**63 - 1, True, 0),
+            (0, True, 16),
+            (-1, False, 16),
+            (None, False, 16),
+        ]:
+            argument = msgpack.packb([[[KINDS["get"], key]], True, hold, begins])
+            assert client.run("transaction", key, argument).status == status
 
 
 def test_a_transaction_commits_once_and_its_checks_see_the_earlier_state(kv, other, key):

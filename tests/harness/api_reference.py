@@ -54,6 +54,12 @@ def section_items(item, kind):
     return [each for section in parse_docstring(item) if section.kind.value == kind for each in section.value]
 
 
+def section_text(item, title):
+    """The whole text of a section. Griffe takes whatever precedes a colon in "Returns" or "Yields" for a type."""
+    [text] = re.findall(rf"^{title}:\n((?: .*\n|\n)+)", item.docstring.value + "\n", re.M)
+    return text
+
+
 def public_members(cls):
     """The members of a class in source order, followed by those that it inherits from classes that are not public."""
     members = dict(cls.members)
@@ -257,7 +263,7 @@ class Reference:
             if kind == "text":
                 yield self.link(section.value, name)
             elif kind in ("returns", "yields"):
-                yield self.wrap(f"**{SECTIONS[kind]}:** {section.value[0].description}", name)
+                yield self.wrap(f"**{SECTIONS[kind]}:** {section_text(item, SECTIONS[kind])}", name)
             elif kind in ("parameters", "raises"):
                 yield f"**{SECTIONS[kind]}:**"
                 labels = [each.name if kind == "parameters" else each.annotation for each in section.value]

@@ -17,7 +17,11 @@ class _Term(Lock):
 
 
 class Election:
-    """One candidate or observer, from `Client.election()`. A term of leadership is a lock with a published value."""
+    """One candidate or observer, from `Client.election()`. A term of leadership is a lock with a published value.
+
+    An election does not support `async with`, so call `resign()` in a `finally` block. After a lost term, call
+    `campaign()` again. There is no need to resign first.
+    """
 
     def __init__(self, store: LockStore, name: Data, ttl: float) -> None:
         self.name: bytes = bytes_of(name, "key")
@@ -86,7 +90,8 @@ class Election:
         outages, and it continues after a wait has been cancelled.
 
         Yields:
-            The leader's value as `bytes`, or `None` if there is no leader: first now, then after each change of term.
+            The leader's value as `bytes`, or `None` if there is no leader. The current one comes first, and
+            another follows each change of term.
         """
         return Observer(self._store.watch(self.name))
 

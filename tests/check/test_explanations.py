@@ -1,0 +1,44 @@
+"""An explanation that relies on a read says what the read saw."""
+
+import io
+import json
+import re
+
+from paxoskv.check import check, read
+
+
+def explain(*calls):
+    """The sentence about these calls, without their clients and times."""
+    lines = [
+        json.dumps({"client": client, "key": "k", "kind": kind, "start": start, "finish": finish, **fields})
+        for client, (start, finish, kind, fields) in enumerate(calls)
+    ]
+    [violation] = check(read(io.BytesIO("\n".join(lines).encode()))).violations
+    return re.sub(r" by client \d \(.*?\)", "", violation.sentence)
+
+
+def test_a_read_that_orders_overlapping_writes_is_shown_with_its_value():
+    assert explain(
+        (1, 3, "put", {"value": "old"}),
+        (2, 4, "put", {"value": "new"}),
+        (5, 6, "get", {"result": "new"}),
+        (7, 8, "get", {"result": "old"}),
+    ) == (
+        'Get returned "old", but before it began put "new" succeeded, which is newer: '
+        'put "old" succeeded before get began, and that call saw "new".'
+    )
+
+
+def test_writes_that_do_not_overlap_need_no_read():
+    assert explain(
+        (1, 2, "put", {"value": "old"}), (3, 4, "put", {"value": "new"}), (5, 6, "get", {"result": "old"})
+    ).endswith('which is newer: put "old" succeeded before put "new" began.')
+
+
+def test_a_read_that_shows_a_replacement_is_followed_by_its_writer():
+    assert 'get returned "new", a newer value written by ' in explain(
+        (1, 9, "cas", {"expected": None, "value": "new"}),
+        (3, 4, "get", {"result": "new"}),
+        (5, 6, "get", {"result": None}),
+        (7, 8, "get", {"result": "new"}),
+    )
