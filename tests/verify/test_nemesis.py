@@ -41,7 +41,7 @@ async def kill_once(comes_back: bool) -> tuple[Nemesis, list[str], list[str]]:
     cluster = Cluster(comes_back)
     messages: list[str] = []
     adversary = Nemesis([nemesis.KILL], 1, {1: "never dialed"}, cast(LocalCluster, cluster), None, messages.append)
-    await adversary._run_fault(nemesis.KILL, 0.0)
+    await adversary.run_fault(nemesis.KILL, 0.0)
     return adversary, messages, cluster.calls
 
 
@@ -77,7 +77,7 @@ def test_an_unhealed_fault_prevents_the_verdict_ok() -> None:
 @pytest.mark.parametrize("kind", [nemesis.SLOW_LINK, nemesis.PARTITION])
 async def test_a_single_node_gets_no_link_faults(kind: str) -> None:
     adversary = Nemesis([kind], 1, {1: "never dialed"}, None, {}, lambda text: None)
-    await adversary._run_fault(kind, 0.0)
+    await adversary.run_fault(kind, 0.0)
     assert (adversary.incidents, adversary.unmended) == ([], [])
 
 

@@ -136,7 +136,7 @@ class Nemesis:
                 duration_s = min(rng.uniform(*_DURATION_S), until - time.monotonic())
                 if duration_s <= 0:
                     break
-                task = asyncio.create_task(self._run_fault(rng.choice(self._kinds), duration_s))
+                task = asyncio.create_task(self.run_fault(rng.choice(self._kinds), duration_s))
                 self._active[task] = None
                 task.add_done_callback(self._ended)
                 if rng.random() >= _OVERLAP:
@@ -151,7 +151,8 @@ class Nemesis:
             # The run must not pass if injecting or healing a fault failed.
             self.unmended.append(f"the nemesis itself failed: {error!r}")
 
-    async def _run_fault(self, kind: str, duration_s: float) -> None:
+    async def run_fault(self, kind: str, duration_s: float) -> None:
+        """Inject one fault, and heal it after `duration_s` or when cancelled."""
         incident = Incident(kind, "", (), time.monotonic())
         try:
             undo = await self._begin[kind](incident)
