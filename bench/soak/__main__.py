@@ -12,6 +12,7 @@ import uvloop
 
 from bench.soak import report
 from bench.soak.growth import find_trends
+from bench.soak.plot import plot
 from bench.soak.run import Settings, Soak, read_samples
 from paxoskv.tools.compare import machine
 
@@ -32,7 +33,7 @@ _POSITIVE = click.FloatRange(min=0, min_open=True)
 @click.option(
     "--out",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Directory for the samples and the result as JSON, the plots and the logs.  [default: a new temporary one]",
+    help="Directory for the samples and the result as JSON, the plot and the logs.  [default: a new temporary one]",
 )
 def main(mode: str, minutes: float, warm_up: float, scale: float, seed: int, out: Path | None) -> None:
     if sys.platform != "linux":
@@ -53,7 +54,8 @@ def main(mode: str, minutes: float, warm_up: float, scale: float, seed: int, out
     problems = report.find_problems(result, trends)
     summary = {"machine": hardware, **dataclasses.asdict(result), "problems": problems}
     (out / "result.json").write_text(json.dumps(summary | {"trends": [each._asdict() for each in trends]}, indent=1))
-    print(json.dumps(summary))
+    (out / "soak.svg").write_text(plot(samples, report.OVER_TIME, settings.warm_up_s, result.restartable))
+    report.present(result, samples, trends, problems)
     sys.exit(1 if problems else 130 if result.is_interrupted else 0)
 
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from bench.soak.sampling import GAUGES, Sample
 
 _WINDOWS: Final = 4
-WINDOW_SAMPLES_MIN: Final = 12
+_WINDOW_SAMPLES_MIN: Final = 12
 """At one sample every ten seconds, a window then covers several checkpoints and is mostly free of faults."""
 
 
@@ -39,7 +39,7 @@ def find_trends(samples: Sequence[Sample], warm_up_s: float, restartable: Collec
     """Return the trends, or none if the run was too short. Of a restartable process, only the disk is judged."""
     settled = [sample for sample in samples if sample["seconds"] >= warm_up_s]
     size = len(settled) // _WINDOWS
-    if size < WINDOW_SAMPLES_MIN:
+    if size < _WINDOW_SAMPLES_MIN:
         return []
     trends = []
     for name, gauge in GAUGES.items():
