@@ -1,6 +1,7 @@
 """Measures the nodes and the client process. Needs Linux's /proc."""
 
 import contextlib
+import gc
 import os
 import sys
 from pathlib import Path
@@ -80,6 +81,7 @@ async def take_sample(cluster: Cluster, kv: paxoskv.Client, seconds: float) -> S
         | _select_fields(statuses.get(str(node.config.client), {}))
         for number, node in cluster.local.nodes.items()
     }
+    gc.collect()  # Closed clients leave reference cycles, which Python would collect only every few minutes.
     processes[CLIENT] = _measure_process(os.getpid()) | {"python_blocks": sys.getallocatedblocks()}
     return Sample(seconds=round(seconds, 1), processes=processes)
 
