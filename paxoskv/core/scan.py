@@ -36,6 +36,8 @@ _KEYS_ONLY_FETCH_FACTOR: Final = 32
 # Limits on page requests in flight and waiting. Further requests are dropped, since the disk must be hung.
 _PAGES_MAX: Final = 1024
 _PAGES_WAITING_MAX: Final = 65_536
+# Saved keys that the index may keep in addition to one for each unsaved key. They may be long deleted.
+_SAVED_KEYS_MAX: Final = 2048
 
 _MERGES_RUNS: Final = Probe("scan merges sorted runs", "paxos", "raft")
 _CUT_AT_UNSAVED: Final = Probe("scan page full of unsaved keys", "paxos", "raft")
@@ -304,7 +306,8 @@ class LocalPages:
 
     def _is_bloated(self, order: KeyOrder) -> bool:
         """Whether most keys in the index have been saved."""
-        return order.size > 2 * self._capacity.run_keys + 2 * self._records.unsaved_count
+        spare = min(2 * self._capacity.run_keys, _SAVED_KEYS_MAX)
+        return order.size > spare + 2 * self._records.unsaved_count
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
         """Accept the result of a range request."""
