@@ -78,7 +78,8 @@ class Soak:
         faults = Faults(cluster, settings.seed, self._say)
         async with await cluster.connect() as kv, asyncio.TaskGroup() as background:
             workload = Workload(kv, rng, ttl)
-            pacer = Pacer(workload.activities() + Visitors(cluster, rng, ttl).activities(), rng, self._say)
+            activities = workload.activities(settings.mode) + Visitors(cluster, rng, ttl).activities()
+            pacer = Pacer(activities, rng, self._say)
 
             async def follow(mirror: Mirror) -> None:
                 try:

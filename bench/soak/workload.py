@@ -44,10 +44,11 @@ class Workload:
         """The long-lived watches, which the caller runs."""
         return self._lasting + self._temporary
 
-    def activities(self) -> list[Activity]:
+    def activities(self, mode: str) -> list[Activity]:
         """Return the activities with their rates per second."""
         return [
-            Activity("overwrite", 12, self._overwrite),
+            # Raft nodes keep the last 32 MiB of their log in memory, which has to fill during the warm-up.
+            Activity("overwrite", 48 if mode == "raft" else 12, self._overwrite),
             Activity("read", 6, self._read),
             Activity("increment", 3, self._increment),
             Activity("expiring key", 10, self._put_expiring),
