@@ -1,5 +1,6 @@
 """Exports a node's plain counters to Prometheus. They are read on the event loop, so each scrape is consistent."""
 
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -87,6 +88,8 @@ class Scrape(Collector):
             values = self.status.get(section, {}) if section else self.status
             if field in values:
                 yield _scalar(name, text, values[field] or 0)
+        text = "Memory blocks that Python has allocated. Unlike resident memory, this excludes freed heap."
+        yield _scalar("python_blocks", text, sys.getallocatedblocks())
         yield from self._collect_requests()
         yield from self._collect_disk()
         yield from self._collect_cluster()
