@@ -17,6 +17,8 @@ from bench.soak.run import Settings, Soak, read_samples
 from paxoskv.tools.compare import machine
 
 _POSITIVE = click.FloatRange(min=0, min_open=True)
+# Raft's log and its tables of results take longer to fill than anything in Paxos mode.
+_WARM_UP_MINUTES = {"paxos": 10.0, "raft": 15.0}
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -27,7 +29,11 @@ _POSITIVE = click.FloatRange(min=0, min_open=True)
     help="Five Paxos nodes with three replicas of each key, or three Raft nodes.",
 )
 @click.option("--minutes", type=_POSITIVE, default=30.0, help="Duration of the load.")
-@click.option("--warm-up", type=click.FloatRange(min=0), default=10.0, help="Minutes in which growth is expected.")
+@click.option(
+    "--warm-up",
+    type=click.FloatRange(min=0),
+    help="Minutes in which growth is expected.  [default: 10, or 15 in Raft mode]",
+)
 @click.option("--scale", type=_POSITIVE, default=1.0, help="Factor for the rates of all activities.")
 @click.option("--seed", default=1, help="Random seed for the load and the faults.")
 @click.option(
@@ -35,13 +41,13 @@ _POSITIVE = click.FloatRange(min=0, min_open=True)
     type=click.Path(file_okay=False, path_type=Path),
     help="Directory for the samples and the result as JSON, the plot and the logs.  [default: a new temporary one]",
 )
-def main(mode: str, minutes: float, warm_up: float, scale: float, seed: int, out: Path | None) -> None:
+def main(mode: str, minutes: float, warm_up: float | None, scale: float, seed: int, out: Path | None) -> None:
     if sys.platform != "linux":
         raise click.ClickException("the soak reads /proc, so it needs Linux")
     out = out or Path(tempfile.mkdtemp(prefix="paxoskv-soak-"))
     out.mkdir(parents=True, exist_ok=True)
     print(f"Writing to {out}", flush=True)
-    settings = Settings(mode, minutes * 60, warm_up * 60, scale, seed)
+    settings = Settings(mode, minutes * 60, (_WARM_UP_MINUTES[mode] if warm_up is None else warm_up) * 60, scale, seed)
     with tempfile.TemporaryDirectory() as folder:
         hardware = machine.describe(Path(folder))
         try:

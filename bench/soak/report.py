@@ -9,7 +9,7 @@ from bench.soak.growth import Trend, series
 from bench.soak.run import Result
 from bench.soak.sampling import GAUGES, Sample
 
-OVER_TIME: Final = ("resident_bytes", "descriptors", "database_bytes", "journal_bytes", "keys")
+OVER_TIME: Final = ("resident_bytes", "python_blocks", "descriptors", "database_bytes", "journal_bytes", "keys")
 """The gauges that are tabulated and plotted over time."""
 _PERIODS: Final = 6
 _COMPLETED_MIN: Final = 0.8

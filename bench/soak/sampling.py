@@ -1,15 +1,21 @@
 """Measures the nodes and the client process. Needs Linux's /proc."""
 
+import asyncio
 import contextlib
 import gc
 import os
+import re
 import sys
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypedDict
 
+import aiohttp
+
 import paxoskv
 from bench.soak.cluster import Cluster
+from paxoskv.server.config import NodeConfig
 from paxoskv.tools.compare.processes import usage
+from paxoskv.tools.local.launcher import http_address
 
 CLIENT: Final = "client"
 MIB: Final = 2**20
@@ -29,7 +35,8 @@ class Gauge(NamedTuple):
 
 
 GAUGES: Final = {
-    "resident_bytes": Gauge("Resident memory, MiB", 2 * MIB, MIB),
+    # The allocator keeps what a burst of work has freed, so the count of blocks is the finer test for a leak.
+    "resident_bytes": Gauge("Resident memory, MiB", 8 * MIB, MIB),
     "descriptors": Gauge("Open descriptors", 4),
     "threads": Gauge("Threads", 2),
     "python_blocks": Gauge("Python memory blocks", 10_000),
@@ -75,15 +82,27 @@ def node_name(number: int) -> str:
 async def take_sample(cluster: Cluster, kv: paxoskv.Client, seconds: float) -> Sample:
     """Measure every process."""
     statuses = {status["address"]: status for status in await kv.status(timeout=_STATUS_S)}
+    nodes = cluster.local.config.nodes
+    scraped = dict(zip(nodes, await asyncio.gather(*map(_scrape_blocks, nodes.values())), strict=True))
     processes = {
         node_name(number): _measure_process(node.process.pid)
         | _measure_files(node.config.data)
         | _select_fields(statuses.get(str(node.config.client), {}))
+        | scraped[number]
         for number, node in cluster.local.nodes.items()
     }
     gc.collect()  # Closed clients leave reference cycles, which Python would collect only every few minutes.
     processes[CLIENT] = _measure_process(os.getpid()) | {"python_blocks": sys.getallocatedblocks()}
     return Sample(seconds=round(seconds, 1), processes=processes)
+
+
+async def _scrape_blocks(node: NodeConfig) -> dict[str, float]:
+    url, timeout = f"http://{http_address(node)}/metrics", aiohttp.ClientTimeout(_STATUS_S)
+    with contextlib.suppress(aiohttp.ClientError, TimeoutError):
+        async with aiohttp.request("GET", url, timeout=timeout) as response:
+            if match := re.search(r"(?m)^paxoskv_python_blocks (\S+)", await response.text()):
+                return {"python_blocks": float(match[1])}
+    return {}
 
 
 def _measure_process(pid: int) -> dict[str, float]:

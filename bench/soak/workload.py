@@ -123,7 +123,7 @@ class Workload:
         async with self._kv.lock(f"{PREFIX}lock", ttl=self._ttl, timeout=_WAIT_S) as lock:
             self._lock_holders.record(lock)
             value = int((await self._kv.get(self._guarded.key)).value or 0)
-            await asyncio.sleep(self._rng.uniform(0, 0.6))
+            await asyncio.sleep(self._rng.uniform(0, 0.3))
             with self._guarded.attempt():
                 await self._kv.atomic().check_lock(lock).put(self._guarded.key, str(value + 1)).commit()
 

@@ -32,13 +32,13 @@ def problems_of(trends, outcomes=None):
 
 
 def sawtooth(seconds, period=70):
-    return 80 * MIB + 8 * MIB * (seconds % period) / period
+    return 80 * MIB + 32 * MIB * (seconds % period) / period
 
 
 @pytest.mark.parametrize("period", [30, 70, 110, 170])
 def test_a_sawtooth_passes_and_a_smaller_leak_beneath_it_does_not(period):
     [flat] = trends_of(lambda at: sawtooth(at, period))
-    [leaking] = trends_of(lambda at: sawtooth(at, period) + at * 4096)
+    [leaking] = trends_of(lambda at: sawtooth(at, period) + at * 16384)
     assert not flat.is_growing
     assert leaking.is_growing
 
@@ -131,6 +131,7 @@ def test_ctrl_c_heals_the_fault_checks_the_data_reports_and_stops_the_nodes(tmp_
     processes = read_samples(tmp_path)[0]["processes"]
     assert list(processes) == ["node 1", "node 2", "node 3", "node 4", "node 5", "client"]
     assert all(each["resident_bytes"] and each["descriptors"] for each in processes.values())
+    assert any("python_blocks" in each for name, each in processes.items() if name != "client")
     assert ElementTree.parse(tmp_path / "soak.svg").getroot().tag.endswith("svg")
     for number in range(1, 6):
         assert "event=stopped" in (tmp_path / f"node-{number}.log").read_text()
