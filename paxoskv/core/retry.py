@@ -31,7 +31,7 @@ _SERIAL_BITS: Final = 80
 _CHAIN_BYTES: Final = 2
 _SIZES: Final = frozenset([HEADER_BYTES + count * ID_BYTES for count in range(ACKNOWLEDGEMENTS_MAX + 1)])
 _UNSENT_BYTES_MAX: Final = 8 * 1024 * 1024
-# Acknowledgements are kept at least this long. By then the key's next write evicts their entries anyway (R15).
+# A key's acknowledgements are dropped once the first is this old. Its next write evicts old entries anyway (R15).
 _UNSENT_MS: Final = 60_000
 # Memory overhead per key with unsent acknowledgements.
 _KEY_BYTES: Final = 128
@@ -83,11 +83,11 @@ class WriteIds:
         self._unsent: dict[bytes, bytes] = {}
         """Acknowledgements that wait for the next write on their key."""
         self._unsent_bytes = 0
-        self._prune_at_ms = 0
+        self._pruned_ms = 0
 
     def issue(self, key: bytes, timestamp_ms: int) -> bytes:
         """Return `Operation.retry` for the first copy of a new write. It may be sent only once (R1)."""
-        if timestamp_ms >= self._prune_at_ms:
+        if abs(timestamp_ms - self._pruned_ms) >= _UNSENT_MS:  # The clock may also step back.
             self._prune(timestamp_ms, key)
         self._serial += 1
         header = ((timestamp_ms << _SERIAL_BITS | self._serial) << 8).to_bytes(HEADER_BYTES, "big")
@@ -111,11 +111,19 @@ class WriteIds:
             self._unsent_bytes += ID_BYTES
 
     def _prune(self, now_ms: int, written: bytes) -> None:
-        """Drop old acknowledgements, except those of the key being written. Most keys may never be written again."""
-        self._prune_at_ms = now_ms + _UNSENT_MS
-        # Ids start with their timestamp.
-        oldest = max(now_ms - _UNSENT_MS, 0).to_bytes(TIMESTAMP_BYTES, "big")
-        for key in [key for key, ids in self._unsent.items() if ids < oldest and key != written]:
+        """Drop old acknowledgements, except those of the key being written. Most keys may never be written again.
+
+        Keys are in order of acknowledgement. Stopping at the first recent one keeps this cheap even if a clock that
+        jumps back and forth makes it run for every write.
+        """
+        self._pruned_ms = now_ms
+        old: list[bytes] = []
+        for key, ids in self._unsent.items():
+            if abs(now_ms - int.from_bytes(ids[:TIMESTAMP_BYTES], "big")) < _UNSENT_MS:
+                break
+            if key != written:
+                old.append(key)
+        for key in old:
             self._unsent_bytes -= _KEY_BYTES + len(key) + len(self._unsent.pop(key))
 
 

@@ -17,9 +17,17 @@ def test_a_client_drops_old_acknowledgements_and_keeps_recent_ones():
     ids = WriteIds(1)
     for second in range(1000):
         write(ids, b"%d" % second, second)
-    kept = [second for second in range(1000) if ids.issue(b"%d" % second, START_MS)[HEADER_BYTES:]]
+    kept = [second for second in range(1000) if ids.issue(b"%d" % second, START_MS + 1_000_000)[HEADER_BYTES:]]
     assert len(kept) <= 125
     assert kept[-60:] == list(range(940, 1000))
+
+
+def test_one_timestamp_in_the_future_does_not_stop_the_dropping():
+    ids = WriteIds(1)
+    write(ids, b"future", 30_000)
+    for second in range(1000):
+        write(ids, b"%d" % second, second)
+    assert not ids.issue(b"0", START_MS + 1_000_000)[HEADER_BYTES:]
 
 
 def test_a_key_that_is_written_regularly_loses_no_acknowledgement():
