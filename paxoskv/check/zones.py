@@ -358,10 +358,11 @@ class Zones:
         """Report two blocks that must each precede the other."""
         starts, finishes, fmt = self._columns.starts, self._columns.finishes, self._fmt
         members = [self._members(self._chain_of(root)) for root in (one, other)]
-        if max(map(starts.__getitem__, members[1])) > max(map(starts.__getitem__, members[0])):
+        last_starts = [max(map(starts.__getitem__, each)) for each in members]
+        if other == _INITIAL or (one != _INITIAL and last_starts[1] > last_starts[0]):
             one, other = other, one
             members.reverse()
-        # `one` now has the operation that starts last, which observed a stale value.
+        # `one` is now the block whose value was observed too late: the initial one, or the one with the last start.
         late = max(members[0], key=starts.__getitem__)
         newer = min(members[1], key=finishes.__getitem__)
         witness = [late, newer]

@@ -33,6 +33,8 @@ _SIZES: Final = frozenset([HEADER_BYTES + count * ID_BYTES for count in range(AC
 _UNSENT_BYTES_MAX: Final = 8 * 1024 * 1024
 # A key's acknowledgements are dropped once the first is this old. Its next write evicts old entries anyway (R15).
 _UNSENT_MS: Final = 60_000
+# Only one write in this many looks for such acknowledgements.
+_PRUNE_WRITES: Final = 256
 # Memory overhead per key with unsent acknowledgements.
 _KEY_BYTES: Final = 128
 
@@ -87,7 +89,8 @@ class WriteIds:
 
     def issue(self, key: bytes, timestamp_ms: int) -> bytes:
         """Return `Operation.retry` for the first copy of a new write. It may be sent only once (R1)."""
-        if abs(timestamp_ms - self._pruned_ms) >= _UNSENT_MS:  # The clock may also step back.
+        # The clock may also step back, or differ between the nodes from which timestamps are taken.
+        if not self._serial % _PRUNE_WRITES and abs(timestamp_ms - self._pruned_ms) >= _UNSENT_MS:
             self._prune(timestamp_ms, key)
         self._serial += 1
         header = ((timestamp_ms << _SERIAL_BITS | self._serial) << 8).to_bytes(HEADER_BYTES, "big")
@@ -113,8 +116,7 @@ class WriteIds:
     def _prune(self, now_ms: int, written: bytes) -> None:
         """Drop old acknowledgements, except those of the key being written. Most keys may never be written again.
 
-        Keys are in order of acknowledgement. Stopping at the first recent one keeps this cheap even if a clock that
-        jumps back and forth makes it run for every write.
+        Keys are in order of acknowledgement, so the search ends at the first recent one.
         """
         self._pruned_ms = now_ms
         old: list[bytes] = []

@@ -42,3 +42,9 @@ def test_a_read_that_shows_a_replacement_is_followed_by_its_writer():
         (5, 6, "get", {"result": None}),
         (7, 8, "get", {"result": "new"}),
     )
+
+
+def test_a_late_read_of_the_initial_state_is_blamed_although_another_read_starts_later():
+    assert explain(
+        (0, 1, "put", {"value": "a"}), (2, 10, "get", {"result": None}), (5, 6, "get", {"result": "a"})
+    ).endswith('but before it began put "a" succeeded, and the key was absent only before the first write.')

@@ -18,8 +18,8 @@ def test_a_client_drops_old_acknowledgements_and_keeps_recent_ones():
     for second in range(1000):
         write(ids, b"%d" % second, second)
     kept = [second for second in range(1000) if ids.issue(b"%d" % second, START_MS + 1_000_000)[HEADER_BYTES:]]
-    assert len(kept) <= 125
-    assert kept[-60:] == list(range(940, 1000))
+    assert len(kept) <= 60 + 256
+    assert kept[-50:] == list(range(950, 1000))
 
 
 def test_one_timestamp_in_the_future_does_not_stop_the_dropping():
@@ -28,6 +28,12 @@ def test_one_timestamp_in_the_future_does_not_stop_the_dropping():
     for second in range(1000):
         write(ids, b"%d" % second, second)
     assert not ids.issue(b"0", START_MS + 1_000_000)[HEADER_BYTES:]
+
+
+def test_most_acknowledgements_are_sent_although_timestamps_alternate_between_two_clocks():
+    ids = WriteIds(1)
+    sent = [write(ids, b"%d" % (number % 5), 70 * (number % 2))[HEADER_BYTES:] for number in range(2000)]
+    assert sum(map(bool, sent)) > 1900
 
 
 def test_a_key_that_is_written_regularly_loses_no_acknowledgement():
