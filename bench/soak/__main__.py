@@ -57,7 +57,7 @@ def main(mode: str, minutes: float, warm_up: float | None, scale: float, seed: i
                 shutil.copy(log, out)
     samples = read_samples(out)
     trends = find_trends(samples, settings.warm_up_s, result.restartable)
-    problems = report.find_problems(result, trends)
+    problems = report.find_problems(result, trends, report.OVER_TIME)
     summary = {"machine": hardware, **dataclasses.asdict(result), "problems": problems}
     (out / "result.json").write_text(json.dumps(summary | {"trends": [each._asdict() for each in trends]}, indent=1))
     (out / "soak.svg").write_text(plot(samples, report.OVER_TIME, settings.warm_up_s, result.restartable))

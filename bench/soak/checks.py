@@ -11,6 +11,10 @@ class Violation(Exception):
     """The cluster broke a guarantee."""
 
 
+class Lagging(Violation):
+    """A watch or an expiry is behind, which is a violation only if it lasts."""
+
+
 @dataclass(slots=True)
 class Increments:
     """Bounds a counter by the increments that were acknowledged and those that may have happened."""
@@ -74,13 +78,13 @@ class Mirror:
                     self.versions[event.key] = event.version
 
     async def check(self, kv: paxoskv.Client) -> None:
-        """Raise Violation if the copy differs from a scan."""
+        """Raise Lagging if the copy differs from a scan."""
         stored = {found.key: found.version async for found in kv.scan(self.prefix)}
         if differing := {key for key, _ in stored.items() ^ self.versions.items()}:
-            raise Violation(f"the watch of {self.prefix} is wrong about {len(differing)} keys: {min(differing)!r}")
+            raise Lagging(f"the watch of {self.prefix} is wrong about {len(differing)} keys: {min(differing)!r}")
 
     async def check_empty(self, kv: paxoskv.Client) -> None:
-        """Raise Violation if keys remain. The watch is asked first, because reading an expired key deletes it."""
+        """Raise Lagging if keys remain. The watch is asked first, because reading an expired key deletes it."""
         if self.versions:
-            raise Violation(f"{len(self.versions)} keys under {self.prefix} remain: {min(self.versions)!r}")
+            raise Lagging(f"{len(self.versions)} keys under {self.prefix} remain: {min(self.versions)!r}")
         await self.check(kv)

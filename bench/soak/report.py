@@ -15,13 +15,18 @@ _PERIODS: Final = 6
 _COMPLETED_MIN: Final = 0.8
 
 
-def find_problems(result: Result, trends: Sequence[Trend]) -> list[str]:
-    """Return the reasons why the run fails."""
+def find_problems(result: Result, trends: Sequence[Trend], required: Sequence[str] = ()) -> list[str]:
+    """Return the reasons why the run fails. If it has any trends, it needs one for each `required` gauge."""
     problems = result.violations + [
         f"{trend.process} grows: {GAUGES[trend.gauge].title}: {_describe(trend)}"
         for trend in trends
         if trend.is_growing
     ]
+    if trends:
+        judged = {trend.gauge for trend in trends}
+        problems += [f"{GAUGES[name].title}: not measured" for name in required if name not in judged]
+    elif not result.is_interrupted and not any(counts.get("ok") for counts in result.outcomes.values()):
+        problems.append("no activity completed")
     # A cluster that refuses the load does not grow either. A run without trends is too short for these shares.
     for name, counts in result.outcomes.items() if trends else ():
         if (completed := counts.get("ok", 0)) < _COMPLETED_MIN * (offered := sum(counts.values())):

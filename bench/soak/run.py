@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bench.soak.checks import Mirror, Violation
+from bench.soak.checks import Lagging, Mirror, Violation
 from bench.soak.cluster import Cluster, Faults, running
 from bench.soak.pacing import TRANSIENT, Pacer
 from bench.soak.sampling import MIB, Sample, node_name, take_sample
@@ -55,7 +55,7 @@ def read_samples(out: Path) -> list[Sample]:
 
 
 class Soak:
-    """Runs once. SIGINT and SIGTERM end the load early, and the checks still run."""
+    """Runs once. SIGINT, SIGTERM and SIGHUP end the load early, and the checks still run."""
 
     def __init__(self, settings: Settings, out: Path) -> None:
         self._settings = settings
@@ -66,7 +66,7 @@ class Soak:
 
     async def run(self, folder: Path) -> Result:
         """Run with the cluster's files in `folder`, and stop all nodes."""
-        for number in (signal.SIGINT, signal.SIGTERM):
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._interrupt)
         (self._out / SAMPLES_FILE).write_text("")
         async with running(folder, self._settings.mode, self._settings.seed) as cluster:
@@ -91,11 +91,10 @@ class Soak:
             watches = [background.create_task(follow(mirror)) for mirror in workload.mirrors]
             self._began = time.monotonic()
             asyncio.get_running_loop().call_later(settings.seconds, self._stop.set)
-            await asyncio.gather(
-                pacer.run(settings.scale, self._stop),
-                faults.run(min(_FAULT_S, settings.seconds / 4), self._stop),
-                self._sample(cluster, pacer),
-            )
+            async with asyncio.TaskGroup() as load:
+                load.create_task(pacer.run(settings.scale, self._stop))
+                load.create_task(faults.run(min(_FAULT_S, settings.seconds / 4), self._stop))
+                load.create_task(self._sample(cluster, pacer))
             self._say("checking the final state")
             await _settle(workload.final_checks(), pacer)
             for watch in watches:
@@ -138,7 +137,7 @@ class Soak:
 
 
 async def _settle(checks: list[Check], pacer: Pacer) -> None:
-    """Repeat each check until it holds or the time is up."""
+    """Run each check. One that may yet come to hold is repeated until the time is up."""
     deadline = time.monotonic() + _SETTLE_S
     for check in checks:
         while True:
@@ -146,7 +145,7 @@ async def _settle(checks: list[Check], pacer: Pacer) -> None:
                 await check()
                 break
             except (Violation, *TRANSIENT) as error:
-                if time.monotonic() > deadline:
+                if time.monotonic() > deadline or not isinstance(error, (Lagging, *TRANSIENT)):
                     pacer.record_violation("final state", error)
                     break
                 await asyncio.sleep(0.2)

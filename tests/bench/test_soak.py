@@ -26,9 +26,9 @@ def trends_of(value_at, gauge="resident_bytes", seconds=1800, restartable=()):
     return find_trends(samples, WARM_UP_S, restartable)
 
 
-def problems_of(trends, outcomes=None):
+def problems_of(trends, outcomes=None, required=()):
     result = Result(Settings("paxos", 1800, WARM_UP_S, 1, 1), False, [], {}, outcomes or {}, [])
-    return report.find_problems(result, trends)
+    return report.find_problems(result, trends, required)
 
 
 def sawtooth(seconds, period=70):
@@ -67,6 +67,11 @@ def test_only_the_disk_of_a_restarted_node_is_judged():
 
 def test_a_short_run_is_not_judged():
     assert trends_of(lambda at: at * MIB, seconds=900) == []
+
+
+def test_a_run_without_a_measurement_or_a_completed_call_fails():
+    assert problems_of(trends_of(sawtooth), required=["descriptors"]) == ["Open descriptors: not measured"]
+    assert problems_of([], {"read": {"Unavailable": 9}}) == ["no activity completed"]
 
 
 def test_a_cluster_that_refuses_the_load_fails_the_run():
@@ -111,7 +116,7 @@ def finish(soak):
     try:
         return soak.communicate(timeout=240)[0]
     finally:
-        soak.kill()
+        soak.terminate()  # Unlike a kill, this resumes a paused node.
 
 
 @pytest.mark.extended
@@ -131,7 +136,6 @@ def test_ctrl_c_heals_the_fault_checks_the_data_reports_and_stops_the_nodes(tmp_
     processes = read_samples(tmp_path)[0]["processes"]
     assert list(processes) == ["node 1", "node 2", "node 3", "node 4", "node 5", "client"]
     assert all(each["resident_bytes"] and each["descriptors"] for each in processes.values())
-    assert any("python_blocks" in each for name, each in processes.items() if name != "client")
     assert ElementTree.parse(tmp_path / "soak.svg").getroot().tag.endswith("svg")
     for number in range(1, 6):
         assert "event=stopped" in (tmp_path / f"node-{number}.log").read_text()
@@ -143,4 +147,5 @@ def test_a_short_run_in_raft_mode_passes(tmp_path):
     with start(tmp_path, "--mode", "raft", "--minutes", "0.2") as soak:
         printed = finish(soak)
     assert soak.returncode == 0, printed
-    assert any("raft.log_bytes" in sample["processes"]["node 1"] for sample in read_samples(tmp_path))
+    for gauge in ("raft.log_bytes", "python_blocks"):
+        assert any(gauge in sample["processes"]["node 1"] for sample in read_samples(tmp_path))
