@@ -36,6 +36,9 @@ def test_a_command_a_transaction_and_a_script_run(shared_cluster, mode, capsys):
     cluster = shared_cluster(mode)
     [(command, shown)] = transcript(example(GUIDE, "$ redis-cli"))
     assert subprocess.check_output(localize(command, cluster), shell=True, text=True) == shown
+    # On a slow machine, the first script can time out while the node starts its Lua worker.
+    script = localize("redis-cli -p 7401 EVAL 'return 1' 0", cluster)
+    assert any(subprocess.check_output(script, shell=True, text=True) == "1\n" for _ in range(20))
     assert_prints_its_comments(localize(example(GUIDE, "client.pipeline()"), cluster), capsys)
 
 
