@@ -73,7 +73,7 @@ KINDS: Final = {
     "node-refused": Kind(
         CRITICAL,
         "The node's peers refuse it",
-        "Follow the advice in the node's log. If it has lost its data, replace it.",
+        "Follow the advice in the node's log. Finish any upgrade. Replace the node only if it has lost its data.",
     ),
     "disk-full": Kind(
         CRITICAL, "The disk is full, so the node does not vote, or soon will not", "Free space or grow the volume."
