@@ -10,13 +10,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from paxoskv.check.sentences import count_of
 from paxoskv.tools.compare import machine
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.results import Point, Results
 from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
 from paxoskv.tools.compare.system import System
+from paxoskv.tools.compare.tables import count_of
 
 # These end one trial, and the run continues.
 _TRIAL_ERRORS: Final = (Missing, LoadFailed, OSError, subprocess.SubprocessError, ValueError)

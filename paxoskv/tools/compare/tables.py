@@ -89,3 +89,8 @@ def format_number(value: float) -> str:
     """Round to three significant digits."""
     rounded = float(f"{value:.3g}")
     return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
+
+
+def count_of(count: int, noun: str) -> str:
+    """Return text such as "1 client" or "1,000 clients"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from paxoskv import sync
+from paxoskv.client.blocking import BlockingClient, connect
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.tools.load.application import PAUSE_AFTER_ERROR_S, Application
 from paxoskv.tools.load.plan import Outcome, Plan
@@ -24,9 +24,7 @@ class ThreadedApplication(Application):
     async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
         plan = self._plan
         await self._prepare()
-        kv = await asyncio.to_thread(
-            sync.connect, plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes
-        )
+        kv = await asyncio.to_thread(connect, plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes)
         with kv, ThreadPoolExecutor(plan.clients) as pool:
             try:
                 # Starting a thread is slow while others compete for the GIL, so all start before the load.
@@ -44,7 +42,7 @@ class ThreadedApplication(Application):
         self._released.set()
         await asyncio.gather(*map(asyncio.wrap_future, threads))
 
-    def _call_repeatedly(self, kv: sync.BlockingClient, caller: int) -> None:
+    def _call_repeatedly(self, kv: BlockingClient, caller: int) -> None:
         plan, keys = self._plan, self._keys
         self._released.wait()
         while (began := time.perf_counter()) < self._end:

@@ -4,10 +4,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from paxoskv.check.sentences import count_of
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario
-from paxoskv.tools.compare.tables import FilledTable, fill
+from paxoskv.tools.compare.tables import FilledTable, count_of, fill
 
 
 class Section(NamedTuple):

@@ -3,11 +3,10 @@
 from dataclasses import replace
 from typing import Final
 
-from paxoskv.check.sentences import count_of
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.results import Point, Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
-from paxoskv.tools.compare.tables import Column, Table
+from paxoskv.tools.compare.tables import Column, Table, count_of
 
 # Each has a connection to every node, and processes are often limited to 1,024 descriptors.
 _CLIENT_OBJECTS_MAX: Final = 256
