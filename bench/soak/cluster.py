@@ -99,7 +99,7 @@ class Faults:
         self._killer = Nemesis([KILL], seed, restartable, cluster.local, None, say)
 
     async def run(self, interval_s: float, stop: asyncio.Event) -> None:
-        """Inject a fault in every interval until `stop` is set. The last one is healed before this returns."""
+        """Inject a fault in every interval until `stop` is set. One that cannot be healed sets it."""
         turns = zip(itertools.cycle((PAUSE, KILL, PARTITION)), itertools.cycle(_FAULT_LENGTHS))
         for kind, length in turns:
             with contextlib.suppress(TimeoutError):
@@ -107,6 +107,8 @@ class Faults:
             if stop.is_set():
                 return
             await (self._killer if kind == KILL else self._anywhere).run_fault(kind, interval_s * length)
+            if self.unhealed:
+                stop.set()  # Tombstones pile up while a replica is down, so the rest of the run would show nothing.
 
     @property
     def kinds(self) -> list[str]:

@@ -7,7 +7,7 @@ from typing import Final
 from bench.soak.sampling import GAUGES, Sample
 
 _WIDTH: Final = 760
-_LEFT: Final = 60
+_LEFT: Final = 72
 _RIGHT: Final = 600
 _PANEL: Final = 190
 _HEIGHT: Final = 130
