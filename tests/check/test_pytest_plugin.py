@@ -165,8 +165,8 @@ def test_an_empty_history_fails_the_test(tmp_path: Path) -> None:
 @pytest.mark.extended
 def test_the_fixtures_have_help_texts(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, "--fixtures")
-    assert "A recorder of calls" in done.stdout
-    assert "fails with an explanation" in done.stdout
+    assert "for the calls of one test to a key-value store" in done.stdout
+    assert "fails the test unless a history is linearizable" in done.stdout
 
 
 def test_the_recorder_accepts_initial_values() -> None:

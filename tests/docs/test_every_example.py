@@ -47,6 +47,7 @@ EXEMPT = [
     ("docs/guides/from-etcd.md", "etcdctl lease", "etcd's side of a comparison"),
     ("docs/guides/from-etcd.md", "> etcd.json", "needs etcd; the test imports a file that this command wrote"),
     ("docs/tutorial.md", "pip install", "installs from the network"),
+    ("docs/soak.md", "make soak", "takes 30 minutes; tests/bench/test_soak.py runs it briefly"),
     ("docs/how-it-works.md", "--+--", "a diagram"),
     ("docs/internals/architecture.md", "-> dispatcher ->", "a diagram"),
     ("docs/internals/locks.md", "--Ask-->", "a diagram"),
