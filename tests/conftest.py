@@ -65,6 +65,14 @@ def _check_gc_enabled() -> Iterator[None]:
         pytest.fail("this test left the garbage collector disabled; run the node in a separate process")
 
 
+@pytest.fixture
+def without_garbage_collector() -> Iterator[None]:
+    """Leave reference cycles in memory. A node does so for a long time, because a full collection would pause it."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 def _partition_ports() -> None:
     """Give each worker its own range of base ports, so that two cannot pick the same free port."""
     count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))

@@ -6,6 +6,7 @@ import threading
 import pytest
 import redis
 from harness.native import NativeConnection, node_in_thread
+from harness.redis_server import eventually
 
 from paxoskv.core.errors import AuthenticationFailed, Overloaded
 from paxoskv.server.auth import login
@@ -64,6 +65,16 @@ async def test_a_connection_pool_costs_one_hash_off_the_event_loop(logins):
     await asyncio.gather(*[logins.attempt(b"pw") for _ in range(100)])
     assert len(logins.hashed_on) == 1
     assert threading.current_thread() not in logins.hashed_on
+
+
+@pytest.mark.usefixtures("without_garbage_collector")
+async def test_a_finished_login_is_freed_without_the_garbage_collector(logins):
+    logins.may_hash.clear()
+    attempt = await logins.start(b"pw")
+    await eventually(lambda: logins.hashed_on)
+    logins.may_hash.set()
+    await attempt
+    await eventually(lambda: not logins.authenticator._queues)
 
 
 async def test_an_unknown_user_looks_like_a_wrong_password(logins):

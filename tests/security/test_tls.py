@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 import ssl
+import weakref
 from datetime import timedelta
 from unittest.mock import Mock
 
@@ -101,6 +102,18 @@ async def test_the_peer_port_requires_a_certificate(issue):
         await client.lost
         await eventually(lambda: "presented no certificate" in str(log.warning.call_args))
     factory.assert_not_called()
+
+
+@pytest.mark.usefixtures("without_garbage_collector")
+async def test_a_closed_peer_connection_is_freed_without_the_garbage_collector(issue):
+    server, dialer = NodeTls(issue(), Mock()), NodeTls(issue(2), Mock())
+    async with listening(lambda: server.accept_peer(asyncio.Protocol)) as port:
+        connection = await dialer.dial(Recorder, HOST, port)
+        stream = weakref.ref(connection.transport)
+        connection.transport.close()
+        await connection.lost
+        del connection
+        await eventually(lambda: stream() is None)
 
 
 async def test_a_certificate_is_bound_to_its_cluster_and_node(issue):

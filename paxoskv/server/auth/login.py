@@ -109,20 +109,21 @@ class Authenticator:
                 self._count_failure(source)
             raise Overloaded(_BUSY)
 
-        def settle() -> None:
-            if self._hashes.get(check) is hashing:
+        # The future keeps its callbacks, so they take it as an argument. Capturing it would form a reference cycle.
+        def settle(done: Future[bool]) -> None:
+            if self._hashes.get(check) is done:
                 del self._hashes[check]
             queue.is_settled.set()
-            if hashing.exception() is not None:
+            if done.exception() is not None:
                 return
-            if hashing.result():
+            if done.result():
                 _remember(self._verified, expected, digest)
             else:
                 self._count_failure(source)
 
-        def settle_on_loop(_: object) -> None:
+        def settle_on_loop(done: Future[bool]) -> None:
             with contextlib.suppress(RuntimeError):  # The node has stopped.
-                loop.call_soon_threadsafe(settle)
+                loop.call_soon_threadsafe(settle, done)
 
         check = (name, expected, digest)
         if check not in self._hashes:

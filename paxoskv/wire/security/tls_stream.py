@@ -46,7 +46,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         is_server = server_name is None and context.protocol == ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server, server_name)
-        self._factory = factory
+        self._factory: Callable[[], asyncio.Protocol] | None = factory
         self._timer: asyncio.TimerHandle | None = None
         """The handshake timeout. None until there is a TCP transport."""
         self._plain_text_reply = plain_text_reply
@@ -116,10 +116,12 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         records: list[bytes] = []
         has_ended = False
         try:
-            if self._application is None:
+            if self._factory is not None:
                 self._tls.do_handshake()
                 self._end_handshake("")
-                self._application = self._factory()
+                # The factory may hold the protocol, which refers to this stream. Such a cycle would keep the TLS
+                # buffers until a full garbage collection, which a node rarely runs.
+                self._application, self._factory = self._factory(), None
                 self._application.connection_made(self)
             while self._incoming.pending and not has_ended:
                 records.append(self._tls.read(_RECORD_BYTES))
