@@ -95,6 +95,14 @@ def test_a_forwarding_entry_expires(engine: PaxosEngine, after_s: float, kind: t
     assert type(submit_and_capture(engine, KEY, now)) is kind
 
 
+def test_expired_forwarding_entries_are_dropped_although_their_keys_are_not_written_again(engine: PaxosEngine) -> None:
+    for number, key in enumerate(KEYS[:5]):
+        now = number * 0.75 * Timing().keep_forwarding_s
+        engine.receive(2, [], now)  # The owner is responsive.
+        complete_forwarding(engine, key, now=now)
+    assert list(engine.proposer.forwarder.forward_until) == KEYS[3:5]
+
+
 def test_an_expired_forwarding_entry_does_not_prevent_the_fast_path(engine: PaxosEngine) -> None:
     complete_forwarding(engine, KEY)
     assert type(submit_and_capture(engine, KEY, 1.5 * Timing().keep_forwarding_s)) is Proposals

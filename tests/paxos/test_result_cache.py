@@ -43,3 +43,14 @@ def test_the_latest_keys_are_kept_and_passed_on_once() -> None:
     assert 100 < len(passed) <= result_cache.KEPT_BYTES_MAX // 10_000
     assert passed == [b"hot", *keys[1 - len(passed) :]]
     assert engine.proposer.result_cache.bytes == 0
+
+
+def test_old_results_are_dropped_although_there_is_room() -> None:
+    engine = Cluster().engine(3)
+    results = (Result(operations.OK, None, 1),)
+    for key, age in [(b"renewed", 0.0), (b"old", 0.1), (b"renewed", 0.5), (b"recent", 0.6), (b"new", 1.2)]:
+        engine.receive(2, [Evaluations((Evaluated(key, 258, 1, (1,), results),))], age * result_cache.KEPT_S)
+    engine.proposer.result_cache.prepared([b"old", b"renewed", b"recent", b"new"])
+    passed = [message.items[0].key for message in engine.take_effects().sends[1] if type(message) is Evaluations]
+    assert passed == [b"renewed", b"recent", b"new"]
+    assert engine.proposer.result_cache.bytes == 0

@@ -7,7 +7,7 @@ the key is next prepared, in case the coordinator missed them. A lost entry cost
 
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxoskv.core import operations
 from paxoskv.core.cluster.quorum import ReplicaSet
@@ -22,6 +22,8 @@ from paxoskv.paxos.propose.key_state import KeyState
 VALUE_BYTES_MAX: Final = 64 * 1024
 """Limit on the result values that are broadcast for one request."""
 KEPT_BYTES_MAX: Final = 2 * 1024 * 1024
+KEPT_S: Final = 60.0
+"""How long results are kept at least, if there is room. A coordinator takes a silent owner's key over far sooner."""
 # Memory overhead per item and per result.
 _ITEM_BYTES: Final = 512
 _RESULT_BYTES: Final = 160
@@ -48,14 +50,21 @@ def evaluated(state: KeyState, jobs: Iterable[ForwardedRequest]) -> list[Evaluat
     return items
 
 
+class _Kept(NamedTuple):
+    """The latest results for one key."""
+
+    received_at: float
+    by_origin: dict[int, Evaluated]
+
+
 class ResultCache:
     """Broadcasts, caches and delivers tentative results."""
 
     def __init__(self, context: Context, states: Mapping[bytes, KeyState]) -> None:
         self._context = context
         self._states = states
-        self.kept: OrderedDict[bytes, dict[int, Evaluated]] = OrderedDict()
-        """The latest results by key and coordinator, oldest key first."""
+        self.kept: OrderedDict[bytes, _Kept] = OrderedDict()
+        """By key, oldest first."""
         self.bytes = 0
 
     def broadcast(self, group: ReplicaSet, items: Sequence[Evaluated]) -> None:
@@ -79,19 +88,23 @@ class ResultCache:
                         remember(operation, item.ballot, result)
 
     def _keep(self, item: Evaluated) -> None:
-        by_origin = self.kept.setdefault(item.key, {})
-        self.kept.move_to_end(item.key)
+        now, earlier = self._context.now, self.kept.pop(item.key, None)
+        by_origin = {} if earlier is None else earlier.by_origin
+        self.kept[item.key] = _Kept(now, by_origin)
         if (before := by_origin.get(item.origin)) is not None:
             if before.ballot > item.ballot:
                 return
             self.bytes -= _size(before)
         by_origin[item.origin] = item
         self.bytes += _size(item)
-        while self.bytes > KEPT_BYTES_MAX:
-            self._take(next(iter(self.kept)))
+        while self.kept:
+            key, oldest = next(iter(self.kept.items()))
+            if self.bytes <= KEPT_BYTES_MAX and now - oldest.received_at <= KEPT_S:
+                break
+            self._take(key)
 
     def _take(self, key: bytes) -> list[Evaluated]:
-        items = list(self.kept.pop(key).values())
+        items = list(self.kept.pop(key).by_origin.values())
         self.bytes -= sum(map(_size, items))
         return items
 

@@ -5,7 +5,7 @@ doubt and the node takes the key over with a higher ballot.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
@@ -21,6 +21,8 @@ from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.propose.evaluate import ForwardedRequest
 from paxoskv.paxos.propose.evaluations import remember
 from paxoskv.paxos.propose.key_state import KeyState
+
+EntryT = TypeVar("EntryT")
 
 _KEYS_MAX: Final = 10_000
 # Between similar nodes a forwarded request takes two or three round trips.
@@ -136,8 +138,7 @@ class ForwardSender:
         ceiling = min(ceiling, timing.backoff_s_max)
         state.start_backoff(context.now + context.rng.uniform(ceiling / 2, ceiling))
         context.wake_by(state.wake)
-        if len(self._duels) >= _KEYS_MAX:
-            self._duels.pop(next(iter(self._duels)))
+        _make_room(self._duels, lambda duel: duel.until <= context.now)
         self._duels[state.key] = _Duel(ballot, ceiling, state.wake + timing.timeout_s_max)
 
     def _has_undone(self, state: KeyState, ballot: int) -> bool:
@@ -177,11 +178,10 @@ class ForwardSender:
         state.stop_forwarding(False)
         state.drop_answered()
         if not self._was_slow(state):
-            if len(self.forward_until) >= _KEYS_MAX:
-                self.forward_until.pop(next(iter(self.forward_until)))
-            self.forward_until[state.key] = self._context.now + self._context.timeout(
-                self._context.timing.keep_forwarding_s
-            )
+            context = self._context
+            self.forward_until.pop(state.key, None)
+            _make_room(self.forward_until, lambda until: until <= context.now)
+            self.forward_until[state.key] = context.now + context.timeout(context.timing.keep_forwarding_s)
         self._host.schedule_or_close(state)
 
     def _was_slow(self, state: KeyState) -> bool:
@@ -282,6 +282,15 @@ class ForwardSender:
         for number, (_, operations_) in list(self._given_up.items()):
             if all(operation.done for operation in operations_):
                 del self._given_up[number]
+
+
+def _make_room(entries: dict[bytes, EntryT], has_expired: Callable[[EntryT], bool]) -> None:
+    """Drop the oldest entries while they have expired or are too many. Their keys may never be written again."""
+    while entries:
+        key = next(iter(entries))
+        if len(entries) < _KEYS_MAX and not has_expired(entries[key]):
+            return
+        del entries[key]
 
 
 def _handled_bytes(state: KeyState, forwarded: list[Operation]) -> int:

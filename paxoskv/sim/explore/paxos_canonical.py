@@ -414,7 +414,7 @@ def _sent(walk: _Walk, owner: Any, value: Any) -> Any:
 
 
 def _kept(walk: _Walk, owner: Any, value: Any) -> Any:
-    return tuple([_plain(item) for key in sorted(value) for _, item in sorted(value[key].items())])
+    return tuple([_plain(item) for key in sorted(value) for _, item in sorted(value[key].by_origin.items())])
 
 
 def _round(walk: _Walk, owner: Any, value: Any) -> Any:
