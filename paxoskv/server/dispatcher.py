@@ -22,7 +22,7 @@ from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error
 from paxoskv.server.clients.transactions import admit_transaction
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.server.future_target import FutureTarget
+from paxoskv.server.future_target import FutureTarget, raise_if_error
 from paxoskv.server.lifecycle.resources import clients_max
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.requests import RequestStats
@@ -287,13 +287,13 @@ class Dispatcher:
         """
         future = self._expect_result(operation)
         self._driver.submit([operation])
-        return await future
+        return raise_if_error(await future)
 
     async def read_page(self, operation: ScanOperation) -> ScanOperation:
         """Fill in `items` and `following` for the node itself, system keys included. Raises as `execute` does."""
         future = self._expect_result(operation)
         self._driver.scan(operation)
-        await future
+        raise_if_error(await future)
         return operation
 
     def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":

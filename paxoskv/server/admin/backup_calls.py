@@ -14,7 +14,7 @@ from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
-from paxoskv.server.future_target import FutureTarget
+from paxoskv.server.future_target import FutureTarget, raise_if_error
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
@@ -118,7 +118,7 @@ class BackupCalls:
         page.awaits_decisions = True
         answered = self._expect_result(page)
         self._dispatcher.scan(page, caller)
-        await answered
+        raise_if_error(await answered)
         _check_reads_all(caller)  # The page silently omits keys if the right was revoked meanwhile.
         entries = [(item.key, item.value or b"", item.version, item.expires_at) for item in page.items]
         return wire.Page(entries, page.following, page.version_bound)
@@ -136,19 +136,13 @@ class BackupCalls:
         self._driver.wake()
         found: list[wire.KeyValue] = []
         size = 0
-        try:
-            for key, future in zip(request.keys, futures, strict=True):
-                result = await future
-                assert not isinstance(result.value, int)
-                found.append((key, result.value, result.version, result.expires_at))
-                size += len(key) + len(result.value or b"")
-                if size >= wire.READ_BYTES_MAX:
-                    break
-        finally:
-            for future in futures:
-                # asyncio would log the errors that nobody has retrieved.
-                if not future.cancel() and not future.cancelled():
-                    future.exception()
+        for key, future in zip(request.keys, futures, strict=True):
+            result = raise_if_error(await future)
+            assert not isinstance(result.value, int)
+            found.append((key, result.value, result.version, result.expires_at))
+            size += len(key) + len(result.value or b"")
+            if size >= wire.READ_BYTES_MAX:
+                break
         return found
 
     def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":
