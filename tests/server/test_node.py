@@ -5,6 +5,7 @@ import socket
 import sys
 import threading
 import time
+import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -349,6 +350,20 @@ def link_on(node: Node, transport: FakeTransport) -> PeerLink:
     transport.written.clear()
     transport.unread_bytes = 0
     return link
+
+
+@pytest.mark.usefixtures("without_garbage_collector")
+async def test_a_refused_connection_is_freed_without_the_garbage_collector(
+    node: Node, transport: FakeTransport
+) -> None:
+    outgoing = node.peers.links[2]._new_connection()
+    outgoing.connection_made(transport)
+    outgoing.data_received(framing.pack((peer_wire.GOODBYE, "wrong cluster", True)))
+    outgoing.connection_lost(None)
+    assert repr(outgoing.handshake.exception()) == "IdTaken('wrong cluster')"
+    handshake = weakref.ref(outgoing.handshake)
+    del outgoing
+    assert handshake() is None
 
 
 async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, transport: FakeTransport) -> None:

@@ -18,8 +18,8 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.clients.calls import Access, Caller
-from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.server.future_target import raise_if_error
 from paxoskv.wire import backup as wire
 
 _IF_ABSENT: Final = 0
@@ -30,7 +30,7 @@ class _BlockReply:
     """The reply target of all puts of one block. `done` ends with the last result or the first error."""
 
     def __init__(self, puts: int) -> None:
-        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.done: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self.answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Ends with the last result, even after an error or after the call was cancelled."""
         self._left = puts
@@ -40,11 +40,8 @@ class _BlockReply:
         self._left -= 1
         if not self._left:
             self.answered.set_result(None)
-        if result.status >= operations.ERROR_STATUS_MIN:
-            if not self.done.done():
-                self.done.set_exception(error_of(result))
-        elif not self._left and not self.done.done():
-            self.done.set_result(None)
+        if (result.status >= operations.ERROR_STATUS_MIN or not self._left) and not self.done.done():
+            self.done.set_result(result)
         return False
 
     def flush(self) -> None:
@@ -120,7 +117,7 @@ class RestoreCalls:
             self._writing[target.answered] = None
             target.answered.add_done_callback(self._writing.pop)
             self._dispatcher.submit(puts, caller)
-            await target.done
+            raise_if_error(await target.done)
         return len(request.entries) - len(puts)
 
     async def _save_progress(self, caller: Caller, request: wire.RestoreProgress) -> int:

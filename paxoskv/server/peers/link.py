@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import os
 from typing import Any, Final, NamedTuple, cast
 
@@ -355,7 +356,7 @@ class _Outgoing(asyncio.Protocol):
                 if not self.handshake.done():
                     self.handshake.set_result(hello)
         except ProtocolError as error:
-            self._error = error
+            self._error = copy.copy(error)  # Without the traceback, which refers to this connection.
             self.transport.abort()
 
     def abort(self, reason: str) -> None:

@@ -17,6 +17,10 @@ class Collector:
 
     Automatic collection is triggered by growth in the object count. A full cache turns over without growing, so all
     records pile up in the young generation and one collection pauses for a quarter of a second.
+
+    Full collections are therefore rare, and the count of blocks that triggers them misses buffers and native memory.
+    Code that runs for each connection or request must not leave a reference cycle. The usual cause is a stored
+    exception whose traceback refers to the object that stores it.
     """
 
     def __init__(self, cached_bytes: int) -> None:

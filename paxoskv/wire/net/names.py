@@ -6,6 +6,7 @@ asyncio resolves names in its default executor. A hung name server would exhaust
 
 import asyncio
 import contextlib
+import copy
 import ipaddress
 import socket
 import threading
@@ -17,7 +18,7 @@ class Name:
 
     def __init__(self, host: str) -> None:
         self._host = host
-        self._lookup: asyncio.Future[list[str]] | None = None
+        self._lookup: asyncio.Future[list[str] | OSError] | None = None
         self._known: list[str] = []
         """Addresses from the last successful lookup."""
 
@@ -50,25 +51,19 @@ class Name:
         if not lookup.done():
             raise TimeoutError  # The lookup continues for the next caller.
         self._lookup = None
-        return lookup.result()
+        outcome = lookup.result()
+        if isinstance(outcome, OSError):
+            raise copy.copy(outcome)  # The shared error must get no traceback, which would form a reference cycle.
+        return outcome
 
-    def _look_up(self, lookup: "asyncio.Future[list[str]]") -> None:
-        found: list[str] = []
-        error: OSError | None = None
+    def _look_up(self, lookup: "asyncio.Future[list[str] | OSError]") -> None:
+        outcome: list[str] | OSError
         try:
             infos = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
-            found = list(dict.fromkeys([str(info[4][0]) for info in infos]))
-        except OSError as failure:
-            error = failure
+            outcome = list(dict.fromkeys([str(info[4][0]) for info in infos]))
+        except OSError as error:
+            outcome = copy.copy(error)
         except UnicodeError:
-            error = socket.gaierror(socket.EAI_NONAME, "invalid host name")
-
-        def deliver() -> None:
-            if error is None:
-                lookup.set_result(found)
-            else:
-                lookup.set_exception(error)
-                lookup.exception()  # Mark it retrieved; all callers may have timed out.
-
+            outcome = socket.gaierror(socket.EAI_NONAME, "invalid host name")
         with contextlib.suppress(RuntimeError):  # The loop is closed.
-            lookup.get_loop().call_soon_threadsafe(deliver)
+            lookup.get_loop().call_soon_threadsafe(lookup.set_result, outcome)
