@@ -286,10 +286,12 @@ class ForwardSender:
 
 def _make_room(entries: dict[bytes, EntryT], has_expired: Callable[[EntryT], bool]) -> None:
     """Drop the oldest entries while they have expired or are too many. Their keys may never be written again."""
-    while entries:
-        key = next(iter(entries))
-        if len(entries) < _KEYS_MAX and not has_expired(entries[key]):
-            return
+    dropped: list[bytes] = []
+    for key, entry in entries.items():
+        if len(entries) - len(dropped) < _KEYS_MAX and not has_expired(entry):
+            break
+        dropped.append(key)
+    for key in dropped:
         del entries[key]
 
 
