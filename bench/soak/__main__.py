@@ -11,7 +11,7 @@ import click
 import uvloop
 
 from bench.soak import report
-from bench.soak.growth import find_trends
+from bench.soak.growth import find_trends, required_trends
 from bench.soak.plot import plot
 from bench.soak.run import Settings, Soak, read_samples
 from paxoskv.tools.compare import machine
@@ -57,7 +57,7 @@ def main(mode: str, minutes: float, warm_up: float | None, scale: float, seed: i
                 shutil.copy(log, out)
     samples = read_samples(out)
     trends = find_trends(samples, settings.warm_up_s, result.restartable)
-    problems = report.find_problems(result, trends, report.OVER_TIME)
+    problems = report.find_problems(result, trends, required_trends(samples[0]["processes"], result.restartable, mode))
     summary = {"machine": hardware, **dataclasses.asdict(result), "problems": problems}
     (out / "result.json").write_text(json.dumps(summary | {"trends": [each._asdict() for each in trends]}, indent=1))
     (out / "soak.svg").write_text(plot(samples, report.OVER_TIME, settings.warm_up_s, result.restartable))

@@ -95,15 +95,18 @@ class Faults:
     def __init__(self, cluster: Cluster, seed: int, say: Callable[[str], None]) -> None:
         endpoints = dict(zip(cluster.local.config.nodes, cluster.local.endpoints, strict=True))
         restartable = {number: endpoints[number] for number in cluster.restartable}
+        self._cluster = cluster
         self._anywhere = Nemesis([PAUSE, PARTITION], seed, endpoints, cluster.local, cluster.links, say)
         self._killer = Nemesis([KILL], seed, restartable, cluster.local, None, say)
 
     async def run(self, interval_s: float, stop: asyncio.Event) -> None:
-        """Inject a fault in every interval until `stop` is set. One that cannot be healed sets it."""
+        """Inject a fault in every interval until `stop` is set. A failed node or an unhealed fault sets it."""
         turns = zip(itertools.cycle((PAUSE, KILL, PARTITION)), itertools.cycle(_FAULT_LENGTHS))
         for kind, length in turns:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), interval_s * (1 - length))
+            if self._cluster.find_failures():
+                stop.set()  # The next kill would restart a crashed node, and so hide the crash from the final check.
             if stop.is_set():
                 return
             await (self._killer if kind == KILL else self._anywhere).run_fault(kind, interval_s * length)

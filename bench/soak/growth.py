@@ -9,7 +9,7 @@ import statistics
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
-from bench.soak.sampling import GAUGES, Sample
+from bench.soak.sampling import CLIENT, CLIENT_GAUGES, GAUGES, PAXOS_GAUGES, Sample
 
 _WINDOWS: Final = 4
 _WINDOW_SAMPLES_MIN: Final = 12
@@ -48,6 +48,18 @@ def find_trends(samples: Sequence[Sample], warm_up_s: float, restartable: Collec
             if len(first) > 1 and len(last) > 1 and (gauge.is_on_disk or process not in restartable):
                 trends.append(Trend(process, name, _level(first), _level(last)))
     return trends
+
+
+def required_trends(processes: Collection[str], restartable: Collection[str], mode: str) -> list[tuple[str, str]]:
+    """Return each process and gauge that must have a trend, so that a failed measurement cannot pass as level."""
+    return [
+        (process, name)
+        for process in processes
+        for name, gauge in GAUGES.items()
+        if (process != CLIENT or name in CLIENT_GAUGES)
+        and (process not in restartable or gauge.is_on_disk)
+        and (mode == "paxos" or name not in PAXOS_GAUGES)
+    ]
 
 
 def _level(values: Sequence[float]) -> float:

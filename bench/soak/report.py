@@ -15,16 +15,17 @@ _PERIODS: Final = 6
 _COMPLETED_MIN: Final = 0.8
 
 
-def find_problems(result: Result, trends: Sequence[Trend], required: Sequence[str] = ()) -> list[str]:
-    """Return the reasons why the run fails. If it has any trends, it needs one for each `required` gauge."""
+def find_problems(result: Result, trends: Sequence[Trend], required: Sequence[tuple[str, str]] = ()) -> list[str]:
+    """Return the reasons why the run fails. If it has any trends, it needs those in `required`."""
     problems = result.violations + [
         f"{trend.process} grows: {GAUGES[trend.gauge].title}: {_describe(trend)}"
         for trend in trends
         if trend.is_growing
     ]
     if trends:
-        judged = {trend.gauge for trend in trends}
-        problems += [f"{GAUGES[name].title}: not measured" for name in required if name not in judged]
+        judged = {(trend.process, trend.gauge) for trend in trends}
+        missing = [each for each in required if each not in judged]
+        problems += [f"{process}: {GAUGES[name].title}: not measured" for process, name in missing]
     elif not result.is_interrupted and not any(counts.get("ok") for counts in result.outcomes.values()):
         problems.append("no activity completed")
     # A cluster that refuses the load does not grow either. A run without trends is too short for these shares.

@@ -54,6 +54,8 @@ GAUGES: Final = {
     "transactions.in_flight": Gauge("Transactions in flight", 8),
     "engine.active_keys": Gauge("Keys with a proposal in progress", 16),
 }
+CLIENT_GAUGES: Final = ("resident_bytes", "descriptors", "threads", "python_blocks")
+PAXOS_GAUGES: Final = ("engine.active_keys",)
 # Status fields that help to explain a result, but rise by design.
 _COUNTERS: Final = (
     "cached_keys",

@@ -1,5 +1,6 @@
 """The soak flags leaks and violations, passes what is bounded, and cleans up when it is interrupted."""
 
+import asyncio
 import json
 import signal
 import subprocess
@@ -13,7 +14,8 @@ import pytest
 import paxoskv
 from bench.soak import report
 from bench.soak.checks import Holders, Increments, Violation
-from bench.soak.growth import find_trends
+from bench.soak.cluster import Faults, running
+from bench.soak.growth import find_trends, required_trends
 from bench.soak.run import Result, Settings, read_samples
 from bench.soak.sampling import MIB
 
@@ -70,8 +72,18 @@ def test_a_short_run_is_not_judged():
 
 
 def test_a_run_without_a_measurement_or_a_completed_call_fails():
-    assert problems_of(trends_of(sawtooth), required=["descriptors"]) == ["Open descriptors: not measured"]
+    assert problems_of(trends_of(sawtooth), required=[("node 1", "descriptors")]) == [
+        "node 1: Open descriptors: not measured"
+    ]
     assert problems_of([], {"read": {"Unavailable": 9}}) == ["no activity completed"]
+
+
+def test_one_process_with_a_gauge_does_not_excuse_another_without_it():
+    processes = {"client": {"python_blocks": 1}, "node 1": {}}
+    trends = find_trends([{"seconds": at, "processes": processes} for at in range(0, 1800, 10)], WARM_UP_S, [])
+    problems = problems_of(trends, required=required_trends(processes, [], "paxos"))
+    assert "node 1: Python memory blocks: not measured" in problems
+    assert "client: Python memory blocks: not measured" not in problems
 
 
 def test_a_cluster_that_refuses_the_load_fails_the_run():
@@ -141,11 +153,22 @@ def test_ctrl_c_heals_the_fault_checks_the_data_reports_and_stops_the_nodes(tmp_
         assert "event=stopped" in (tmp_path / f"node-{number}.log").read_text()
 
 
+@pytest.mark.extended
+async def test_a_crashed_node_ends_the_run_before_a_fault_can_restart_it(tmp_path):
+    async with running(tmp_path, "raft", 1) as cluster:
+        cluster.local.nodes[3].process.kill()
+        cluster.local.nodes[3].process.wait()
+        faults, stop = Faults(cluster, 1, print), asyncio.Event()
+        await asyncio.wait_for(faults.run(0.01, stop), 60)
+        assert (stop.is_set(), faults.kinds) == (True, [])
+        assert [failure[:6] for failure in cluster.find_failures()] == ["node 3"]
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the soak reads /proc")
 def test_a_short_run_in_raft_mode_passes(tmp_path):
     with start(tmp_path, "--mode", "raft", "--minutes", "0.2") as soak:
         printed = finish(soak)
     assert soak.returncode == 0, printed
-    for gauge in ("raft.log_bytes", "python_blocks"):
-        assert any(gauge in sample["processes"]["node 1"] for sample in read_samples(tmp_path))
+    for process, gauge in required_trends(["node 1", "client"], [], "raft"):
+        assert any(gauge in sample["processes"][process] for sample in read_samples(tmp_path)), (process, gauge)
