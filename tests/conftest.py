@@ -4,6 +4,7 @@ import gc
 import os
 import shutil
 import signal
+import sys
 import tempfile
 from collections.abc import Iterator
 
@@ -14,6 +15,9 @@ from paxoskv.tools.local import launcher
 pytest_plugins = ["harness.process_guard", "harness.shared", "harness.steady_clock"]
 
 _SLOW_FOLDERS = ("bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify")
+
+# Many containers set PYTHONDONTWRITEBYTECODE. Every worker of every run would then spend 20 s rewriting assertions.
+sys.dont_write_bytecode = False
 
 # Background jobs (`make test &`) ignore SIGINT. Child processes would inherit that and fail the Ctrl-C tests.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

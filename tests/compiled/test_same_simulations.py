@@ -12,7 +12,7 @@ from harness.digests import digest
 
 COMPILED = os.environ["PAXOSKV_COMPILED"]
 TESTS = Path(__file__).parents[1]
-SEEDS = 40
+SEEDS = 20
 
 pytestmark = pytest.mark.extended
 

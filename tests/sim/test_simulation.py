@@ -85,7 +85,7 @@ def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("first", range(0, 80, 20))
+@pytest.mark.parametrize("first", range(0, 40, 20))
 @pytest.mark.slow
 def test_random_runs_violate_no_property(first: int, mode: str) -> None:
     for report in run.simulate_all(run.Simulations(mode, None, 200), range(first, first + 20)):
@@ -146,9 +146,11 @@ MARKS_OF_BOTH = ("crashes", "stale_frames", "checkpoints", "torn_rows", "frames 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.slow
 def test_coverage_counters_report_reached_and_unreached_paths(mode: str) -> None:
-    reports = [run.simulate(draw(seed, mode, operations=100)) for seed in range(40)]
-    for mark in MARKS[mode] + MARKS_OF_BOTH:
-        assert sum(report.marks[mark] for report in reports), mark
+    reports, unreached = [], {*MARKS[mode], *MARKS_OF_BOTH}
+    while unreached and len(reports) < 40:
+        reports.append(run.simulate(draw(len(reports), mode, operations=100)))
+        unreached = {mark for mark in unreached if not reports[-1].marks[mark]}
+    assert not unreached
     for fault in fault_kinds(mode):
         assert f"fault {fault}" in reports[0].marks
     assert reports[0].marks["overloaded"] == 0

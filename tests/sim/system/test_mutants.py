@@ -28,6 +28,16 @@ from paxoskv.sim.system.simulation import simulate
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 RUNS_MAX = 40
+FIRST_SEEDS = {
+    "a voter takes its node list from cluster.toml": 6,
+    "forked clients share operation ids": 3,
+    "a checkpoint trims the journal first": 390,
+    "a lost reply is a definite error": 253,
+    "a transaction writes unconditionally": 6,
+    "a lease deletes unconditionally (E1)": 3,
+    "a lease ignores the time (E4)": 334,
+}
+"""Where a search starts, if earlier seeds would take long to miss the mutant. It goes on if that seed misses too."""
 TRANSACTION_OPERATIONS = 20
 """More than the default, since the mutants of reads need several transactions to overlap."""
 SAFETY = ("illegal", "lost", "duplicate", "indefinite", "assertion")
@@ -294,7 +304,8 @@ CASES = [
 
 def find(case):
     """Return the first scenario that catches the mutant, and its failure."""
-    scenarios = filter(case.needs, map(case.simulations.configuration, itertools.count()))
+    seeds = itertools.count(FIRST_SEEDS.get(case.name, 0))
+    scenarios = filter(case.needs, map(case.simulations.configuration, seeds))
     with case.planted():
         for scenario in itertools.islice(scenarios, RUNS_MAX):
             failure = simulate(scenario).failure

@@ -22,7 +22,11 @@ from paxoskv.sim.system.simulation import simulate
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SEEDS_MAX = 250
 # These seeds reach every rare branch between them. Trying them first saves time, and the search goes on if they do not.
-FIRST_SEEDS = {("paxos", "--no-transactions"): (4, 63, 32, 33, 19, 34, 56, 12, 84)}
+FIRST_SEEDS = {
+    ("paxos", "--no-transactions"): (4, 63, 32, 33, 19, 34, 56, 12, 84),
+    ("paxos", "--transactions"): (*range(20), 136),
+    ("raft", "--no-transactions"): (4, 20, 14, 31, 30, 0, 19, 3, 32, 1, 8, 17),
+}
 
 
 @pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
