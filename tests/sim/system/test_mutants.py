@@ -1,6 +1,7 @@
 """Random seeds catch each mutant of the server and the client, so no check of the system simulator is vacuous.
 
-Seeds are tried in order. Only those whose scenario lacks the fault or the workload that a mutant needs are skipped.
+Seeds are tried in order, from 0 or from `FIRST_SEEDS`. Those that lack the fault or the workload that a mutant needs
+are skipped.
 """
 
 import asyncio
