@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from harness.members import close_server, read_keys, settled, until_logged, write_keys
 from harness.mutants import MethodMutant, Mutant, planted
+from harness.native import NativeConnection
 
 import paxoskv
 from paxoskv.client import members as client_members
@@ -26,6 +27,7 @@ from paxoskv.tools.local.launcher import LocalCluster, free_base_port, free_port
 from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinReply, JoinRequest
 from paxoskv.wire.security.certificates import Authority
+from paxoskv.wire.security.tls import client_context
 from paxoskv.wire.security.users import Rights
 
 DAY = timedelta(days=1)
@@ -289,6 +291,21 @@ async def test_a_refused_node_is_admitted_once_its_certificate_is_corrected(tmp_
         await until_logged(cluster, 3, "not admitted by its certificate")
         authority.issue(own.tls_dir, cluster.config.cluster, 3, own.peer, [], DAY)
         await settled(kv, 1, 2, 4)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+async def test_an_empty_node_that_its_peers_refuse_does_not_claim_that_there_are_no_users(tmp_path, mode):
+    """A client would give up on its credentials, and `paxoskv health` would blame them."""
+    async with cluster_with_users(tmp_path, mode, has_tls=True) as (cluster, _):
+        own = cluster.config.node(3)
+        cluster.kill(3)
+        shutil.rmtree(own.data)
+        Authority(tmp_path / "certs").issue(own.tls_dir, cluster.config.cluster, 1, Address("127.0.0.1", 1), [], DAY)
+        cluster.start(3)
+        await until_logged(cluster, 3, "event=refused")
+        with NativeConnection(own.client, client_context(own.tls_dir / "ca.crt")) as connection:
+            assert connection.try_call(users.LOGIN, ("root", "pw")).status == Unavailable.status
 
 
 @pytest.mark.extended

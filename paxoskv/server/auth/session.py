@@ -25,6 +25,8 @@ class AccessControl:
         """After this uptime of the node, the table is too old to authorize access to data."""
         self.may_have_users: Callable[[], bool] = lambda: False
         """Whether a user may have been added. If not, there is nothing to refresh."""
+        self.is_uninformed: Callable[[], bool] = lambda: False
+        """Whether the node has yet to learn from its peers if the cluster has users, as after the loss of its disk."""
         self.is_confirmed = False
         """Whether the last read of the table succeeded."""
         self.refresh_wanted = asyncio.Event()
@@ -57,7 +59,7 @@ class AccessControl:
     async def refresh(self) -> bool:
         """Wait briefly for the latest table, and return whether the node has it. Otherwise the old one stays."""
         if not self.may_have_users():
-            return True
+            return not self.is_uninformed()
         self.refresh_wanted.set()
         try:
             async with asyncio.timeout(_REFRESH_WAIT_S):

@@ -63,6 +63,7 @@ class UserStore:
         self._changed = asyncio.Event()
         self._is_unconfirmed = False
         self._access.may_have_users = self._may_have_users
+        self._access.is_uninformed = lambda: cluster.awaits(features.LOGIN)
         if self._may_have_users():
             self._access.valid_until = -math.inf
         if features.LOGIN in cluster.features:
