@@ -17,7 +17,7 @@ from bench.soak.run import Settings, Soak, read_samples
 from paxoskv.tools.compare import machine
 
 _POSITIVE = click.FloatRange(min=0, min_open=True)
-# Raft's log and its tables of results take longer to fill than anything in Paxos mode.
+# Raft's tables of results take longer to fill than anything in Paxos mode.
 _WARM_UP_MINUTES = {"paxos": 10.0, "raft": 15.0}
 
 

@@ -21,8 +21,9 @@ from paxoskv.wire.security.users import Rights
 
 PREFIX: Final = "soak/"
 USER: Final = "soak"
-NODE_OPTIONS: Final = ("--cache-bytes", "4m", "--journal-bytes", "1m")
-"""With the defaults, the cache would still be filling at the end of the run, which looks like a leak."""
+NODE_OPTIONS: Final = ("--cache-bytes", "4m", "--journal-bytes", "1m", "--raft-log-bytes", "2m")
+"""With the defaults, the cache would still be filling at the end of the run, which looks like a leak. So would Raft's
+log after a change of leader, because a follower's entry takes one more memory block than a leader's."""
 # The number of nodes, the replicas of each key, and the nodes that may be killed.
 _SHAPES: Final = {"paxos": (5, 3, (4, 5)), "raft": (3, None, (3,))}
 # Fractions of the time between faults. With a fault every minute, the longer one outlasts the connection timeouts.

@@ -14,6 +14,7 @@ from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import warn
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.errors import ConfigurationError
+from paxoskv.core.limits import Capacity
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.lifecycle.signals import shutdown_signals
@@ -198,6 +199,9 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input ends.")
 @click.option("--peer-route", type=(str, str), multiple=True, hidden=True, help="A peer address and its proxy.")
+@click.option(
+    "--raft-log-bytes", type=Size(), default=Capacity().log_bytes, hidden=True, help="Applied log kept in memory."
+)
 @json_option("Report an error as one JSON object.")
 def serve(
     config_path: Path | None,
@@ -227,6 +231,7 @@ def serve(
     trace_bytes: int,
     stop_with_stdin: bool,
     peer_route: tuple[tuple[str, str], ...],
+    raft_log_bytes: int,
     as_json: bool,
 ) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
@@ -303,6 +308,7 @@ def serve(
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         http_tls=http_tls,
         rejoin=startup.may_give_up_id,
+        base_capacity=Capacity(log_bytes=raft_log_bytes),
         peer_routes=dict(peer_route),
     )
     must_join = startup.must_join()

@@ -121,7 +121,7 @@ class Options:
     peer_routes: dict[str, str] = field(default_factory=dict)
     """Maps a peer address to a proxy to dial instead. `paxoskv verify` injects network faults there."""
     base_capacity: Capacity = field(default_factory=Capacity)
-    """The limits that no option sets. The simulator shrinks them."""
+    """The limits that no public option sets. The simulator and the soak shrink them."""
     script_worker: "Worker | None" = None
     """Evaluates Redis scripts and transactions in place of a child process. The simulator sets it."""
 

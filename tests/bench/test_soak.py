@@ -15,7 +15,7 @@ import paxoskv
 from bench.soak import report
 from bench.soak.checks import Holders, Increments, Violation
 from bench.soak.cluster import Faults, running
-from bench.soak.growth import find_trends, required_trends
+from bench.soak.growth import find_trends, required_trends, series
 from bench.soak.run import Result, Settings, read_samples
 from bench.soak.sampling import MIB
 
@@ -172,3 +172,4 @@ def test_a_short_run_in_raft_mode_passes(tmp_path):
     assert soak.returncode == 0, printed
     for process, gauge in required_trends(["node 1", "client"], [], "raft"):
         assert any(gauge in sample["processes"][process] for sample in read_samples(tmp_path)), (process, gauge)
+    assert min(series(read_samples(tmp_path), "node 1", "raft.log_bytes")) < 3 * MIB
