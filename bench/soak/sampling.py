@@ -39,7 +39,7 @@ GAUGES: Final = {
     "resident_bytes": Gauge("Resident memory, MiB", 8 * MIB, MIB),
     "descriptors": Gauge("Open descriptors", 4),
     "threads": Gauge("Threads", 2),
-    "python_blocks": Gauge("Python memory blocks", 10_000),
+    "python_blocks": Gauge("Python memory blocks", 5_000),
     "database_bytes": Gauge("Database, MiB", MIB / 2, MIB, is_on_disk=True),
     # These two files grow by 4 MiB at a time, and a fault may add one such step.
     "journal_bytes": Gauge("Journal, MiB", 4 * MIB, MIB, is_on_disk=True),
