@@ -166,7 +166,9 @@ class Health:
         if connection.takes_ids and connection.heard:
             connection.refresh_clock()
         self._record_contact(connection)
-        if connection.closed or not is_owed:
+        # A reply that has just arrived may not have reached its caller, who will ask about contact. If checks stopped
+        # now, the next call would grant contact anew, and hide a pause of this process in between (W7).
+        if connection.closed or not (is_owed or connection.heard):
             self.watched, self._is_backlogged = None, False
             return
         self._is_backlogged = connection.probes.backlog_s(connection.loop.time()) > _BACKLOG_S

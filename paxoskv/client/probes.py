@@ -57,6 +57,8 @@ class Probes:
             if probe.sent_at > self._replicating_at + SLACK_S_MAX:
                 self._replicating_since = probe.sent_at
             self._replicating_at = now
+        elif probe.moved_at:  # Only a probe with keys is told about transfers, so only its answer can end them.
+            self._replicating_since = self._replicating_at = -math.inf
         self.round_trip_s = min(self.round_trip_s, now - probe.sent_at)
         for key, idle in zip(list(probe.moved_at), idle_ms, strict=False):
             probe.moved_at[key] = -math.inf if idle is None else now - self.round_trip_s - idle / 1000
