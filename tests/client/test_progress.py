@@ -51,6 +51,15 @@ def test_a_new_call_does_not_hide_a_pause_between_a_reply_and_its_caller(monkeyp
     assert not connection.health.has_contact
 
 
+def test_a_new_call_does_not_restore_contact_just_after_a_pause(monkeypatch):
+    connection = WatchedConnection(monkeypatch)
+    connection.now += 8
+    connection.reply_just_before_a_check()
+    connection.run_check()
+    connection.health.watch(connection)
+    assert not connection.health.has_contact
+
+
 @pytest.mark.parametrize(("last_probe_has_keys", "slack_s"), [(True, 0.0), (False, 1.0)])
 def test_transfers_excuse_silence_only_until_the_node_says_that_they_have_ended(last_probe_has_keys, slack_s):
     probes = Probes()

@@ -702,7 +702,7 @@ def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
     run(script)
 
 
-@catches("W7", "client.health:Health.watch", "now > self._gap_at + _GAP_S / 2", "True")
+@catches("W7", "client.health:Health.watch", "= now + _GAP_S", "= math.inf")
 def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
     async def script(stage, _):
         async def write(other):
