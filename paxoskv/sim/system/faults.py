@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from paxoskv.server.node import Node
+from paxoskv.server.peers.intervals import DRIFT_MAX
 from paxoskv.sim.system.disk import CHANNELS
 from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
@@ -307,6 +308,9 @@ class Nemesis:
         server.host.set_clock_rate(rng.choice(_CLOCK_RATES))
         self._world.log("nemesis", f"lets the clock of {server.host.name} run at {server.host.clock_rate} times")
         self._cluster.check_clock_majority()
+        if abs(server.host.clock_rate - 1) > DRIFT_MAX:
+            # Peers age this node's readings by DRIFT_MAX, so keys may expire early. All other checks still apply.
+            self._world.trusts_clocks = False
         if rng.random() < 0.5:
             await self._separate([server.host.address], [rng.choice(self._cluster.servers).host.address], seconds)
 
