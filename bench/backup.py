@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 
 from bench.measuring import Figures, command, show
+from paxoskv.backup import file
 from paxoskv.core.engine import MODE_NAMES
-from paxoskv.tools.backup import file
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 _RSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024

@@ -17,7 +17,7 @@ from typing import Final
 
 from bench.clusters import MODES, running, stall_disk
 from bench.measuring import Figures, command, interleave, show
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Mode
 

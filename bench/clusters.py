@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
-from paxoskv.client.connection import Connection
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.address import Address
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft

@@ -11,7 +11,7 @@ from pathlib import Path
 import paxoskv
 from bench.clusters import write_load
 from bench.measuring import Figures, command, show
-from paxoskv.client import members
+from paxoskv.client.admin import members
 from paxoskv.tools.compare.load import LoadProcess
 from paxoskv.tools.compare.modes import Mode
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare

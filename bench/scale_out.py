@@ -11,7 +11,7 @@ from typing import Final
 
 from bench.clusters import running, scenario_runner, write_load, write_rates
 from bench.measuring import Figures, command, interleave, median_ratio, show
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.scenario import Pace
 from paxoskv.tools.compare.scenarios.more_nodes import MoreNodes

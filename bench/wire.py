@@ -64,7 +64,7 @@ def parse_requests(frame: bytes) -> list[client.Request]:
 
 
 def parse_answers(frame: bytes) -> list[client.Answer]:
-    """Decode like `client.connection`."""
+    """Decode like `client.nodes.connection`."""
     return client.parse_answers(body_of(frame))
 
 

@@ -13,15 +13,15 @@ import importlib
 from typing import TYPE_CHECKING
 
 from paxoskv.client.client import Client, connect
-from paxoskv.client.coordination.election import Election
-from paxoskv.client.coordination.lease import Lease
-from paxoskv.client.coordination.lease_loss import LeaseLoss
-from paxoskv.client.coordination.lock import Lock, Semaphore
-from paxoskv.client.coordination.store import Event
-from paxoskv.client.coordination.watch import Watch
+from paxoskv.client.leases.lease import Lease
+from paxoskv.client.leases.loss import LeaseLoss
+from paxoskv.client.locks.election import Election
+from paxoskv.client.locks.lock import Lock, Semaphore
 from paxoskv.client.results import ActionResult, Appended, Counter, Entry, Found, Swapped
+from paxoskv.client.store import Event
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.workspace import Transaction
+from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import (
     AuthenticationFailed,
     BadRequest,

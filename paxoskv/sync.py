@@ -1,9 +1,9 @@
 """The blocking client: ``paxoskv.sync.connect``, with the same names as ``paxoskv.connect``."""
 
-from paxoskv.client.blocking import BlockingClient, connect
-from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock, BlockingSemaphore
-from paxoskv.client.coordination.blocking_lease import BlockingLease
-from paxoskv.client.coordination.blocking_watch import BlockingWatch
+from paxoskv.client.blocking.client import BlockingClient, connect
+from paxoskv.client.blocking.lease import BlockingLease
+from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.transactions.atomic import BlockingAtomic
 from paxoskv.client.transactions.workspace import BlockingTransaction
 

@@ -9,10 +9,10 @@ import pytest
 ROOT = Path(__file__).parents[1]
 # Each is checked together with its subpackages.
 ACYCLIC = (
-    *("check", "cli", "client", "paxos", "raft", "server", "storage", "wire"),
+    *("backup", "check", "cli", "client", "paxos", "raft", "server", "storage", "wire"),
     *("core.cluster", "core.records", "core.watch"),
     *("sim.engine", "sim.system"),
-    *("tools.backup", "tools.compare", "tools.film", "tools.load", "tools.local", "tools.verify"),
+    *("tools.compare", "tools.film", "tools.load", "tools.local", "tools.verify"),
 )
 
 

@@ -44,7 +44,7 @@ ALLOWED = {
     "sim": {*ENGINES, *WIRE, *SERVER, "core.watch", "check", "storage", "sim.workload", "client"},
     "sim.workload": {"core"},
     "tools": set(),
-    "tools.backup": {*ENGINES, "client", "wire", "storage", "server"},
+    "backup": {*ENGINES, "client", "wire", "storage", "server"},
     "tools.load": {"core", "core.cluster", "client", "wire.net"},
     "tools.compare": {"tools.load", "tools.local", "raft", "server"},
     "tools.verify": {*WIRE, "core", "tools.local", "client", "check", "server", "sim.workload", ""},

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 import paxoskv
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.secure import SecureSetup
 from paxoskv.tools.verify.nemesis import KILL, PARTITION, PAUSE, Nemesis

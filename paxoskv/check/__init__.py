@@ -7,22 +7,22 @@
 This package imports nothing else from paxoskv, so that it cannot share a bug with the store.
 """
 
-from paxoskv.check.assertion import HistoryWarning, NotLinearizable, assert_linearizable
 from paxoskv.check.checker import BUDGET, check
-from paxoskv.check.counterexample import Counterexample
 from paxoskv.check.formats import Unreadable, read, read_transactions, write, write_jsonl
 from paxoskv.check.history import Fault, History, Operation
 from paxoskv.check.keying import Keying
-from paxoskv.check.model import Model, ModelError, ModelHistory, ModelOperation
-from paxoskv.check.model_recorder import ModelCall, ModelRecorder
-from paxoskv.check.recorder import Call, Recorder
+from paxoskv.check.model.counterexample import Counterexample
+from paxoskv.check.model.model import Model, ModelError, ModelHistory, ModelOperation
+from paxoskv.check.model.values import FrozenMap
+from paxoskv.check.recording.assertion import HistoryWarning, NotLinearizable, assert_linearizable
+from paxoskv.check.recording.model_recorder import ModelCall, ModelRecorder
+from paxoskv.check.recording.recorder import Call, Recorder
 from paxoskv.check.report import write_html
 from paxoskv.check.transactions.assertion import NotConsistent, assert_consistent
 from paxoskv.check.transactions.checker import check_transactions
 from paxoskv.check.transactions.history import Transaction, TransactionHistory
 from paxoskv.check.transactions.recorder import TransactionCall, TransactionRecorder
 from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
-from paxoskv.check.values import FrozenMap
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
 
 __all__ = [

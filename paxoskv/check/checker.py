@@ -6,14 +6,14 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from paxoskv.check.diagnosis.observation import is_blind
 from paxoskv.check.history import KINDS, OUTCOMES, History
-from paxoskv.check.key_value import KeyValueTask
-from paxoskv.check.model import ModelHistory
-from paxoskv.check.model_search import ModelTask
-from paxoskv.check.normal import Tick, codes_of
-from paxoskv.check.observation import is_blind
-from paxoskv.check.runner import Runner, Task, run_here
-from paxoskv.check.schedule import OnKey, Schedule
+from paxoskv.check.key_value.checker import KeyValueTask
+from paxoskv.check.key_value.normal import Tick, codes_of
+from paxoskv.check.model.model import ModelHistory
+from paxoskv.check.model.search import ModelTask
+from paxoskv.check.running.runner import Runner, Task, run_here
+from paxoskv.check.running.schedule import OnKey, Schedule
 from paxoskv.check.verdict import Result, Verdict
 
 BUDGET: Final = 1_000_000
@@ -153,7 +153,7 @@ def _runner(jobs: int) -> Iterator[Runner]:
         yield run_here
         return
     # Imported here because multiprocessing adds to the start-up time of every check.
-    from paxoskv.check.workers import Workers
+    from paxoskv.check.running.workers import Workers
 
     with contextlib.closing(Workers(jobs)) as workers:
         yield workers.run

@@ -3,10 +3,10 @@
 import json
 from typing import TextIO
 
-from paxoskv.check.counterexample import Step
 from paxoskv.check.formats.jsonl import line_of_operation
 from paxoskv.check.history import Columns, History
-from paxoskv.check.model import ModelHistory
+from paxoskv.check.model.counterexample import Step
+from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.verdict import KeyVerdict
 
 

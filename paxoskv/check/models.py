@@ -6,11 +6,11 @@ import math
 from collections.abc import Hashable, Iterator
 from typing import Any, Final
 
-from paxoskv.check.model import BuiltInModel, Model, ModelError, ModelOperation
-from paxoskv.check.model_loading import load_class
-from paxoskv.check.notation import abbreviate, in_order
-from paxoskv.check.tagging import Boolean, tag_model_value
-from paxoskv.check.values import FrozenMap, Keyword
+from paxoskv.check.model.loading import load_class
+from paxoskv.check.model.model import BuiltInModel, Model, ModelError, ModelOperation
+from paxoskv.check.model.notation import abbreviate, in_order
+from paxoskv.check.model.tagging import Boolean, tag_model_value
+from paxoskv.check.model.values import FrozenMap, Keyword
 
 
 class Mutex(BuiltInModel[bool]):

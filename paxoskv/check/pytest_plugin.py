@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 import pytest
 
 if TYPE_CHECKING:
-    from paxoskv.check.assertion import Checkable
-    from paxoskv.check.model_recorder import ModelRecorder
-    from paxoskv.check.recorder import Recorder
+    from paxoskv.check.recording.assertion import Checkable
+    from paxoskv.check.recording.model_recorder import ModelRecorder
+    from paxoskv.check.recording.recorder import Recorder
     from paxoskv.check.transactions.history import TransactionHistory
     from paxoskv.check.transactions.recorder import TransactionRecorder
     from paxoskv.check.transactions.result import TransactionResult
@@ -62,7 +62,7 @@ def history_fixture() -> "Recorder":
 
     Record each call in a block: `with history.call(client=1, kind="put", key="k", value="v") as call: ...`.
     """
-    from paxoskv.check.recorder import Recorder
+    from paxoskv.check.recording.recorder import Recorder
 
     return Recorder()
 
@@ -73,7 +73,7 @@ def model_history_fixture() -> "type[ModelRecorder]":
 
     Call it with an instance of the model: `history = model_history(MyModel())`.
     """
-    from paxoskv.check.model_recorder import ModelRecorder
+    from paxoskv.check.recording.model_recorder import ModelRecorder
 
     return ModelRecorder
 

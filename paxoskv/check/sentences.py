@@ -1,7 +1,7 @@
 """Formats operations and values for messages."""
 
 from paxoskv.check.history import Columns, Fault, Operation, Value
-from paxoskv.check.model import ModelOperation
+from paxoskv.check.model.model import ModelOperation
 from paxoskv.check.stored_values import escape, to_edn
 
 _TEXT_CHARACTERS_MAX = 40

@@ -3,8 +3,8 @@
 import enum
 from dataclasses import dataclass, field
 
-from paxoskv.check.counterexample import Counterexample
 from paxoskv.check.history import Operation
+from paxoskv.check.model.counterexample import Counterexample
 
 
 class Verdict(enum.Enum):

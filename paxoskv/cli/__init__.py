@@ -42,7 +42,14 @@ _SHOWN_BYTES_MAX = 60
 
 _DATA_COMMANDS = ("get", "put", "delete", "cas", "incr", "append", "swap", "expire", "persist", "ttl", "scan")
 _BACKUP_COMMANDS = ("backup", "restore", "salvage", "compact")
-_SHARED_MODULES = dict.fromkeys(_DATA_COMMANDS, "data") | dict.fromkeys(_BACKUP_COMMANDS, "backup")
+_MODULES = {
+    **dict.fromkeys(_DATA_COMMANDS, "data.keys"),
+    **dict.fromkeys(_BACKUP_COMMANDS, "cluster.backup"),
+    **{name: f"data.{name}" for name in ("txn", "watch", "lock")},
+    **{name: f"cluster.{name}" for name in ("cluster", "serve", "status", "health", "member", "raft", "certs", "user")},
+    **{name: f"lab.{name}" for name in ("demo", "bench", "compare", "verify", "simulate", "explore", "film")},
+    "check": "check",
+}
 _SECTIONS = {
     "Run a cluster": ("cluster", "serve", "status", "health", "member", "raft"),
     "Read and write keys": (*_DATA_COMMANDS, "txn", "watch", "lock"),
@@ -51,7 +58,7 @@ _SECTIONS = {
     "Test and measure": ("demo", "bench", "compare", "verify", "check"),
     "Study the protocols": ("simulate", "explore", "film"),
 }
-_COMMANDS = {name: f"paxoskv.cli.{_SHARED_MODULES.get(name, name)}" for names in _SECTIONS.values() for name in names}
+_COMMANDS = {name: f"paxoskv.cli.{_MODULES[name]}" for names in _SECTIONS.values() for name in names}
 # Interrupting these commands cannot leave a write in doubt.
 _READ_ONLY = {"get", "ttl", "scan", "status", "health", "watch", "backup", "compact"}
 _OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs", "compare"}

@@ -11,26 +11,26 @@ from typing import Any, Final, Literal, TypeVar, overload
 from paxoskv.client import bulk
 from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Data, bytes_of, seconds_of
-from paxoskv.client.coordination.background import Background
-from paxoskv.client.coordination.election import Election
-from paxoskv.client.coordination.fence import Holder
-from paxoskv.client.coordination.lease import Lease
-from paxoskv.client.coordination.lock import Lock, Semaphore
-from paxoskv.client.coordination.strays import Strays
-from paxoskv.client.coordination.update import Update
-from paxoskv.client.coordination.watch import Watch
-from paxoskv.client.credentials import Credentials, Tls
-from paxoskv.client.first_attempt import FirstAttempts, Operands, new_call
+from paxoskv.client.background import Background
+from paxoskv.client.fence import Holder
 from paxoskv.client.key_operations import KeyOperations
+from paxoskv.client.leases.lease import Lease
+from paxoskv.client.locks.election import Election
+from paxoskv.client.locks.lock import Lock, Semaphore
+from paxoskv.client.locks.strays import Strays
+from paxoskv.client.nodes.credentials import Credentials, Tls
+from paxoskv.client.nodes.routing import Router
 from paxoskv.client.prefix_deletion import PrefixDeletion
-from paxoskv.client.requests import Request, ScanPage
+from paxoskv.client.requests.first_attempt import FirstAttempts, Operands, new_call
+from paxoskv.client.requests.kinds import Request, ScanPage
+from paxoskv.client.requests.retry import Call
 from paxoskv.client.results import Entry, Found
-from paxoskv.client.retry import Call
-from paxoskv.client.routing import Router
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.execution import read_snapshot
 from paxoskv.client.transactions.transact import LeaseKey, Transact, names_of, run_async
 from paxoskv.client.transactions.workspace import BlockingTransaction, Transaction
+from paxoskv.client.update import Update
+from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import (
     BadRequest,
     ClientClosed,

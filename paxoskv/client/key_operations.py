@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from paxoskv.client import answers
 from paxoskv.client.answers import Answered
 from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, version_of
-from paxoskv.client.first_attempt import Operands
+from paxoskv.client.requests.first_attempt import Operands
 from paxoskv.client.results import Appended, Counter, Entry, Swapped
 from paxoskv.core import operations
 from paxoskv.core.errors import BadRequest

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from paxoskv.core.records import bloom
-from paxoskv.storage.memory import MemoryFilter
+from paxoskv.sim.memory_storage import MemoryFilter
 
 _FAULT_SHARE: Final = 0.1
 

@@ -1,1 +1,1 @@
-"""Durable storage: the interface (`contract`), its implementation (`sqlite`) and a reference model (`memory`)."""
+"""Durable storage: the interface (`contract`) and its implementation (`sqlite`)."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage.schema import PAGE_BYTES
+from paxoskv.storage.database.schema import PAGE_BYTES
 
 RESTORE_OR_REPLACE = (
     "Restore the intact data directory (an older copy is unsafe: it lacks recent votes). Otherwise keep this node "

@@ -20,29 +20,22 @@ from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.scan import prefix_end
 from paxoskv.core.system_keys import SYSTEM_PREFIX
-from paxoskv.storage import (
-    datafile,
-    errors,
-    formats,
-    integrity,
-    journal,
-    locking,
-    migrations,
-    schema,
-    walfile,
-)
-from paxoskv.storage.compaction import Compaction, remove_copy
-from paxoskv.storage.connection import Connection, Gate
+from paxoskv.storage import errors
 from paxoskv.storage.contract import Saved
-from paxoskv.storage.filter_file import FilterFile
+from paxoskv.storage.database import schema
+from paxoskv.storage.database.compaction import Compaction, remove_copy
+from paxoskv.storage.database.connection import Connection, Gate
+from paxoskv.storage.database.filter_file import FilterFile
+from paxoskv.storage.database.maintenance import Maintenance
+from paxoskv.storage.database.record_reader import RecordReader
+from paxoskv.storage.database.record_writer import CACHED_STATEMENTS, RecordWriter
+from paxoskv.storage.database.reserved import ReservedKeys
+from paxoskv.storage.database.write_queue import WriteQueue
+from paxoskv.storage.directory import datafile, formats, integrity, locking, migrations, walfile
 from paxoskv.storage.health import Health
-from paxoskv.storage.journal import Journal
-from paxoskv.storage.maintenance import Maintenance
-from paxoskv.storage.record_reader import RecordReader
-from paxoskv.storage.record_writer import CACHED_STATEMENTS, RecordWriter
-from paxoskv.storage.reserved import ReservedKeys
-from paxoskv.storage.write_queue import WriteQueue
-from paxoskv.storage.writer import Writer
+from paxoskv.storage.journal import journal
+from paxoskv.storage.journal.journal import Journal
+from paxoskv.storage.journal.writer import Writer
 
 WAL_EXTENT_BYTES = 4 << 20
 """The WAL is preallocated to this size, so that a later start can detect truncation."""

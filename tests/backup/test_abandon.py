@@ -10,9 +10,9 @@ from harness.mutants import Mutant, planted
 from sim.system.scripted import run
 
 from paxoskv import BadRequest, PaxosKVError
-from paxoskv.client.calls import call
-from paxoskv.tools.backup.abandon import abandon_restore
-from paxoskv.tools.backup.restore import Restore
+from paxoskv.backup.abandon import abandon_restore
+from paxoskv.backup.restore import Restore
+from paxoskv.client.requests.rpc import call
 from paxoskv.wire import backup as wire
 
 DIGEST = b"d" * 32

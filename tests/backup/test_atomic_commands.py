@@ -11,8 +11,8 @@ from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
 import paxoskv.sync
-from paxoskv.cli import backup
-from paxoskv.tools.backup import file, reports
+from paxoskv.backup import file, reports
+from paxoskv.cli.cluster import backup
 
 ACCOUNTS = [b"%02d" % number for number in range(12)]
 

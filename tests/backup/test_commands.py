@@ -15,9 +15,9 @@ from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
 import paxoskv.sync
-from paxoskv.client.calls import call
+from paxoskv.backup import abandon, export, loader, restore, retrying
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.tools.backup import abandon, export, loader, restore, retrying
 from paxoskv.wire import backup as wire
 
 YEAR_9999_MS = 253402300799000

@@ -11,8 +11,8 @@ from harness.processes import running_cluster, started
 from harness.shared import delete_all_keys
 from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 
-from paxoskv.cli import backup
-from paxoskv.client import members
+from paxoskv.cli.cluster import backup
+from paxoskv.client.admin import members
 
 pytestmark = pytest.mark.extended
 CTRL_C, CTRL_D = b"\x03", b"\x04"

@@ -2,10 +2,10 @@ import io
 
 import pytest
 
+from paxoskv.backup import file, versions
 from paxoskv.core.errors import OutOfLimits, StorageError
 from paxoskv.core.limits import VALUE_BYTES_CEILING
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.tools.backup import file, versions
 
 HEADER = file.Header("source", "paxos", 1)
 ENTRIES = [(b"\0", b"", 1, 0), (b"a", b"\xff\n", 2**63 - 1, 2**63 - 1)]

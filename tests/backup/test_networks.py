@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from sim.system.scripted import run
 
 from paxoskv import NotReached, OutcomeUnknown
-from paxoskv.client.calls import call
-from paxoskv.client.connection import CallsUnsupported
+from paxoskv.backup import export
+from paxoskv.backup.restore import Restore
+from paxoskv.client.nodes.connection import CallsUnsupported
+from paxoskv.client.requests.rpc import call
 from paxoskv.sim.system.world import new_client
-from paxoskv.tools.backup import export
-from paxoskv.tools.backup.restore import Restore
 from paxoskv.wire import backup as wire
 
 pytestmark = [pytest.mark.extended, pytest.mark.interpreted]

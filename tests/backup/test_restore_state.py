@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from sim.system.scripted import run
 
-from paxoskv.client.calls import call
-from paxoskv.tools.backup.abandon import abandon_restore
+from paxoskv.backup.abandon import abandon_restore
+from paxoskv.client.requests.rpc import call
 from paxoskv.wire import backup as wire
 
 DIGEST = b"d" * 32

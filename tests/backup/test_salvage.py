@@ -10,7 +10,7 @@ from harness.backups import read_backup, run
 from harness.processes import running_cluster
 
 import paxoskv.sync
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.slots import key_slot
 from paxoskv.wire import backup as wire
 

@@ -15,7 +15,9 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.system_keys import MAP_KEY, RESTORE_KEY, USERS_KEY
-from paxoskv.storage import checksum, datafile, journal
+from paxoskv.storage.database import checksum
+from paxoskv.storage.directory import datafile
+from paxoskv.storage.journal import journal
 
 pytestmark = pytest.mark.extended
 KEY, DELETED = b"checkpointed/overwritten", b"checkpointed/deleted"
@@ -106,7 +108,7 @@ def test_a_delete_that_only_the_bad_row_had_is_reported_as_stale_and_a_value_as_
 
 
 def test_a_mutant_that_trusts_a_minority_is_caught(tmp_path):
-    where = "paxoskv.tools.backup.merge:Merge._meet_every_quorum"
+    where = "paxoskv.backup.merge:Merge._meet_every_quorum"
     with planted(Mutant("minority", "", where, "blocking_size(group)", "1")), pytest.raises(AssertionError):
         check_a_minority_is_not_trusted(Nodes(tmp_path, "paxos"))
 

@@ -19,7 +19,8 @@ from paxoskv.core.operations import Operation
 from paxoskv.raft.entry import decode_entry
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.records import Records
-from paxoskv.storage import datafile, journal
+from paxoskv.storage.directory import datafile
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 pytestmark = pytest.mark.extended
@@ -155,7 +156,7 @@ def test_entries_whose_truncation_was_lost_are_replaced(tmp_path, cluster):
     ],
 )
 def test_a_mutant_that_claims_too_much_is_caught(tmp_path, cluster, where, old, new, ending):
-    with planted(Mutant("gap", "L3", f"paxoskv.tools.backup.{where}", old, new)), pytest.raises(AssertionError):
+    with planted(Mutant("gap", "L3", f"paxoskv.backup.{where}", old, new)), pytest.raises(AssertionError):
         check_a_hidden_end_is_reported(tmp_path, cluster, ending) if ending else check_branches_are_not_mixed(
             tmp_path, cluster
         )

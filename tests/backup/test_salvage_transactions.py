@@ -10,15 +10,15 @@ from harness.backups import read_backup, run
 from harness.mutants import Mutant, planted
 from sim.system import scripted
 
+from paxoskv.backup.decisions import Decided, Decisions
+from paxoskv.backup.merge import Merge
+from paxoskv.backup.survivor import Record
 from paxoskv.core import guard
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.guard_operations import Write
 from paxoskv.core.slots import SLOTS, key_slot
-from paxoskv.storage import journal
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
-from paxoskv.tools.backup.decisions import Decided, Decisions
-from paxoskv.tools.backup.merge import Merge
-from paxoskv.tools.backup.survivor import Record
 from paxoskv.transactions.attempt import Attempt
 
 OLD = {b"anchor": b"old", b"changed": b"old", b"deleted": b"old", b"read": b"old"}
@@ -112,7 +112,7 @@ def test_a_decision_supplies_the_keys_of_lost_shards(salvage):
 @pytest.mark.interpreted
 def test_a_salvage_that_ignores_decisions_saves_half_a_transaction(salvage):
     with planted(
-        Mutant("salvage_no_decision", "X7", "paxoskv.tools.backup.merge:Merge._decide", "if is_missing:", "if False:")
+        Mutant("salvage_no_decision", "X7", "paxoskv.backup.merge:Merge._decide", "if is_missing:", "if False:")
     ):
         saved, _, _ = salvage("paxos", "finish")
     assert values_of(saved) == OLD | {b"anchor": b"new"}

@@ -10,11 +10,11 @@ from harness.mutants import Mutant, planted
 from sim.system.scripted import run
 
 from paxoskv import PaxosKVError
-from paxoskv.client.calls import call
-from paxoskv.client.members import begin_change, wait_for_move
+from paxoskv.backup import catch_up, export, reports
+from paxoskv.client.admin.members import begin_change, wait_for_move
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.features import TRANSACTIONS
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.tools.backup import catch_up, export, reports
 from paxoskv.transactions import reports as node_reports
 from paxoskv.transactions.attempt import Attempt
 from paxoskv.wire import backup as wire
@@ -168,7 +168,7 @@ async def lose_reply_with_keys(stage, kv, backup):
     backup.patch(reports, "call", call_twice)
 
 
-CATCH_UP = "paxoskv.tools.backup.catch_up:CatchUp."
+CATCH_UP = "paxoskv.backup.catch_up:CatchUp."
 RACES = {
     commit_during_scan: Mutant("backup_no_reread", "X18", CATCH_UP + "finish", "await self._converge()", "pass"),
     commit_during_reread: Mutant(

@@ -17,15 +17,15 @@ import pytest
 
 from check import model
 from check.generator import KEY, KIND_SETS, Shape, arbitrary_history, random_history, random_shape
-from paxoskv.check import key_value
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
-from paxoskv.check.gaps import transitions
-from paxoskv.check.gaps.walk import Walk
 from paxoskv.check.history import History, Operation
-from paxoskv.check.normal import NormalForm
-from paxoskv.check.search import Search
-from paxoskv.check.semantics import effect
+from paxoskv.check.key_value import checker as key_value
+from paxoskv.check.key_value.gaps import transitions
+from paxoskv.check.key_value.gaps.walk import Walk
+from paxoskv.check.key_value.normal import NormalForm
+from paxoskv.check.key_value.search import Search
+from paxoskv.check.key_value.semantics import effect
 from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 

@@ -5,11 +5,11 @@ from harness.mutants import Mutant, planted
 
 from check.test_agreement import compare_seed
 
-_CHAIN = "paxoskv.check.chain:Chain."
-_TRANSITIONS = "paxoskv.check.gaps.transitions:Transitions."
-_ZONES = "paxoskv.check.zones:Zones."
-_SEARCH = "paxoskv.check.search:Search."
-_CHECKER = ("paxoskv.check.key_value",)
+_CHAIN = "paxoskv.check.key_value.chain:Chain."
+_TRANSITIONS = "paxoskv.check.key_value.gaps.transitions:Transitions."
+_ZONES = "paxoskv.check.key_value.zones:Zones."
+_SEARCH = "paxoskv.check.key_value.search:Search."
+_CHECKER = ("paxoskv.check.key_value.checker",)
 
 MUTANTS = (
     Mutant(
@@ -64,14 +64,14 @@ MUTANTS = (
     Mutant(
         "an inexact zones verdict is trusted",
         "unknown outcomes",
-        "paxoskv.check.key_value:_by_value",
+        "paxoskv.check.key_value.checker:_by_value",
         "if finding.verdict is Verdict.ILLEGAL and not zones.exact:",
         "if False:",
     ),
     Mutant(
         "memoization ignores which unanswered operations were used",
         "memory",
-        "paxoskv.check.search:_remember",
+        "paxoskv.check.key_value.search:_remember",
         "if any(used & ~node.used == 0 for used in before):",
         "if before:",
     ),
@@ -85,14 +85,14 @@ MUTANTS = (
     Mutant(
         "observed values are merged with unobserved ones",
         "symmetry",
-        "paxoskv.check.symmetry:Symmetry.canonical",
+        "paxoskv.check.key_value.symmetry:Symmetry.canonical",
         "is_observed = at < len(self._observed) and self._observed[at] == value",
         "is_observed = False",
     ),
     Mutant(
         "unobserved appends are not sorted by start",
         "lists",
-        "paxoskv.check.numbering:number_list",
+        "paxoskv.check.key_value.numbering:number_list",
         "unobserved.sort(key=columns.starts.__getitem__)",
         "unobserved.reverse()",
         _CHECKER,
@@ -100,35 +100,35 @@ MUTANTS = (
     Mutant(
         "the length that an append reported is ignored",
         "append rewrite",
-        "paxoskv.check.append_rewrite:AppendRewrite._build_register",
+        "paxoskv.check.key_value.append_rewrite:AppendRewrite._build_register",
         "if length is not None and (after is None or len(after) != length):",
         "if False:",
     ),
     Mutant(
         "a delete that found nothing counts as a mutation",
         "normal form",
-        "paxoskv.check.normal:_may_have_deleted",
+        "paxoskv.check.key_value.normal:_may_have_deleted",
         "columns.results[row] is not False and ",
         "",
     ),
     Mutant(
         "unanswered writes do not count as writes",
         "reachability",
-        "paxoskv.check.reachability:Writes.__init__",
+        "paxoskv.check.key_value.reachability:Writes.__init__",
         "[*form.mutations, *form.unknowns]",
         "form.mutations",
     ),
     Mutant(
         "an unanswered write cannot reset an appended value",
         "reachability",
-        "paxoskv.check.reachability:Prefixes._can_write",
+        "paxoskv.check.key_value.reachability:Prefixes._can_write",
         "if self._unanswered_writers.get(value, 0) & ~used:",
         "if False:",
     ),
     Mutant(
         "a later write cannot reset an appended value",
         "reachability",
-        "paxoskv.check.reachability:Prefixes._can_write",
+        "paxoskv.check.key_value.reachability:Prefixes._can_write",
         "return at < len(writers) and",
         "return False and",
     ),

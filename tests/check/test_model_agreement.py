@@ -168,7 +168,7 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
 )
 @pytest.mark.slow
 def test_brute_force_catches_a_broken_search(name: str, method: str, old: str, new: str) -> None:
-    mutant = Mutant(name, "model search", f"paxoskv.check.model_search:{method}", old, new)
+    mutant = Mutant(name, "model search", f"paxoskv.check.model.search:{method}", old, new)
     # A semaphore counts unanswered acquires, so a search that repeats one would never end.
     subjects = [subject for kind, subject in SUBJECTS.items() if kind != "semaphore"]
     with planted(mutant), pytest.raises(AssertionError):

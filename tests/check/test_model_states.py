@@ -10,7 +10,8 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from check.test_models import sequence
-from paxoskv.check import FrozenMap, Model, ModelError, ModelHistory, Verdict, check, model_states
+from paxoskv.check import FrozenMap, Model, ModelError, ModelHistory, Verdict, check
+from paxoskv.check.model import state_guard as model_states
 from paxoskv.check.models import Queue
 
 
@@ -122,7 +123,7 @@ def test_a_subclass_of_a_built_in_model_is_guarded_if_it_has_its_own_step():
 
 
 def test_a_guard_that_does_not_run_the_generator_misses_the_change():
-    mutant = Mutant("lazy", "states", "paxoskv.check.model_states:_step_unchanged", "list(states)", "states")
+    mutant = Mutant("lazy", "states", "paxoskv.check.model.state_guard:_step_unchanged", "list(states)", "states")
     with planted(mutant):
         assert run(Box(), lambda state, _: state.items.append(1)) is Verdict.OK
 

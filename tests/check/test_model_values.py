@@ -11,10 +11,10 @@ from check.test_jepsen import call, crashed, load, verdict
 from check.test_models import sequence
 from paxoskv.check import Model, ModelHistory, Unreadable, check, write_html
 from paxoskv.check.formats import edn, read_for_model
-from paxoskv.check.model_search import ModelTask
+from paxoskv.check.model.notation import Notation, abbreviate, printing_in
+from paxoskv.check.model.search import ModelTask
+from paxoskv.check.model.tagging import is_same
 from paxoskv.check.models import MultiRegister, Mutex, Queue, Set
-from paxoskv.check.notation import Notation, abbreviate, printing_in
-from paxoskv.check.tagging import is_same
 
 LOOK_ALIKES = [(":a", '"a"'), (":a", "a"), ("a", '"a"'), ("1", "1.0"), ("1", "true"), ("0.0", "false")]
 LOOK_ALIKES += [("{1 2}", "#{[1 2]}"), ("{}", "#{}")]
@@ -88,7 +88,10 @@ def test_built_in_models_keep_types_apart_at_any_depth(first, second):
     ],
 )
 def test_a_lenient_comparison_is_caught(where, old, new, pair):
-    with planted(Mutant(where, "types", f"paxoskv.check.tagging:{where}", old, new)), pytest.raises(AssertionError):
+    with (
+        planted(Mutant(where, "types", f"paxoskv.check.model.tagging:{where}", old, new)),
+        pytest.raises(AssertionError),
+    ):
         assert_kept_apart(*pair)
 
 

@@ -9,8 +9,8 @@ import pytest
 from check import model
 from check.generator import KEY, random_history, random_shape
 from paxoskv.check import History, Operation, Verdict, check
-from paxoskv.check.normal import NormalForm
-from paxoskv.check.search import Search
+from paxoskv.check.key_value.normal import NormalForm
+from paxoskv.check.key_value.search import Search
 from paxoskv.check.sentences import RowFormatter
 
 

@@ -12,18 +12,10 @@ import pytest
 
 from check import stuck_models
 from check.generator import random_history, random_shape
-from paxoskv.check import (
-    History,
-    KeyVerdict,
-    ModelError,
-    ModelHistory,
-    ModelOperation,
-    Verdict,
-    check,
-    schedule,
-    search_meter,
-)
+from paxoskv.check import History, KeyVerdict, ModelError, ModelHistory, ModelOperation, Verdict, check
+from paxoskv.check.model import search_meter
 from paxoskv.check.models import Set
+from paxoskv.check.running import schedule
 
 UNLIMITED = 10**12
 JOBS = [1, pytest.param(2, marks=pytest.mark.extended)]
@@ -125,7 +117,7 @@ def check_until_stuck(model, first_kind, monkeypatch, tmp_path):
 @pytest.mark.extended
 def test_a_stuck_worker_is_interrupted_and_keeps_the_violation_in_its_batch(monkeypatch, tmp_path) -> None:
     # The worker has any time that it needs to respond.
-    monkeypatch.setattr("paxoskv.check.workers._KILL_AFTER_S", math.inf)
+    monkeypatch.setattr("paxoskv.check.running.workers._KILL_AFTER_S", math.inf)
     assert check_until_stuck(stuck_models.Announced(), "bad", monkeypatch, tmp_path).verdict is Verdict.ILLEGAL
 
 

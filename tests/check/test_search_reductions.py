@@ -9,7 +9,9 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from check.test_models import sequence
-from paxoskv.check import Model, ModelError, ModelHistory, ModelOperation, Verdict, check, model_search, search_states
+from paxoskv.check import Model, ModelError, ModelHistory, ModelOperation, Verdict, check
+from paxoskv.check.model import search as model_search
+from paxoskv.check.model import state_cache as search_states
 from paxoskv.check.models import Set
 
 

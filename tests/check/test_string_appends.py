@@ -8,8 +8,8 @@ import pytest
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read
 from paxoskv.check.history import History, Operation
-from paxoskv.check.normal import NormalForm
-from paxoskv.check.search import Search
+from paxoskv.check.key_value.normal import NormalForm
+from paxoskv.check.key_value.search import Search
 from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import Verdict, Way
 

@@ -15,7 +15,7 @@ from harness.processes import started
 import paxoskv
 from paxoskv.check import History, Operation, Recorder, check, read
 from paxoskv.check import Verdict as Judgement
-from paxoskv.cli.demo import list_problems
+from paxoskv.cli.lab.demo import list_problems
 from paxoskv.tools.local import demo
 from paxoskv.tools.local.demo import Ledger, Verdict
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare

@@ -82,7 +82,9 @@ def test_dash_h_or_no_arguments_prints_help() -> None:
 
 @pytest.mark.extended
 def test_data_commands_do_not_import_the_server_or_heavy_libraries() -> None:
-    script = "import sys, paxoskv.cli.data; print([m for m in sys.modules if m.split('.')[:2] == ['paxoskv', 'server']"
+    script = (
+        "import sys, paxoskv.cli.data.keys; print([m for m in sys.modules if m.split('.')[:2] == ['paxoskv', 'server']"
+    )
     script += " or m.split('.')[0] in ('rich', 'sqlite3', 'uvloop')])"
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "[]\n"
 

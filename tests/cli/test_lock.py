@@ -28,7 +28,7 @@ from harness.processes import started
 from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 
 import paxoskv.sync
-from paxoskv.cli import descendants
+from paxoskv.cli.job import descendants
 
 pytestmark = [
     pytest.mark.extended,

@@ -7,10 +7,10 @@ import pytest
 from harness.processes import running_cluster
 
 import paxoskv.sync
-from paxoskv.cli.bench import bench
-from paxoskv.cli.cluster import cluster
+from paxoskv.cli.cluster.cluster import cluster
+from paxoskv.cli.cluster.serve import serve
+from paxoskv.cli.lab.bench import bench
 from paxoskv.cli.params import Size
-from paxoskv.cli.serve import serve
 
 SIZES = {"1": 1, "64K": 65536, "5kb": 5120, " 1 m ": 2**20, "2MiB": 2**21, "1.5Gi": 3 * 2**29, ".1k": 102, "1T": 2**40}
 

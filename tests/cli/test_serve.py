@@ -17,14 +17,14 @@ from cli.conftest import PROGRAM, program
 from harness.processes import started
 
 import paxoskv.sync
-from paxoskv.cli.serve import serve
+from paxoskv.cli.cluster.serve import serve
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
 from paxoskv.server import config
 from paxoskv.server.redis.commands.table import WINDOW
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import paxos
@@ -325,7 +325,7 @@ def test_a_signal_during_imports_stops_the_node(tmp_path: Path, where: str) -> N
     """An exception from a signal handler would be swallowed inside the import system's callbacks."""
     script = f"""
 import os, signal, sys, weakref
-import paxoskv.cli, paxoskv.cli.serve
+import paxoskv.cli, paxoskv.cli.cluster.serve
 
 def stop(*_):
     os.kill(os.getpid(), signal.SIGTERM)
@@ -335,7 +335,7 @@ def meet():
     held = {where}
     del obj
 
-paxoskv.cli.serve.check_asserts = meet
+paxoskv.cli.cluster.serve.check_asserts = meet
 sys.argv = ["paxoskv", "serve", "--config", "goes-on.toml", "--node", "1"]
 paxoskv.cli.main()
 """

@@ -17,7 +17,7 @@ from harness.shared import SharedCluster
 
 import paxoskv
 from paxoskv.cli import main
-from paxoskv.client.connection import Connection
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.errors import BY_STATUS
 from paxoskv.tools.local.launcher import LocalCluster
 

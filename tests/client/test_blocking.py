@@ -16,7 +16,7 @@ from harness.processes import started
 
 import paxoskv
 import paxoskv.sync
-from paxoskv.client import loop_thread
+from paxoskv.client.blocking import loop_thread
 from paxoskv.core import errors
 
 NAMES = [name for name, _ in inspect.getmembers(paxoskv.Client, inspect.isfunction) if not name.startswith("_")]
@@ -143,9 +143,9 @@ def test_close_fails_calls_of_other_threads_with_the_right_outcome(
 ) -> None:
     """No call may wait forever on a stopped event loop."""
     # Probes and hedges would count as calls, and a suspected node gets no writes.
-    monkeypatch.setattr("paxoskv.client.health.CHECK_S", 3600)
-    monkeypatch.setattr("paxoskv.client.hedging._DELAYS_S_MIN", (3600,) * 4)
-    monkeypatch.setattr("paxoskv.client.link.CONNECT_S", 60)
+    monkeypatch.setattr("paxoskv.client.nodes.health.CHECK_S", 3600)
+    monkeypatch.setattr("paxoskv.client.nodes.hedging._DELAYS_S_MIN", (3600,) * 4)
+    monkeypatch.setattr("paxoskv.client.nodes.link.CONNECT_S", 60)
     threaded.do(switch("hang", True))
     kv = connect(threaded)
     calls: list[Callable[[], Any]] = [lambda: kv.put("k", "v"), lambda: kv.get("k"), kv.status] * 5

@@ -13,8 +13,8 @@ from client.tls_node import TlsNode
 
 import paxoskv
 import paxoskv.sync
-from paxoskv.client import trust
-from paxoskv.client.trust import CaFile
+from paxoskv.client.nodes import trust
+from paxoskv.client.nodes.trust import CaFile
 from paxoskv.core.errors import ConfigurationError
 
 

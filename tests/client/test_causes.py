@@ -20,7 +20,7 @@ from paxoskv.wire.security.users import Rights
 @pytest.fixture(autouse=True)
 def patient_handshake(monkeypatch):
     """A first attempt that times out would have the cause "unreachable"."""
-    monkeypatch.setattr("paxoskv.client.link.CONNECT_S", 30)
+    monkeypatch.setattr("paxoskv.client.nodes.link.CONNECT_S", 30)
 
 
 @pytest.fixture

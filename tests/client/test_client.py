@@ -14,8 +14,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import paxoskv
-from paxoskv.client import link as link_module
-from paxoskv.client.identity import ClusterPin
+from paxoskv.client.nodes import link as link_module
+from paxoskv.client.nodes.identity import ClusterPin
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
 from paxoskv.wire import client as wire
@@ -906,7 +906,7 @@ async def test_an_unresponsive_node_is_avoided_until_it_responds(pair: Pair) -> 
 
 async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     """The old connection may lead to a machine that has lost power."""
-    monkeypatch.setattr("paxoskv.client.health._SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr("paxoskv.client.nodes.health._SILENCE_S_MAX", 0.05)
     first, _ = pair
     async with both(pair) as kv:
         first.hang = True
@@ -917,7 +917,7 @@ async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkey
 
 async def test_status_calls_also_trigger_reconnection(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a monitor would report a node as down for minutes after it came back at another address."""
-    monkeypatch.setattr("paxoskv.client.health._SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr("paxoskv.client.nodes.health._SILENCE_S_MAX", 0.05)
     async with paxoskv.connect(node.address) as kv:
         node.hang = True
         assert not (await kv.status(timeout=0.02))[0]["up"]

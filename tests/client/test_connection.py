@@ -10,7 +10,7 @@ from client.fake_node import FRAME_BYTES_MAX, FakeNode
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from paxoskv.client.connection import LOST, UNSENT, Connection
+from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
 from paxoskv.core import operations
 from paxoskv.core.errors import NotReached, ProtocolError
 from paxoskv.wire import client as wire

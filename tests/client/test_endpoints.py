@@ -3,7 +3,7 @@
 import pytest
 
 import paxoskv
-from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.client.nodes.endpoints import parse_endpoints
 
 
 @pytest.mark.parametrize("separator", [",", ", ", " ", "\t", "\r\n", ",\n  ", "\xa0"])

@@ -14,9 +14,9 @@ from harness.native import wait_until
 
 import paxoskv
 import paxoskv.sync
-from paxoskv.client import health as health_module
 from paxoskv.client.client import Client
-from paxoskv.client.health import Health
+from paxoskv.client.nodes import health as health_module
+from paxoskv.client.nodes.health import Health
 
 Pair = tuple[FakeNode, FakeNode]
 
@@ -241,7 +241,7 @@ async def test_a_hung_dns_lookup_uses_none_of_the_applications_threads(
         return genuine("127.0.0.1", *arguments, **options)
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    monkeypatch.setattr("paxoskv.client.link.CONNECT_S", 0.05)
+    monkeypatch.setattr("paxoskv.client.nodes.link.CONNECT_S", 0.05)
     first, second = pair
     try:
         async with paxoskv.connect([f"slow.example:{first.port}", second.address]) as kv:

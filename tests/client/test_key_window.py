@@ -7,7 +7,7 @@ import pytest
 from harness.processes import running_cluster
 
 import paxoskv
-from paxoskv.client.key_window import WRITES_MAX, KeyWindow
+from paxoskv.client.nodes.key_window import WRITES_MAX, KeyWindow
 
 
 @pytest.mark.extended

@@ -9,9 +9,9 @@ from client.fake_node import FakeNode, threaded_nodes
 
 import paxoskv
 import paxoskv.sync
-from paxoskv.cli.bench import bench
-from paxoskv.cli.compare import compare
-from paxoskv.client.connection import UNSENT, Connection
+from paxoskv.cli.lab.bench import bench
+from paxoskv.cli.lab.compare import compare
+from paxoskv.client.nodes.connection import UNSENT, Connection
 from paxoskv.core.operations import PUT
 
 

@@ -25,9 +25,9 @@ from harness.processes import running_cluster, started
 import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.client import caller, loan
-from paxoskv.client.first_attempt import FirstAttempt
-from paxoskv.client.hedging import Hedging
+from paxoskv.client.blocking import caller, loan
+from paxoskv.client.nodes.hedging import Hedging
+from paxoskv.client.requests.first_attempt import FirstAttempt
 from paxoskv.core.cluster.placement import home_index
 from paxoskv.tools.local import launcher
 
@@ -86,8 +86,8 @@ def steady(monkeypatch):
     """Keep a slow machine from ending loans: they do not expire, and no reply is overdue or counts as slow."""
     monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
     monkeypatch.setattr(caller, "TERM_S", 10 * WAIT_S)
-    monkeypatch.setattr("paxoskv.client.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
-    monkeypatch.setattr("paxoskv.client.health._SLOW_S", WAIT_S)
+    monkeypatch.setattr("paxoskv.client.nodes.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
+    monkeypatch.setattr("paxoskv.client.nodes.health._SLOW_S", WAIT_S)
 
 
 def borrow(kv, key):
@@ -269,7 +269,7 @@ def interrupt():
 @pytest.mark.parametrize("path", ["own I/O", "handed over", "queued"])
 def test_ctrl_c_at_any_line_leaves_the_client_exact(access, key, steady, monkeypatch, path):
     monkeypatch.setattr(caller, "LONE_CALLS", 10**9 if path == "queued" else 0)
-    monkeypatch.setattr("paxoskv.client.link._BACKOFF_S_MAX", 0.002)
+    monkeypatch.setattr("paxoskv.client.nodes.link._BACKOFF_S_MAX", 0.002)
     if path == "handed over":
         monkeypatch.setattr(loan.LentConnection, "_settle", lambda *_: None)
     with access.connect() as kv:
@@ -289,7 +289,7 @@ def test_ctrl_c_at_any_line_leaves_the_client_exact(access, key, steady, monkeyp
 
 def test_a_signal_handler_may_call_the_client_at_any_line(access, key, steady, monkeypatch):
     monkeypatch.setattr(caller, "LONE_CALLS", 0)
-    monkeypatch.setattr("paxoskv.client.link._BACKOFF_S_MAX", 0.002)
+    monkeypatch.setattr("paxoskv.client.nodes.link._BACKOFF_S_MAX", 0.002)
     with access.connect() as kv:
         for step in itertools.count():
             own, inner = key + b"%d" % step, []
@@ -340,7 +340,7 @@ def test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(clus
 @pytest.mark.interpreted
 def test_the_mutant_that_keeps_a_stuck_borrowers_connection_is_caught(cluster, key, steady):
     old, new = "is_locked = self._lock.acquire(False)", "is_locked = True"
-    mutant = Mutant("no lock", "loan rule 1", "paxoskv.client.loan:LentConnection.take_back", old, new)
+    mutant = Mutant("no lock", "loan rule 1", "paxoskv.client.blocking.loan:LentConnection.take_back", old, new)
     with planted(mutant), pytest.raises(AssertionError, match="closed"):
         test_a_borrower_that_is_stuck_in_a_write_does_not_hold_up_other_threads(cluster, key, steady)
 

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxoskv.client import health as health_module
-from paxoskv.client.health import CHECK_S, Health
-from paxoskv.client.probes import Probe, Probes
+from paxoskv.client.nodes import health as health_module
+from paxoskv.client.nodes.health import CHECK_S, Health
+from paxoskv.client.nodes.probes import Probe, Probes
 
 
 class WatchedConnection:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 import paxoskv
-from paxoskv.client import hedging
+from paxoskv.client.nodes import hedging
 from paxoskv.core import features, retry
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.wire import client as wire

@@ -11,7 +11,7 @@ from sim.system import scripted
 
 import paxoskv
 from paxoskv import BadRequest, ConditionFailed, LockNotHeld
-from paxoskv.client.connection import LOST, Connection
+from paxoskv.client.nodes.connection import LOST, Connection
 from paxoskv.core import operations, transaction
 
 pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
@@ -497,7 +497,7 @@ def test_a_delayed_transaction_needs_an_unbroken_tenure_of_its_lease(event):
     scripted.run(script)
 
 
-TRANSACT, CLAIM = "paxoskv.client.transactions.transact:Transact.", "paxoskv.client.coordination.claim:Claim."
+TRANSACT, CLAIM = "paxoskv.client.transactions.transact:Transact.", "paxoskv.client.locks.claim:Claim."
 INCONSISTENT = test_nothing_that_comes_from_inconsistent_reads_is_delivered
 MUTANTS = [
     (f"{TRANSACT}_finish", " and workspace.has_read_one_state", "", lambda: INCONSISTENT("result")),
@@ -516,7 +516,7 @@ MUTANTS = [
         test_a_late_copy_of_a_locks_own_write_does_not_revive_a_transaction,
     ),
     (
-        "paxoskv.client.coordination.lease_key:LeaseTenure.condition",
+        "paxoskv.client.leases.key:LeaseTenure.condition",
         " and kept._first_version == self._first_version",
         "",
         lambda: test_a_delayed_transaction_needs_an_unbroken_tenure_of_its_lease("put again"),

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 import paxoskv.sync
 from paxoskv.cli import BAD_USAGE, main
-from paxoskv.client import routing
+from paxoskv.client.nodes import routing
 from paxoskv.server import config
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 

@@ -15,7 +15,7 @@ import pytest
 from harness.native import wait_until
 
 import paxoskv.sync
-from paxoskv.client.coordination.blocking_watch import BlockingWatch
+from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.core.watch.messages import WAIT, WATCH_CALL, Batch, Poll
 
 WAIT_S = 30

@@ -11,7 +11,7 @@ import pytest
 from comparison.systems import ALL
 from paxoskv import sync
 from paxoskv.server import config
-from paxoskv.storage.durable import ThreadedFile
+from paxoskv.storage.journal.durable import ThreadedFile
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.system import Layout, System, node_folders

@@ -13,7 +13,7 @@ from harness.shared import delete_all_keys
 
 import paxoskv.sync
 from compat.release import FIRST, MODES, SECOND, THIRD, unpack_data
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import backup as wire
 

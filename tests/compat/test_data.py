@@ -18,16 +18,12 @@ from harness.storage_life import NeverSynced
 
 import paxoskv.sync
 from compat.release import FIRST, MODES, SCENARIOS, SECOND, THIRD, command, unpack_data
+from paxoskv.backup.file import MAGIC
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.server import config
-from paxoskv.storage import (
-    datafile,
-    formats,
-    integrity,
-    sqlite,
-)
-from paxoskv.tools.backup.file import MAGIC
+from paxoskv.storage import sqlite
+from paxoskv.storage.directory import datafile, formats, integrity
 from paxoskv.tools.local.launcher import PEER_PORT_OFFSET, LocalCluster, free_base_port
 
 

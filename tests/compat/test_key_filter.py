@@ -8,7 +8,7 @@ from harness.native import wait_until
 
 import paxoskv.sync
 from compat.release import MODES, SECOND, command
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.tools.local import launcher
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 

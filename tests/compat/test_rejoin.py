@@ -9,7 +9,7 @@ from harness.members import settled
 
 import paxoskv
 from compat.release import SECOND
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import users
 from paxoskv.wire.security.certificates import Authority

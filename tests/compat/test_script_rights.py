@@ -9,8 +9,8 @@ from harness.members import exit_code, growable_cluster, member_command, settled
 
 import paxoskv
 from compat.release import MODES, THIRD
-from paxoskv.cli.status import describe_features
-from paxoskv.client.calls import call
+from paxoskv.cli.cluster.status import describe_features
+from paxoskv.client.requests.rpc import call
 from paxoskv.core import features
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import users

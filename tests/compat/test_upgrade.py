@@ -15,7 +15,7 @@ from compat.release import FIRST, MODES, SECOND, THIRD, command
 from compat.test_coordination import client_process
 from paxoskv import check
 from paxoskv.core import features
-from paxoskv.storage import datafile, formats, integrity
+from paxoskv.storage.directory import datafile, formats, integrity
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 SHARDED_SECURE = {"nodes": 4, "replicas": 3, "secure": True}

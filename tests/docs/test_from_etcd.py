@@ -19,7 +19,7 @@ from harness.manual import code_blocks, read_page
 import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.cli.txn import txn
+from paxoskv.cli.data.txn import txn
 
 PAGE = "docs/guides/from-etcd.md"
 # Written by `etcdctl get '' --prefix -w json` of etcd 3.4: a text value, a binary one, an empty one and a leased key.

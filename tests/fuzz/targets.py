@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from paxoskv.backup import file as backup
 from paxoskv.check import Unreadable, check, read, write
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import FIELDS
@@ -16,7 +17,6 @@ from paxoskv.core import describe, guard, guard_operations, operations
 from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Retry, Write
 from paxoskv.server.redis.parser import Parser, RespError
-from paxoskv.tools.backup import file as backup
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import client, framing, paxos, peer, raft
 

@@ -4,8 +4,8 @@ import time
 
 from click.testing import CliRunner
 
+from paxoskv.backup import file
 from paxoskv.cli import main
-from paxoskv.tools.backup import file
 
 
 def run(cluster, *arguments, code=0, stdin=None, **environment):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import paxoskv
-from paxoskv.client.connection import Connection
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.server.monitoring.survey import assess
 from paxoskv.tools.local import proxy
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare

@@ -8,7 +8,7 @@ import sys
 
 import paxoskv
 from harness.processes import wait_until_all_vote
-from paxoskv.client.members import list_members
+from paxoskv.client.admin.members import list_members
 from paxoskv.server import config
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 

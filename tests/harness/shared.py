@@ -9,7 +9,7 @@ from click.testing import CliRunner
 import paxoskv
 from harness.monitoring import wait_until
 from harness.processes import running_cluster
-from paxoskv.cli.health import health
+from paxoskv.cli.cluster.health import health
 from paxoskv.tools.local.launcher import LocalCluster
 
 SharedCluster = Callable[[str], LocalCluster]

@@ -12,8 +12,10 @@ import sys
 from pathlib import Path
 
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.storage import journal, sqlite, write_queue
-from paxoskv.storage.connection import Connection
+from paxoskv.storage import sqlite
+from paxoskv.storage.database import write_queue
+from paxoskv.storage.database.connection import Connection
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

@@ -13,8 +13,8 @@ from click.testing import CliRunner
 from client.fake_node import FakeNode, ThreadedNodes
 
 import paxoskv
-from paxoskv.cli.bench import bench
-from paxoskv.client.connection import LOST, UNSENT
+from paxoskv.cli.lab.bench import bench
+from paxoskv.client.nodes.connection import LOST, UNSENT
 from paxoskv.core import errors, features, operations
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap, Member

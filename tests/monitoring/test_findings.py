@@ -11,7 +11,7 @@ from harness.processes import running_cluster
 
 import paxoskv
 from paxoskv.cli import main
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import backup
 from paxoskv.wire.security.certificates import Authority

@@ -309,7 +309,7 @@ def health_of(monkeypatch):
                 raise reports
             return reports, []
 
-        monkeypatch.setattr("paxoskv.cli.health.survey", survey)
+        monkeypatch.setattr("paxoskv.cli.cluster.health.survey", survey)
         return CliRunner().invoke(main, ["health", "--endpoints", "n:1", *arguments])
 
     return run
@@ -331,7 +331,7 @@ def test_health_and_status_do_not_call_a_node_down_that_its_peers_reach(health_o
     async def survey(endpoints, timeout):
         return one_way_in(), []
 
-    monkeypatch.setattr("paxoskv.cli.status.survey", survey)
+    monkeypatch.setattr("paxoskv.cli.cluster.status.survey", survey)
     status = CliRunner().invoke(main, ["status", "--endpoints", "n:1"])
     assert "via peers" in status.stdout
     for result in (status, health_of(one_way_in()), health_of(one_way_in(), "--json")):

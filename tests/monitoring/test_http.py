@@ -18,9 +18,9 @@ from harness.processes import running_cluster, started
 from prometheus_client.parser import text_string_to_metric_families
 
 import paxoskv.sync
-from paxoskv.cli.health import health
-from paxoskv.cli.status import status
-from paxoskv.client.connection import Connection
+from paxoskv.cli.cluster.health import health
+from paxoskv.cli.cluster.status import status
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.address import Address
 from paxoskv.server.monitoring.app import CONNECTIONS_MAX
 from paxoskv.server.monitoring.metrics import SCALARS

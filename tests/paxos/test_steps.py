@@ -3,7 +3,7 @@
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cli.serve import serve
+from paxoskv.cli.cluster.serve import serve
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot

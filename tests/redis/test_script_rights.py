@@ -14,8 +14,8 @@ from harness.scripted_redis import Client
 from sim.system.scripted import run
 
 import paxoskv
-from paxoskv.cli.user import user as user_commands
-from paxoskv.client.calls import call
+from paxoskv.cli.cluster.user import user as user_commands
+from paxoskv.client.requests.rpc import call
 from paxoskv.core import errors, features
 from paxoskv.core.address import Address
 from paxoskv.server.auth import login

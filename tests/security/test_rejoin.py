@@ -14,9 +14,9 @@ from harness.mutants import MethodMutant, Mutant, planted
 from harness.native import NativeConnection
 
 import paxoskv
-from paxoskv.client import members as client_members
-from paxoskv.client.calls import call
-from paxoskv.client.members import ask_to_join
+from paxoskv.client.admin import members as client_members
+from paxoskv.client.admin.members import ask_to_join
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied, Unavailable

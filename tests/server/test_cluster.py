@@ -10,7 +10,7 @@ from harness.shared import SharedCluster
 from sim.system.scripted import run
 
 import paxoskv
-from paxoskv.client.connection import Connection
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.sim.system.world import new_client
 from paxoskv.tools.local.launcher import LocalCluster
 

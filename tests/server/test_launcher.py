@@ -16,7 +16,7 @@ from harness.processes import compiled_shim, fill, running_cluster, small_disk
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local import launcher
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare

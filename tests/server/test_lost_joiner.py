@@ -20,8 +20,8 @@ from harness.native import node_in_thread
 from server.test_members import MODES, admit_without_starting
 
 import paxoskv
-from paxoskv.client import members
-from paxoskv.client.calls import call
+from paxoskv.client.admin import members
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.server.admin import member_calls
 from paxoskv.server.admin.member_calls import MemberCalls

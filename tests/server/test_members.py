@@ -22,8 +22,8 @@ from harness.members import (
 
 import paxoskv
 from paxoskv import check
-from paxoskv.client import members
-from paxoskv.client.calls import call
+from paxoskv.client.admin import members
+from paxoskv.client.requests.rpc import call
 from paxoskv.core import features
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files

@@ -14,8 +14,8 @@ from harness.shared import SharedCluster
 from sim.system.scripted import run
 
 import paxoskv
-from paxoskv.client.connection import Connection
-from paxoskv.client.leadership import transfer_to
+from paxoskv.client.admin.leadership import transfer_to
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.errors import BadRequest, ConfigurationError
 from paxoskv.tools.local.launcher import LocalCluster
 

@@ -15,7 +15,7 @@ from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.node_files import SavedSettings
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership import join
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 
 FOUNDERS = {1: "kv-0", 2: "kv-1", 3: "kv-2"}
 BY_IP = {1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.3"}

@@ -126,7 +126,7 @@ async def test_transactions_are_traced_as_clients_see_them_and_step_by_step(tmp_
 
 @pytest.mark.extended
 def test_injected_faults_are_traced(tmp_path: Path) -> None:
-    from paxoskv.client.connection import Connection
+    from paxoskv.client.nodes.connection import Connection
 
     with running_cluster(tmp_path / "cluster", 1, "--fault-injection", "--trace", str(tmp_path)) as cluster:
 

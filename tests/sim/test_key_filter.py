@@ -23,20 +23,20 @@ MUTANTS = (
     Mutant(
         "any incarnation's seal is accepted",
         "(K3)",
-        "paxoskv.storage.seal:sealed_size",
+        "paxoskv.storage.database.seal:sealed_size",
         " and int(fields[0]) == incarnation",
         "",
     ),
     Mutant(
         "the file is not compared with its seal",
         "(K4)",
-        "paxoskv.storage.seal:verify",
+        "paxoskv.storage.database.seal:verify",
         "sealer if seal and sealer.seal(int(seal.split()[0])) == seal else None",
         "sealer",
     ),
 )
 KEEPS_SEAL = MethodMutant(
-    "a failed save keeps the seal", "(K1)", "paxoskv.storage.memory:MemoryFilter.discard", lambda self: None
+    "a failed save keeps the seal", "(K1)", "paxoskv.sim.memory_storage:MemoryFilter.discard", lambda self: None
 )
 SAVES_LATE = Mutant(
     "the filter is saved beside the records",

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.storage import journal, sqlite
+from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
+from paxoskv.storage import sqlite
 from paxoskv.storage.contract import Storage
-from paxoskv.storage.memory import MemoryDisk, MemoryStorage
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

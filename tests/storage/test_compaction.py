@@ -10,7 +10,9 @@ import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import OutOfLimits
-from paxoskv.storage import datafile, journal, sqlite
+from paxoskv.storage import sqlite
+from paxoskv.storage.directory import datafile
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

@@ -16,9 +16,9 @@ from typing import Any
 import msgpack
 import pytest
 
-from paxoskv.storage import durable, journal
-from paxoskv.storage.connection import Gate
-from paxoskv.storage.journal import BLOCK_BYTES, Journal, groups, parts_of
+from paxoskv.storage.database.connection import Gate
+from paxoskv.storage.journal import durable, journal
+from paxoskv.storage.journal.journal import BLOCK_BYTES, Journal, groups, parts_of
 
 SALT = 7
 

@@ -5,7 +5,8 @@ import shutil
 
 import pytest
 
-from paxoskv.storage import datafile, filter_file
+from paxoskv.storage.database import filter_file
+from paxoskv.storage.directory import datafile
 
 
 async def save(storage, data, replaces=False):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from paxoskv.storage.listing import Listing
+from paxoskv.storage.database.listing import Listing
 
 
 class Table:

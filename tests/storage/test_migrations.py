@@ -6,8 +6,8 @@ import sqlite3
 import pytest
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, formats, integrity
-from paxoskv.storage.formats import MIGRATIONS, Migration
+from paxoskv.storage.directory import datafile, formats, integrity
+from paxoskv.storage.directory.formats import MIGRATIONS, Migration
 
 NEXT = formats.current() + 1
 

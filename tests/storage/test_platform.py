@@ -10,7 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.storage import durable, fsync
+from paxoskv.storage import fsync
+from paxoskv.storage.journal import durable
 
 
 def emulate_macos(monkeypatch, error=None):

@@ -15,7 +15,8 @@ from harness.power_cut import Disk
 from harness.processes import compiled_shim
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import journal, sqlite
+from paxoskv.storage import sqlite
+from paxoskv.storage.journal import journal
 
 DATA = Path("new", "folders", "data")
 """Storage creates all three directories, and each must be durable."""

@@ -7,11 +7,12 @@ import sqlite3
 
 import pytest
 
+from paxoskv.backup.rescue import Damage, rescue
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, journal
-from paxoskv.storage.rescue import Damage, rescue
-from paxoskv.storage.schema import PAGE_BYTES
+from paxoskv.storage.database.schema import PAGE_BYTES
+from paxoskv.storage.directory import datafile
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 RECORDS = {b"key-%04d" % n: b"record-%04d" % n * (900 if n % 200 == 7 else 9) for n in range(800)}

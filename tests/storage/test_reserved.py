@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from sim.system.scripted import run
 
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.core import operations
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.operations import Operation

@@ -15,14 +15,10 @@ import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import (
-    datafile,
-    integrity,
-    journal,
-    schema,
-    sqlite,
-    walfile,
-)
+from paxoskv.storage import sqlite
+from paxoskv.storage.database import schema
+from paxoskv.storage.directory import datafile, integrity, walfile
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 pytestmark = pytest.mark.extended

@@ -18,14 +18,9 @@ import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import (
-    fsync,
-    health,
-    journal,
-    maintenance,
-    sqlite,
-    write_queue,
-)
+from paxoskv.storage import fsync, health, sqlite
+from paxoskv.storage.database import maintenance, write_queue
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

@@ -23,7 +23,7 @@ from harness.processes import compiled_shim
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import maintenance
+from paxoskv.storage.database import maintenance
 from paxoskv.storage.sqlite import SqliteStorage
 
 pytestmark = pytest.mark.extended

@@ -12,7 +12,7 @@ import pytest
 
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.scan import after
-from paxoskv.storage import record_reader
+from paxoskv.storage.database import record_reader
 from paxoskv.storage.sqlite import SqliteStorage
 
 

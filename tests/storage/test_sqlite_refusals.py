@@ -12,7 +12,10 @@ import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, fsync, integrity, journal, schema, sqlite
+from paxoskv.storage import fsync, sqlite
+from paxoskv.storage.database import schema
+from paxoskv.storage.directory import datafile, integrity
+from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

@@ -15,7 +15,7 @@ from harness.processes import running_cluster, started
 
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.cli.verify import verify as verify_command
+from paxoskv.cli.lab.verify import verify as verify_command
 from paxoskv.core.errors import ConfigurationError, NotReached, Unavailable
 from paxoskv.server import config
 from paxoskv.sim.workload import key_names

@@ -10,7 +10,7 @@ from paxoskv.check.checker import BUDGET, check
 from paxoskv.check.formats.source import Progress
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import History
-from paxoskv.check.model import ModelHistory
+from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.verdict import Verdict
 
 Converted = TypeVar("Converted", bound=History | ModelHistory)

@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from paxoskv.check.formats.source import DEPTH_MAX, Cursor
 from paxoskv.check.formats.unreadable import Unreadable
-from paxoskv.check.tagging import tag_types
-from paxoskv.check.values import MAPS, freeze
-from paxoskv.check.values import Keyword as Keyword
-from paxoskv.check.values import Symbol as Symbol
+from paxoskv.check.model.tagging import tag_types
+from paxoskv.check.model.values import MAPS, freeze
+from paxoskv.check.model.values import Keyword as Keyword
+from paxoskv.check.model.values import Symbol as Symbol
 
 _STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
 _WORD: Final = r'[^\s,()\[\]{}";\\]'

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic
 
+from paxoskv.check.diagnosis.observation import is_blind
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.ambiguity import Ambiguous, Converted, convert_valid, have_same_verdict
 from paxoskv.check.formats.jepsen import pairs
@@ -29,12 +30,11 @@ from paxoskv.check.formats.source import Progress
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import DELETE, FAILED, GET, OK, UNKNOWN
 from paxoskv.check.keying import Keying
-from paxoskv.check.model import Model, ModelError, ModelHistory, locate_error, model_errors
-from paxoskv.check.model_states import initial_state
+from paxoskv.check.model.model import Model, ModelError, ModelHistory, locate_error, model_errors
+from paxoskv.check.model.state_guard import initial_state
+from paxoskv.check.model.tagging import is_same
 from paxoskv.check.models import BUILT_IN, Mutex, Set
-from paxoskv.check.observation import is_blind
 from paxoskv.check.sentences import name, printable
-from paxoskv.check.tagging import is_same
 
 SKIPPED: Final = "unsuccessful operations without a key"
 _READS: Final = frozenset(function for function, kind in KIND_BY_FUNCTION.items() if kind == GET)

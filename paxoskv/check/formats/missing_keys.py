@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from paxoskv.check.formats.ambiguity import Ambiguous, find_verdict
 from paxoskv.check.formats.source import Progress
 from paxoskv.check.history import History, Value
-from paxoskv.check.model import ModelHistory, ModelOperation
+from paxoskv.check.model.model import ModelHistory, ModelOperation
 from paxoskv.check.verdict import Verdict
 
 _REPEATED_OPERATIONS_MAX: Final = 1_000_000

@@ -18,7 +18,7 @@ from paxoskv.check.formats.source import Progress, read_blocks
 from paxoskv.check.formats.spelling import Spelling
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
-from paxoskv.check.model import Model, ModelHistory
+from paxoskv.check.model.model import Model, ModelHistory
 from paxoskv.check.models import MultiRegister
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS, TransactionHistory
 

@@ -12,7 +12,7 @@ import os
 from typing import Any, Final, TextIO, overload
 
 from paxoskv.check.history import KINDS, OUTCOMES, Fault, History
-from paxoskv.check.model import ModelHistory
+from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.report import document, model_page, transaction_page
 from paxoskv.check.report.chunks import Chunks, KeyLocation, text_of
 from paxoskv.check.sentences import describe, quote

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 from typing import Final, NamedTuple
 
-from paxoskv.check.counterexample import Counterexample, Step
-from paxoskv.check.model import ModelHistory
+from paxoskv.check.model.counterexample import Counterexample, Step
+from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.report import document
 from paxoskv.check.sentences import name, printable, quote, when
 from paxoskv.check.verdict import KeyVerdict, Result

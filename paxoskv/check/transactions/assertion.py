@@ -3,9 +3,9 @@
 import tempfile
 from pathlib import Path
 
-from paxoskv.check.assertion import HISTORY_NAME, REPORT_NAME, warn
 from paxoskv.check.checker import BUDGET
 from paxoskv.check.formats.jsonl import write_jsonl
+from paxoskv.check.recording.assertion import HISTORY_NAME, REPORT_NAME, warn
 from paxoskv.check.report import write_html
 from paxoskv.check.transactions.checker import check_transactions
 from paxoskv.check.transactions.history import TransactionHistory

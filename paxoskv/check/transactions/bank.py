@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from paxoskv.check.model import UNSET, Model, ModelOperation
-from paxoskv.check.model_search import ModelTask
-from paxoskv.check.normal import OutOfBudget
+from paxoskv.check.key_value.normal import OutOfBudget
+from paxoskv.check.model.model import UNSET, Model, ModelOperation
+from paxoskv.check.model.search import ModelTask
 from paxoskv.check.transactions.findings import Findings
 from paxoskv.check.transactions.history import Atom, Transaction, TransactionHistory
 from paxoskv.check.transactions.order_search import DeadEnd

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.check.checker import BUDGET
-from paxoskv.check.normal import OutOfBudget, Tick
+from paxoskv.check.key_value.normal import OutOfBudget, Tick
 from paxoskv.check.transactions.bank import Bank, TooLarge
 from paxoskv.check.transactions.cycles import find_cycles
 from paxoskv.check.transactions.findings import Findings

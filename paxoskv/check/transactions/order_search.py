@@ -17,7 +17,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Self
 
-from paxoskv.check.normal import OutOfBudget
+from paxoskv.check.key_value.normal import OutOfBudget
 from paxoskv.check.transactions.inference import Inference, OpenOrder
 
 _STATES_PER_FAILED_TEST: Final = 0.25

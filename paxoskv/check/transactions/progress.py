@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar
 
-from paxoskv.check.normal import Tick
+from paxoskv.check.key_value.normal import Tick
 
 _STEPS_PER_TICK: Final = 2048
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from paxoskv.check.recorder import BaseCall, BaseRecorder, Data, check_name, to_bytes
+from paxoskv.check.recording.recorder import BaseCall, BaseRecorder, Data, check_name, to_bytes
 from paxoskv.check.transactions.history import Step, Transaction, TransactionHistory
 from paxoskv.check.transactions.validation import check_step
 

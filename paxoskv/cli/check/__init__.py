@@ -14,7 +14,7 @@ from paxoskv.check.checker import BUDGET
 from paxoskv.check.formats import FORMATS, MODELS
 from paxoskv.check.formats.options import KEYS, NIL_READS, ORDERS, ReadOptions
 from paxoskv.check.formats.reading import NIL_READS_UNSUPPORTED
-from paxoskv.check.model import ModelError
+from paxoskv.check.model.model import ModelError
 from paxoskv.check.models import BUILT_IN, load_model
 from paxoskv.check.sentences import printable
 from paxoskv.check.transactions.history import TRANSACTION_MODELS

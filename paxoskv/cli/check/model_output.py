@@ -4,7 +4,7 @@ import errno
 from collections.abc import Callable
 
 from paxoskv.check import History, ModelHistory, TransactionHistory
-from paxoskv.check.stopping import Stopped, interruptible
+from paxoskv.check.running.stopping import Stopped, interruptible
 
 
 def write_in_time(history: History | ModelHistory | TransactionHistory, write: Callable[[], None]) -> None:

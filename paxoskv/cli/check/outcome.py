@@ -9,7 +9,7 @@ import click
 
 from paxoskv.check import History, KeyVerdict, Result, Verdict, Way
 from paxoskv.check.formats import line_of_operation
-from paxoskv.check.model import ModelHistory
+from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.sentences import count_of, describe, printable, quote
 from paxoskv.cli import make_console
 

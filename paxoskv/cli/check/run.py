@@ -12,17 +12,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from paxoskv.check import History, KeyVerdict, Result, TransactionHistory, check, check_transactions, write_html
+from paxoskv.check.diagnosis.initial_registers import suggest_registers
+from paxoskv.check.diagnosis.initial_value import suggest_initial
+from paxoskv.check.diagnosis.nil_reads import fails_only_on_nil_reads
 from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model, read_transactions
 from paxoskv.check.formats.options import ReadOptions
 from paxoskv.check.formats.reading import read_detected
-from paxoskv.check.initial_registers import suggest_registers
-from paxoskv.check.initial_value import suggest_initial
 from paxoskv.check.linearization import write_order
-from paxoskv.check.model import ModelError, ModelHistory, describe_error
+from paxoskv.check.model.model import ModelError, ModelHistory, describe_error
 from paxoskv.check.models import load_model
-from paxoskv.check.nil_reads import fails_only_on_nil_reads
-from paxoskv.check.schedule import TIMED_OUT, describe_timeout
-from paxoskv.check.stopping import Stopped, interruptible, interrupts_after
+from paxoskv.check.running.schedule import TIMED_OUT, describe_timeout
+from paxoskv.check.running.stopping import Stopped, interruptible, interrupts_after
 from paxoskv.check.transactions.checker import BANK_NEEDS_SNAPSHOTS
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS
 from paxoskv.check.transactions.result import READ_COMMITTED, STRICT_SERIALIZABLE

@@ -6,9 +6,9 @@ from typing import Any, Final, Self
 
 from paxoskv.client import answers
 from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, seconds_of, version_of
-from paxoskv.client.coordination.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
-from paxoskv.client.coordination.store import Owner
+from paxoskv.client.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
 from paxoskv.client.results import ActionResult
+from paxoskv.client.store import Owner
 from paxoskv.client.transactions.execution import check_counts, execute
 from paxoskv.core.errors import BadRequest, PaxosKVError
 from paxoskv.core.operations import APPEND, CAS, DELETE, EXISTS, EXPIRE, GET, INCR, NEVER, OK, PUT, SWAP

@@ -10,12 +10,12 @@ import msgspec
 
 from paxoskv.client import answers
 from paxoskv.client.arguments import key_text
-from paxoskv.client.coordination.fence import Fence
-from paxoskv.client.coordination.store import Owner
-from paxoskv.client.link import Link, node_timeout_ms
-from paxoskv.client.requests import TransactionRequest
+from paxoskv.client.fence import Fence
+from paxoskv.client.nodes.link import Link, node_timeout_ms
+from paxoskv.client.requests.kinds import TransactionRequest
+from paxoskv.client.requests.retry import Call
 from paxoskv.client.results import Entry
-from paxoskv.client.retry import Call
+from paxoskv.client.store import Owner
 from paxoskv.core import errors, operations, transaction
 from paxoskv.core.errors import ConditionFailed, OutcomeUnknown, OutOfLimits, PaxosKVError, ProtocolError, Unavailable
 from paxoskv.core.operations import GET, OK

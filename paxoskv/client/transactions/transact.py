@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from paxoskv.client import bulk
 from paxoskv.client.arguments import Data, bytes_of, key_text, seconds_of
-from paxoskv.client.coordination.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
-from paxoskv.client.coordination.store import Owner
+from paxoskv.client.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
 from paxoskv.client.results import Entry
+from paxoskv.client.store import Owner
 from paxoskv.client.transactions.execution import Hold, begin_hold, check_counts, execute, read_snapshot, release_hold
 from paxoskv.client.transactions.workspace import Transaction, Workspace
 from paxoskv.core.errors import BadRequest, ConditionFailed, PaxosKVError, PermissionDenied

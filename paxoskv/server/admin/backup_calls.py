@@ -1,4 +1,4 @@
-"""Serves `paxoskv backup`. `tools.backup.export` is the other side."""
+"""Serves `paxoskv backup`. `backup.export` is the other side."""
 
 import asyncio
 

@@ -11,8 +11,9 @@ from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.server.lifecycle import node_files
-from paxoskv.storage import datafile, integrity, locking, schema
 from paxoskv.storage.contract import Storage
+from paxoskv.storage.database import schema
+from paxoskv.storage.directory import datafile, integrity, locking
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
 

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.storage.errors import refusal, refusal_of_error
 
 SETTINGS: Final = "node.json"

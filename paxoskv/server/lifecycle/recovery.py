@@ -11,8 +11,8 @@ from paxoskv.core.engine import Persistence
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.key_filter import restore_filter
-from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
+from paxoskv.storage.directory import datafile
 from paxoskv.wire.peer import Codec
 
 _BATCH_ROWS: Final = 64

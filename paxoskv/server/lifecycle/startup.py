@@ -15,7 +15,7 @@ from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import file_entry, node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.node_files import SavedSettings
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.storage.errors import refusal
 
 

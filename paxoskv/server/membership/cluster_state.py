@@ -17,8 +17,8 @@ from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
 from paxoskv.core.errors import BadRequest, ProtocolError, StorageError
 from paxoskv.core.features import BASELINE, LOGIN, ON_DEMAND
 from paxoskv.server.context import NodeContext
-from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
+from paxoskv.storage.directory import datafile
 from paxoskv.wire import peer
 from paxoskv.wire.members import Candidate
 

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.client.answers import Answered, error_of
+from paxoskv.client.blocking.loan import LentConnection, Loan
 from paxoskv.client.client import Client
-from paxoskv.client.connection import Connection
-from paxoskv.client.first_attempt import FirstAttempt, Operands
 from paxoskv.client.key_operations import KeyOperations
-from paxoskv.client.loan import LentConnection, Loan
-from paxoskv.client.retry import Call
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.requests.first_attempt import FirstAttempt, Operands
+from paxoskv.client.requests.retry import Call
 from paxoskv.core.errors import OutcomeUnknown
 from paxoskv.core.operations import CONDITION_FAILED, GET
 from paxoskv.core.retry import WriteIds

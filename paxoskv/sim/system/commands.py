@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
-from paxoskv.client import members
+from paxoskv.client.admin import members
 from paxoskv.client.client import Client
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import PaxosKVError

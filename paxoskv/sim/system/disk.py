@@ -19,11 +19,11 @@ from msgspec import Struct
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.server.lifecycle.data_directory import DataDirectory, FileT
 from paxoskv.sim.key_filter import SimulatedFilter
+from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
 from paxoskv.sim.system.loop import DeviceDelay, ProcessLoop, Scheduler
-from paxoskv.storage import datafile
 from paxoskv.storage.contract import Saved, Storage
+from paxoskv.storage.directory import datafile
 from paxoskv.storage.errors import refusal_of_error
-from paxoskv.storage.memory import MemoryDisk, MemoryStorage
 
 JOURNAL: Final = "journal"
 WRITES: Final = "writes"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from paxoskv.client.client import Client
-from paxoskv.client.coordination.lease import Lease
+from paxoskv.client.leases.lease import Lease
 from paxoskv.client.results import Entry
 from paxoskv.core.errors import PartlyDeleted, PaxosKVError
 from paxoskv.sim.system.loop import ProcessLoop

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final, cast
 
 from paxoskv.client.client import Client
-from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.locks.lock import Lock
 from paxoskv.core.errors import LockLost, PaxosKVError, Unavailable
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.world import World, new_client

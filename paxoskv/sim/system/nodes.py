@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
-from paxoskv.client.members import ask_to_join
+from paxoskv.client.admin.members import ask_to_join
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import PaxosKVError

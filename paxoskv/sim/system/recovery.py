@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
+from paxoskv.client.admin.members import abort_move
 from paxoskv.client.client import Client
-from paxoskv.client.members import abort_move
 from paxoskv.core import operations
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError, Unavailable

@@ -7,8 +7,8 @@ import random
 from typing import Final
 
 from paxoskv.client.client import Client
-from paxoskv.client.coordination.store import Event
-from paxoskv.client.coordination.watch import Watch
+from paxoskv.client.store import Event
+from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import PaxosKVError, Unavailable
 from paxoskv.sim.system.world import World
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import Final
 
-from paxoskv.client.link import Link
+from paxoskv.client.nodes.link import Link
 from paxoskv.core import errors
 from paxoskv.core.errors import NotReached, PaxosKVError
 from paxoskv.core.operations import Argument

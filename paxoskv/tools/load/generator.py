@@ -12,8 +12,8 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
-from paxoskv.client.endpoints import parse_endpoints
-from paxoskv.client.routing import Router
+from paxoskv.client.nodes.endpoints import parse_endpoints
+from paxoskv.client.nodes.routing import Router
 from paxoskv.core.errors import NotReached, PaxosKVError
 from paxoskv.tools.load.calls import Lane, Loading, Shot
 from paxoskv.tools.load.plan import Outcome, Plan

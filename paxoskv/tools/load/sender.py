@@ -6,9 +6,9 @@ import random
 from collections.abc import Callable, Container
 from typing import Any, Final
 
-from paxoskv.client.connection import LOST, UNSENT, Connection
-from paxoskv.client.link import Link
-from paxoskv.client.routing import Router, first_available
+from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
+from paxoskv.client.nodes.link import Link
+from paxoskv.client.nodes.routing import Router, first_available
 from paxoskv.core import errors, operations
 from paxoskv.core.errors import NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import GET, PUT, Argument

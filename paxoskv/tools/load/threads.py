@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from paxoskv.client.blocking import BlockingClient, connect
+from paxoskv.client.blocking.client import BlockingClient, connect
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.tools.load.application import PAUSE_AFTER_ERROR_S, Application
 from paxoskv.tools.load.plan import Outcome, Plan

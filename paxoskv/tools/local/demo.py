@@ -15,7 +15,7 @@ from functools import partial
 from typing import TypeVar
 
 import paxoskv
-from paxoskv.check.recorder import Call, Recorder
+from paxoskv.check.recording.recorder import Call, Recorder
 from paxoskv.core.errors import ConditionFailed, PaxosKVError, Unavailable
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.net import collector

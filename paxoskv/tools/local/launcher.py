@@ -25,7 +25,7 @@ from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
-from paxoskv.storage import datafile
+from paxoskv.storage.directory import datafile
 from paxoskv.tools.local.child import Child
 from paxoskv.tools.local.child import describe_exit as describe_exit
 from paxoskv.tools.local.child import last_line as last_line

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from paxoskv.client.calls import call
 from paxoskv.client.client import connect
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import AuthenticationFailed, ConfigurationError
 from paxoskv.server.config import ClusterConfig
 from paxoskv.wire import users as wire

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import paxoskv
-from paxoskv.client.connection import CallsUnsupported
+from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.core.address import Address
 from paxoskv.core.errors import LockTimeout, PaxosKVError
 from paxoskv.tools.local.proxy import LinkProxy

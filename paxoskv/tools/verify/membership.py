@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 import paxoskv
-from paxoskv.client import members
+from paxoskv.client.admin import members
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
 from paxoskv.tools.local.child import describe_exit
 from paxoskv.tools.local.launcher import LocalCluster

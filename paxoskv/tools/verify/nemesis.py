@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.client.connection import Connection
+from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.errors import ConfigurationError, NotReached, PaxosKVError, ProtocolError
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.local.proxy import Links

@@ -7,7 +7,7 @@ from typing import Final
 
 import paxoskv
 from paxoskv.check.history import Operation
-from paxoskv.client.connection import CallsUnsupported
+from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.tools.verify.clients import CallRecorder
 
 _KEYS_MAX: Final = 4

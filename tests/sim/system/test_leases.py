@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 import paxoskv
-from paxoskv.client.connection import features
-from paxoskv.client.coordination.lease_store import CALLS_PER_SHARD_MAX
+from paxoskv.client.leases.store import CALLS_PER_SHARD_MAX
+from paxoskv.client.nodes.connection import features
 from sim.system.scripted import run
 
 pytestmark = pytest.mark.extended
@@ -291,7 +291,7 @@ def test_a_renewal_leaves_a_paused_node_that_takes_no_operation_ids():
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            "paxoskv.client.connection.features", SimpleNamespace(**vars(features) | {"RETRYABLE_WRITES": ""})
+            "paxoskv.client.nodes.connection.features", SimpleNamespace(**vars(features) | {"RETRYABLE_WRITES": ""})
         )
         run(script, prefer=0)
 

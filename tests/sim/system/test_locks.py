@@ -11,7 +11,7 @@ import pytest
 from harness.mutants import MethodMutant, planted
 
 import paxoskv
-from paxoskv.client.coordination.strays import delete_own
+from paxoskv.client.locks.strays import delete_own
 from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.sim.system.world import new_client

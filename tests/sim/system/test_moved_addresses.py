@@ -7,8 +7,8 @@ import pytest
 from harness.mutants import Mutant, planted
 
 import paxoskv
-from paxoskv.client import members
-from paxoskv.client.topology import Topology
+from paxoskv.client.admin import members
+from paxoskv.client.nodes.topology import Topology
 from paxoskv.core.address import Address
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire.members import Remove
@@ -265,7 +265,7 @@ def test_a_node_that_missed_a_move_does_not_take_the_client_back(source):
 
 def test_the_test_of_a_missed_move_catches_a_client_that_believes_the_last_report():
     keep, forget = "addresses.update(", "addresses = set("
-    where = "paxoskv.client.address_book:AddressBook.addresses_of"
+    where = "paxoskv.client.nodes.address_book:AddressBook.addresses_of"
     with planted(Mutant("last report wins", "", where, keep, forget)), pytest.raises(AssertionError):
         test_a_node_that_missed_a_move_does_not_take_the_client_back("file")
 

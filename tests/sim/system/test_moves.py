@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from harness.mutants import Mutant, planted
 
-from paxoskv.client import members
+from paxoskv.client.admin import members
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.server.monitoring.health import judge

@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 import pytest
 from harness.mutants import MethodMutant, Mutant, planted
 
-from paxoskv.client.connection import UNSENT
-from paxoskv.client.coordination.claim import Claim
-from paxoskv.client.routing import Router
+from paxoskv.client.locks.claim import Claim
+from paxoskv.client.nodes.connection import UNSENT
+from paxoskv.client.nodes.routing import Router
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.operations import Operation
@@ -147,7 +147,7 @@ LIST_FROM_FILE = Case(
     ("liveness",),
     lambda scenario: has(scenario, "edit-file"),
 )
-LEASE_KEY = "client.coordination.lease_key:LeaseKey."
+LEASE_KEY = "client.leases.key:LeaseKey."
 LEASE_CASES = [
     Case(name, {LEASE_KEY + method: new}, ("lease",), lambda scenario, needs=needs: scenario.leases and needs(scenario))
     for name, method, new, needs in (
@@ -206,7 +206,7 @@ TRANSACTION_CASES = [
         ),
         (
             "a fenced write does not check its lock",
-            "client.coordination.fence:Fence.condition",
+            "client.fence:Fence.condition",
             ("return condition", "return None"),
             ("lock",),
             lambda scenario: scenario.fencers and scenario.nodes == 1,
@@ -244,7 +244,7 @@ TRIAL_CASES = [
     for name, replacements, kinds, trial, modes in (
         (
             "a client keeps a silent connection",
-            {"client.link:Link._on_stalled": lambda self: None},
+            {"client.nodes.link:Link._on_stalled": lambda self: None},
             ("progress",),
             "forgetful-nat",
             ("paxos",),
@@ -265,14 +265,14 @@ TRIAL_CASES = [
         ),
         (
             "a queued transaction counts as slow",
-            {"client.attempt:Attempt._latest_progress": lambda self, request, probe: -math.inf},
+            {"client.requests.attempt:Attempt._latest_progress": lambda self, request, probe: -math.inf},
             ("copies", "progress"),
             "transact-burst",
             BOTH,
         ),
         (
             "connecting has a fixed time limit",
-            {"client.connection:Connection.open": ("if not limit.expired():", "if False:")},
+            {"client.nodes.connection:Connection.open": ("if not limit.expired():", "if False:")},
             ("progress",),
             "distant-client",
             ("paxos",),
@@ -325,8 +325,8 @@ CASES = [
     Case(
         "forked clients share operation ids",
         {
-            "client.routing:Router.__init__": draw_ids_at_creation,
-            "client.routing:Router._new_write_ids": lambda self: self.early_ids,
+            "client.nodes.routing:Router.__init__": draw_ids_at_creation,
+            "client.nodes.routing:Router._new_write_ids": lambda self: self.early_ids,
         },
         SAFETY,
         lambda scenario: scenario.forked and scenario.clients > 1,
@@ -351,7 +351,7 @@ CASES = [
     ),
     Case(
         "a borrower's unanswered write counts as unsent",
-        {"client.loan:LentConnection.hand_in": hand_in_as_unsent},
+        {"client.blocking.loan:LentConnection.hand_in": hand_in_as_unsent},
         ("illegal", "duplicate", "indefinite"),
         lambda scenario: scenario.clients > 1,
     ),
@@ -369,13 +369,13 @@ CASES = [
     ),
     Case(
         "a lock's holder ignores the time",
-        {"client.coordination.claim:Claim.held": lambda self: self._valid_until > 0},
+        {"client.locks.claim:Claim.held": lambda self: self._valid_until > 0},
         ("lock",),
         lambda scenario: scenario.lockers and scenario.ambush and scenario.duration_s == 4,
     ),
     Case(
         "a cancelled acquire does not wait for its write",
-        {"client.coordination.claim:Claim._remove": remove_if_written},
+        {"client.locks.claim:Claim._remove": remove_if_written},
         ("liveness",),
         lambda scenario: scenario.lockers and scenario.duration_s <= 4,
     ),

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxoskv.client import members
+from paxoskv.client.admin import members
 from paxoskv.core.errors import Unavailable
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.scenario import draw

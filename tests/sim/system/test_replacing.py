@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from paxoskv.client import members
+from paxoskv.client.admin import members
 from paxoskv.core.errors import BadRequest
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.wire.members import Abort, Remove, Replace

@@ -6,7 +6,7 @@ import statistics
 import pytest
 from harness.rules import Rules
 
-from paxoskv.client.health import State
+from paxoskv.client.nodes.health import State
 from paxoskv.client.transactions.execution import begin_hold
 from paxoskv.core.errors import OutcomeUnknown
 from paxoskv.sim.system.world import new_client
@@ -35,7 +35,9 @@ def connections(kv):
     return [link.connection for link in kv._router.links]
 
 
-@catches("progress", "no second dial", "client.link:Link._on_stalled", "self._needs_dial.set()", "pass", "paxos", 0)
+@catches(
+    "progress", "no second dial", "client.nodes.link:Link._on_stalled", "self._needs_dial.set()", "pass", "paxos", 0
+)
 @both_modes
 @pytest.mark.parametrize("idle_s", [0, 20])
 def test_forgotten_connections_cost_under_a_second_and_no_lock(mode, idle_s):
@@ -192,7 +194,7 @@ def test_late_replies_do_not_keep_a_busy_client_on_a_slow_node():
 
 
 def test_a_node_that_stops_reading_under_load_keeps_its_connection(monkeypatch):
-    monkeypatch.setattr("paxoskv.client.link._IN_FLIGHT_MAX", 20)
+    monkeypatch.setattr("paxoskv.client.nodes.link._IN_FLIGHT_MAX", 20)
     monkeypatch.setattr("paxoskv.server.clients.connection._IN_FLIGHT_MAX", 20)
 
     async def script(stage, kv):

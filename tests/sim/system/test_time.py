@@ -6,7 +6,7 @@ import contextlib
 import pytest
 from harness.mutants import MethodMutant, planted
 
-from paxoskv.client.calls import call
+from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import LockLost, LockTimeout, Unavailable
 from paxoskv.core.slots import key_slot
 from paxoskv.server.peers.clocks import Clocks

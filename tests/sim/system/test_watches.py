@@ -22,10 +22,10 @@ NOTICE_S = 5
 """The time within which a watch notices a failure."""
 KEYS = [b"p/%02d" % number for number in range(40)]
 MUTANTS = []
-READER = "client.coordination.watch_reader:Reader."
-BACKLOG = "client.coordination.watch_backlog:Backlog."
-POLLS = "client.coordination.watch_polls:Polls."
-REREADS = "client.coordination.watch_rereads:Rereads."
+READER = "client.watches.reader:Reader."
+BACKLOG = "client.watches.backlog:Backlog."
+POLLS = "client.watches.polls:Polls."
+REREADS = "client.watches.rereads:Rereads."
 HUB = "core.watch.hub:Hub."
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 key_and_prefix = pytest.mark.parametrize("target", [{"key": "p/k"}, {"prefix": "p/"}], ids=["key", "prefix"])
@@ -171,7 +171,7 @@ def test_a_wait_that_is_cancelled_at_any_await_loses_nothing(target, phase):
 
 @pytest.mark.usefixtures("fast_network")
 @pytest.mark.parametrize("ending", ["close", "drop", "cancelled aclose"])
-@catches("closing", "client.coordination.watch_polls:Polls.close", "link is not None", "False", ending="close")
+@catches("closing", "client.watches.polls:Polls.close", "link is not None", "False", ending="close")
 def test_a_watch_that_ends_at_any_await_leaves_nothing_behind(ending):
     async def script(stage, kv):
         for iterations in itertools.count():
@@ -702,7 +702,7 @@ def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
     run(script)
 
 
-@catches("W7", "client.health:Health.watch", "= now + _GAP_S", "= math.inf")
+@catches("W7", "client.nodes.health:Health.watch", "= now + _GAP_S", "= math.inf")
 def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
     async def script(stage, _):
         async def write(other):

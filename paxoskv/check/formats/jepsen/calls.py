@@ -18,8 +18,8 @@ from paxoskv.check.formats.jepsen.nemesis import find_faults
 from paxoskv.check.formats.source import TIME_MAX
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import FAILED, OK, UNKNOWN, Fault
+from paxoskv.check.model.tagging import is_same
 from paxoskv.check.sentences import printable
-from paxoskv.check.tagging import is_same
 
 _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
 USE_FILE_ORDER: Final = "if the file is in chronological order, pass --order file"

@@ -6,10 +6,10 @@ from paxoskv.check.formats.jepsen.calls import Recording
 from paxoskv.check.formats.jepsen.key_value import key_encoder
 from paxoskv.check.formats.jepsen.model_values import ValueConverter, apply_initial, find_notation, parse_initial
 from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
-from paxoskv.check.model import Model, ModelHistory, ModelOperation
+from paxoskv.check.model.model import Model, ModelHistory, ModelOperation
+from paxoskv.check.model.notation import printing_in
+from paxoskv.check.model.tagging import is_same
 from paxoskv.check.models import BUILT_IN, Set
-from paxoskv.check.notation import printing_in
-from paxoskv.check.tagging import is_same
 
 
 def to_history(recording: Recording, model: Model[Any], format: str, initial: str | bytes | None) -> ModelHistory:

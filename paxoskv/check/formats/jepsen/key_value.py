@@ -34,8 +34,8 @@ from paxoskv.check.history import (
     Row,
     Value,
 )
+from paxoskv.check.model.tagging import is_same
 from paxoskv.check.stored_values import NIL, NOT_A_STRING, PLAIN_STRING
-from paxoskv.check.tagging import is_same
 
 _BATCH_CALLS: Final = 50_000
 

@@ -11,12 +11,12 @@ from typing import Any, Final
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import from_json
 from paxoskv.check.formats.unreadable import Unreadable
-from paxoskv.check.model import BuiltInModel, ModelHistory
+from paxoskv.check.model.model import BuiltInModel, ModelHistory
+from paxoskv.check.model.notation import Notation, format_edn, printing_in
+from paxoskv.check.model.tagging import is_tagged, tag_types
+from paxoskv.check.model.values import MAPS, FrozenMap, Keyword, Symbol, Unquoted
 from paxoskv.check.models import MultiRegister, accesses
-from paxoskv.check.notation import Notation, format_edn, printing_in
 from paxoskv.check.sentences import printable
-from paxoskv.check.tagging import is_tagged, tag_types
-from paxoskv.check.values import MAPS, FrozenMap, Keyword, Symbol, Unquoted
 
 _COLLECTIONS: Final = (tuple, list, frozenset, dict)
 _REPLACED_TYPES: Final[dict[str, dict[type[str], type[str]]]] = {

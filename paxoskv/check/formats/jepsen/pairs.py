@@ -8,7 +8,7 @@ from typing import Literal
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair, key_mismatch
 from paxoskv.check.history import OK
-from paxoskv.check.tagging import is_same
+from paxoskv.check.model.tagging import is_same
 
 Form = Literal["wrapped", "bare", "either"]
 """Whether the completions of a function are [key value], the value alone, or fit both."""

@@ -5,7 +5,7 @@ from typing import Any, Final
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
 from paxoskv.check.history import APPEND, CAS, DELETE, FAILED, GET, INCR, OK, PUT, SWAP
-from paxoskv.check.tagging import is_same
+from paxoskv.check.model.tagging import is_same
 
 DECREMENTS: Final = ("dec", "decr", "decrement")
 KIND_BY_FUNCTION: Final = {

@@ -7,7 +7,7 @@ import random
 from typing import Final
 
 from paxoskv.client.client import Client
-from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.locks.lock import Lock
 from paxoskv.client.transactions.workspace import Transaction
 from paxoskv.core.errors import LockNotHeld, PaxosKVError
 from paxoskv.sim.system.world import World

@@ -1,0 +1,226 @@
+"""Builds a backup from the data directories of a cluster that has lost its quorum. The directories are only read."""
+
+import contextlib
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import combinations, groupby
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from paxoskv.backup import file
+from paxoskv.backup.log_pieces import LogPieces, Position
+from paxoskv.backup.merge import DamagedKey, Merge
+from paxoskv.backup.survivor import RaftSurvivor, Survivor, open_copy
+from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.core.slots import SLOTS
+from paxoskv.core.system_keys import RESTORE_KEY
+from paxoskv.storage import errors
+from paxoskv.storage.directory import datafile, locking
+from paxoskv.wire.backup import RestoreProgress
+
+SKIP_DAMAGED: Final = "Add --skip-damaged to use what is readable and get a report of the rest."
+
+
+class DamagedDirectory(NamedTuple):
+    """A directory that was used only in part, or not at all."""
+
+    directory: Path
+    problems: list[str]
+    is_skipped: bool
+    has_unnamed: bool
+    """Whether the damage may extend to keys that cannot be named."""
+
+
+class JoinedLog(NamedTuple):
+    """How far the Raft log reaches after gaps in journals were filled."""
+
+    last_index: int
+    is_newest: bool
+    """Whether no directory shows a more recent entry or snapshot."""
+    discarded_entries: int
+    """Readable entries that are more recent, but that no readable entries link to the log."""
+    discarded_operations: int
+
+
+class Salvaged(NamedTuple):
+    """The outcome of a salvage."""
+
+    header: file.Header
+    keys: int
+    nodes: list[int]
+    missing_nodes: list[int]
+    last_restore: RestoreProgress | None
+    is_restore_known: bool
+    """False if `last_restore` may be missing or outdated. No other system record decides what the backup holds."""
+    damaged_directories: list[DamagedDirectory]
+    damaged_keys: list[DamagedKey]
+    uncertain_slots: tuple[tuple[int, int], ...]
+    """Inclusive ranges of slots in which unnamed keys may be missing, stale or resurrected."""
+    joined_log: JoinedLog | None
+    """None unless a Raft journal is damaged."""
+
+
+async def salvage(
+    directories: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool = False
+) -> Salvaged:
+    """Write the newest surviving value of every key to `path`. Temporary copies are made beside it."""
+    _check_paths(directories, path, skips_damage)
+    try:
+        return await _salvage(directories, path, report, skips_damage)
+    except StorageError as error:
+        raise StorageError(str(error).replace(errors.RESTORE_OR_REPLACE, SKIP_DAMAGED)) from error
+
+
+async def _salvage(
+    directories: Sequence[Path], path: Path, report: Callable[[str], None], skips_damage: bool
+) -> Salvaged:
+    skipped: list[DamagedDirectory] = []
+
+    @contextlib.contextmanager
+    def skipping(directory: Path, *kinds: type[Exception]) -> Iterator[None]:
+        try:
+            yield
+        except kinds as error:
+            if not skips_damage:
+                raise
+            problem = errors.without_remedy(error) if isinstance(error, StorageError) else f"{directory}: {error!r}"
+            skipped.append(DamagedDirectory(directory, [problem], is_skipped=True, has_unnamed=True))
+
+    async with contextlib.AsyncExitStack() as stack:
+        locked, opened, survivors = [], [], []
+        for directory in directories:
+            with skipping(directory, OSError):
+                stack.enter_context(locking.lock_for_reading(directory))
+                locked.append(directory)
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=".paxoskv-salvage-", dir=path.parent)))
+        for index, directory in enumerate(locked):
+            report(f"copying {directory}")
+            with skipping(directory, StorageError):
+                copy = open_copy(directory, scratch / str(index), skips_damage, report)
+                opened.append(await stack.enter_async_context(copy))
+        for first, second in combinations(opened, 2):
+            _check_same_cluster(first, second)
+        pieces = None
+        if any(isinstance(each, RaftSurvivor) and each.damage.has_lost_changes for each in opened):
+            pieces, unread, opened = LogPieces(), opened, []
+            for survivor in unread:
+                assert isinstance(survivor, RaftSurvivor)
+                report(f"reading the log of {survivor.directory}")
+                with skipping(survivor.directory, StorageError):
+                    await survivor.share_log(pieces)
+                    opened.append(survivor)
+        for survivor in opened:
+            report(f"replaying the journal of {survivor.directory}")
+            # The engine's invariants need not hold once records are missing.
+            kinds = (StorageError, AssertionError) if survivor.damage.problems else (StorageError,)
+            with skipping(survivor.directory, *kinds):
+                await survivor.recover()
+                survivors.append(survivor)
+        if not survivors:
+            raise StorageError(f"no directory is readable: {'; '.join(each.problems[0] for each in skipped)}")
+        return await _write_backup(survivors, skipped, pieces, path, report)
+
+
+def _check_paths(directories: Sequence[Path], path: Path, skips_damage: bool) -> None:
+    size = 0
+    for directory in directories:
+        if path.resolve().is_relative_to(directory.resolve()):
+            raise ConfigurationError(f"{path} is inside {directory}, which must stay unchanged; write it elsewhere")
+        try:
+            sizes = {name: (directory / name).stat().st_size for name in os.listdir(directory) if "paxoskv." in name}
+        except OSError as error:
+            if skips_damage:
+                continue
+            raise ConfigurationError(f"{directory} cannot be read ({error.strerror}). {SKIP_DAMAGED}") from None
+        if datafile.FILE not in sizes and datafile.JOURNAL not in sizes:
+            raise ConfigurationError(f"{directory} is not a node's data directory: it has no {datafile.FILE}")
+        if datafile.FILE not in sizes and not skips_damage:
+            raise ConfigurationError(f"{directory} has lost its {datafile.FILE}. {SKIP_DAMAGED}")
+        size += sum(sizes.values())
+    # Storage waits on a full disk instead of failing. The copies grow by their journals, and the backup needs room too.
+    if shutil.disk_usage(path.parent).free < 2 * size:
+        raise StorageError(f"salvage needs {2 * size / 1e6:,.0f} MB of free space beside {path}; write it elsewhere")
+
+
+def _check_same_cluster(first: Survivor, second: Survivor) -> None:
+    ours, theirs = _cluster_facts(first), _cluster_facts(second)
+    for name, value in ours.items():
+        if value and theirs.get(name) and value != theirs[name]:
+            raise ConfigurationError(
+                f"{first.directory} and {second.directory} belong to different clusters: the {name} differs"
+            )
+    if first.node == second.node:
+        raise ConfigurationError(
+            f"{first.directory} and {second.directory} are both node {first.node}; give only the newer one"
+        )
+
+
+def _cluster_facts(survivor: Survivor) -> dict[str, str]:
+    """Return what all members agree on. Version 0.1 has no cluster id, but its nodes know each other's disks."""
+    storage = survivor.storage
+    disks = {**storage.peers, survivor.node: storage.uuid}
+    return {
+        "cluster name": storage.identity.cluster,
+        "mode": storage.identity.mode,
+        "cluster id": storage.metadata.get("cluster_id", ""),
+        **{f"disk of node {node}": uuid for node, uuid in disks.items()},
+    }
+
+
+async def _write_backup(
+    survivors: Sequence[Survivor],
+    skipped: list[DamagedDirectory],
+    pieces: LogPieces | None,
+    path: Path,
+    report: Callable[[str], None],
+) -> Salvaged:
+    merge = Merge(survivors, has_unreadable=bool(skipped))
+    damaged = skipped + [
+        DamagedDirectory(each.directory, each.damage.problems, is_skipped=False, has_unnamed=each.damage.has_unnamed)
+        for each in survivors
+        if each.damage.problems
+    ]
+    identity, now_ms = merge.newest.storage.identity, time.time_ns() // 1_000_000
+    missing_slots = _ranges(set(range(SLOTS)) - merge.covered_slots())
+    header = file.Header(
+        identity.cluster,
+        identity.mode,
+        now_ms,
+        salvaged=True,
+        missing_slots=missing_slots,
+        damaged=bool(damaged),
+        atomic=False,
+        not_atomic_reason="a salvage cannot tell which writes reached only lost nodes",
+    )
+    last_restore = None
+    with file.replace_atomically(path) as stream:
+        writer = file.Writer(stream, header)
+        async for key, _, value, version, expires_at, _ in merge.records():
+            # Expired values are kept: the restoring cluster's clock decides, not this machine's.
+            if value is not None:
+                if key == RESTORE_KEY:
+                    last_restore = msgspec.msgpack.decode(value, type=RestoreProgress)
+                writer.add([(key, value, version, expires_at)])
+                report(f"saved {writer.keys:,} keys")
+        highest = [await survivor.highest_version() for survivor in survivors]
+        writer.finish(max(merge.decisions.highest_version, *highest))
+    nodes = sorted(survivor.node for survivor in survivors)
+    missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
+    uncertain = _ranges(merge.uncertain_slots())
+    is_known = merge.is_unaffected(RESTORE_KEY)
+    end = Position(*merge.newest.recency)
+    log = JoinedLog(end.number, end >= pieces.highest, *pieces.count_after(end)) if pieces else None
+    return Salvaged(
+        header, writer.keys, nodes, missing_nodes, last_restore, is_known, damaged, merge.damaged_keys, uncertain, log
+    )
+
+
+def _ranges(slots: Collection[int]) -> tuple[tuple[int, int], ...]:
+    """Return the slots as inclusive ranges."""
+    runs = [list(run) for is_included, run in groupby(range(SLOTS), slots.__contains__) if is_included]
+    return tuple((run[0], run[-1]) for run in runs)

@@ -1,0 +1,276 @@
+"""Searches for an order that a `Model` accepts: Wing and Gong's depth-first search with Lowe's memoization.
+
+A node is the set of operations placed so far and the resulting state. An operation can come next if it started no later
+than the first unplaced answered operation finished. The search succeeds when every answered operation is placed;
+unanswered ones are optional. Four reductions preserve both the verdict and the length of the longest valid order:
+
+- A read-only operation that fits is placed at once.
+- A node is skipped if an equal node was visited that had used only a subset of its unanswered operations.
+- An unanswered operation is not followed by one that reaches the same state without it. The parent node takes that
+  step itself, and still has the first operation to spare.
+- Of interchangeable unanswered operations, only the earliest unused one is tried.
+
+`model_hints` finds the read-only and the interchangeable operations, and `search_states` runs the model.
+"""
+
+import contextlib
+import itertools
+import math
+from collections.abc import Hashable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from paxoskv.check.key_value.normal import OutOfBudget, Tick
+from paxoskv.check.model.counterexample import STEPS_MAX, Counterexample, Step, describe_state
+from paxoskv.check.model.hints import TransitionTable, declared_hints
+from paxoskv.check.model.model import Model, ModelOperation
+from paxoskv.check.model.search_meter import Meter
+from paxoskv.check.model.state_cache import States
+from paxoskv.check.running.stopping import Stopped
+from paxoskv.check.sentences import name
+from paxoskv.check.verdict import KeyVerdict, Verdict, Way
+
+_PENDING_PER_STATE: Final = 256
+"""This many pending operations count as a state, so that the budget also limits memory."""
+_COMPARISONS_PER_STATE: Final = 512
+"""This many comparisons with visited nodes count as a state, so that the budget also limits time."""
+_STEPS_PER_DETOUR: Final = 4
+"""How many steps the transition table may take for each node that brings the search no further."""
+_SPELLINGS_SENT_MAX: Final = 1000
+_NOT_DESCRIBED: Final = "(not described: the check was stopped)"
+_STEPS_IF_STOPPED: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class ModelTask:
+    """One partition of a `ModelHistory`, ready to be checked in any process."""
+
+    key: bytes
+    model: Model[Any]
+    operations: list[ModelOperation]
+    time_unit: str
+    keep_order: bool
+    initial: Hashable
+    """`ModelHistory.initial`."""
+
+    def __len__(self) -> int:
+        return len(self.operations)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Sending each worker's task the spellings of a whole history would take quadratic time.
+        operations = self.operations
+        if operations and len(operations[0].notation.spellings) > _SPELLINGS_SENT_MAX:
+            values = [self.initial, *((each.argument, each.result) for each in operations)]
+            notation = operations[0].notation.restricted_to(values)
+            operations = [replace(each, notation=notation) for each in operations]
+        return ModelTask, (self.key, self.model, operations, self.time_unit, self.keep_order, self.initial)
+
+    def decide(self, budget: int, tick: Tick) -> KeyVerdict:
+        """Check the partition. Raises ModelError, and Stopped unless a violation is already known."""
+        meter = Meter(budget, tick)
+        with contextlib.closing(States(self.model, self.initial, meter)) as states:
+            return self._decide(states, meter)
+
+    def _decide(self, states: States, meter: Meter) -> KeyVerdict:
+        search = _Search(self.model, self.operations, states, meter)
+        why = f"the model is {type(self.model).__name__}"
+        found = KeyVerdict(self.key, Verdict.OK, Way.SEARCH, why, len(self))
+        try:
+            deepest = search.run()
+        except OutOfBudget:
+            found.verdict = Verdict.UNKNOWN
+            found.sentence = f"The budget of {meter.budget:,} states was exhausted without a verdict."
+        else:
+            if deepest.pending:
+                found.verdict = Verdict.ILLEGAL
+                blocked = search.pending_operations(deepest)
+                try:
+                    example = self._explain(deepest, blocked, states, meter)
+                except Stopped:
+                    example = self._explain_without_model(deepest, blocked)
+                found.counterexample = example
+                found.sentence = (
+                    f"{example.blocked[0]} cannot follow the longest valid order, which has {len(example.order):,} of "
+                    f"{len(self):,} operations and ends in state {example.state}."
+                )
+                with contextlib.suppress(Stopped):
+                    found.sentence += self._explain_return(deepest, blocked, states)
+            elif self.keep_order:
+                found.order = [operation.number for operation, _ in deepest.path()]
+        found.states = meter.states
+        return found
+
+    def _explain(self, deepest: "_Node", blocked: list[ModelOperation], states: States, meter: Meter) -> Counterexample:
+        def state_text(state: Hashable) -> str:
+            text = describe_state(self.model, states.value(state), self.operations[0].notation)
+            meter.poll()
+            return text
+
+        def describe(operation: ModelOperation, state: str | None = None) -> Step:
+            step = Step.describe(self.model, operation, self.time_unit, state)
+            meter.poll()
+            return step
+
+        path = deepest.path()
+        return Counterexample(
+            order=tuple(operation.number for operation, _ in path),
+            steps=tuple(describe(operation, state_text(state)) for operation, state in path[-STEPS_MAX:]),
+            state=state_text(deepest.state),
+            blocked=tuple(map(describe, blocked)),
+        )
+
+    def _explain_return(self, deepest: "_Node", blocked: list[ModelOperation], states: States) -> str:
+        """A sentence if `step` mixes `yield` with `return state`. That is legal, so the verdict stands."""
+        unanswered = (each for each in self.operations if each.outcome == "unknown")
+        for operation in itertools.chain(blocked, unanswered):
+            value = states.returned_value(deepest.state, operation)
+            if value is not None and not (isinstance(value, list) and not value):
+                return (
+                    f" The model may be at fault: {type(self.model).__name__}.step is a generator, so the value that "
+                    f"it returned for {name(operation.kind)} was ignored; yield each state instead of returning it."
+                )
+        return ""
+
+    def _explain_without_model(self, deepest: "_Node", blocked: list[ModelOperation]) -> Counterexample:
+        order = [operation for operation, _ in deepest.path()]
+        model = _DefaultDescriptions()
+        return Counterexample(
+            order=tuple(operation.number for operation in order),
+            steps=tuple(
+                Step.describe(model, each, self.time_unit, _NOT_DESCRIBED) for each in order[-_STEPS_IF_STOPPED:]
+            ),
+            state=_NOT_DESCRIBED,
+            blocked=tuple(Step.describe(model, each, self.time_unit) for each in blocked),
+        )
+
+
+class _DefaultDescriptions(Model[None]):
+    """Describes operations when there is no time left to call the user's model."""
+
+    def initial(self) -> None:
+        return None
+
+    def step(self, state: None, operation: ModelOperation) -> list[None]:
+        return []
+
+
+@dataclass(slots=True, eq=False)
+class _Node:
+    pending: tuple[int, ...]
+    """Indexes of the answered operations that can come next, by finish time."""
+    following: int
+    """Index of the first answered operation that is neither placed nor pending."""
+    state: Hashable
+    used: int
+    """Bit set of the unanswered operations that are placed."""
+    parent: "_Node | None" = None
+    operation: ModelOperation | None = None
+    """The operation that leads here from `parent`."""
+
+    @property
+    def placed(self) -> int:
+        """The number of answered operations placed."""
+        return self.following - len(self.pending)
+
+    def path(self) -> list[tuple[ModelOperation, Hashable]]:
+        """The operations that lead here, each with the state after it."""
+        path, node = [], self
+        while node.parent is not None and node.operation is not None:
+            path.append((node.operation, node.state))
+            node = node.parent
+        return path[::-1]
+
+
+class _Search:
+    def __init__(self, model: Model[Any], operations: list[ModelOperation], states: States, meter: Meter) -> None:
+        self._states = states
+        self._meter = meter
+        self._comparisons = 0
+        self._visited: dict[Hashable, list[int]] = {}
+        by_start = sorted(operations, key=lambda each: each.start)
+        self._answered = [each for each in by_start if each.answered]
+        self._finishes = [math.inf if each.finish is None else each.finish for each in self._answered]
+        self._unanswered = [each for each in by_start if each.outcome == "unknown"]
+        self._hints = declared_hints(model, self._answered, self._unanswered, meter)
+
+    def run(self) -> _Node:
+        """The node with the most answered operations placed. Raises OutOfBudget."""
+        root = deepest = _Node(*self._admit([], 0), self._states.initial(), 0)
+        table = TransitionTable(self._states, root.state, self._answered, self._unanswered)
+        detours, detours_per_row = 0, 1 + (len(self._answered) + len(self._unanswered)) // _STEPS_PER_DETOUR
+        stack = [iter([root])]
+        while stack and deepest.pending:
+            node = next(stack[-1], None)
+            if node is None:
+                stack.pop()
+            elif self._visit(node):
+                stack.append(self._children(node))
+                if node.placed > deepest.placed:
+                    deepest = node
+                    continue
+                detours += 1
+                if not detours % detours_per_row and (proved := table.extend()) and proved != self._hints:
+                    # Each reduction relies on how the visited nodes were expanded, so the search starts over.
+                    self._hints, self._visited, stack = proved, {}, [iter([root])]
+        return deepest
+
+    def pending_operations(self, node: _Node) -> list[ModelOperation]:
+        """The answered operations that real time allows after `node`."""
+        return [self._answered[index] for index in node.pending]
+
+    def _visit(self, node: _Node) -> bool:
+        """Record `node`. Returns False if a node that is at least as good was visited before."""
+        before = self._visited.setdefault((node.pending, node.following, node.state), [])
+        self._comparisons += len(before)
+        if self._comparisons >= _COMPARISONS_PER_STATE:
+            cost, self._comparisons = divmod(self._comparisons, _COMPARISONS_PER_STATE)
+            self._meter.charge(cost)
+        unused = ~node.used
+        for used in before:
+            if not used & unused:
+                return False
+        before[:] = [used for used in before if node.used & ~used]
+        before.append(node.used)
+        self._meter.charge(self._states.cost(node.state) + len(node.pending) // _PENDING_PER_STATE)
+        return True
+
+    def _children(self, node: _Node) -> Iterator[_Node]:
+        read_only = self._hints.read_only
+        for index in node.pending:
+            if read_only[index] and self._states.allows(node.state, self._answered[index]):
+                yield self._place(node, index, node.state)
+                return
+        for index in node.pending:
+            if not read_only[index]:
+                for state in self._states.step(node.state, self._answered[index]):
+                    yield self._place(node, index, state)
+        limit = self._finishes[node.pending[0]]
+        for index, previous in self._hints.previous_equal.items():
+            operation = self._unanswered[index]
+            if operation.start > limit:
+                break
+            if not node.used >> index & 1 and (previous is None or node.used >> previous & 1):
+                for state in self._step_unanswered(node, operation):
+                    yield _Node(node.pending, node.following, state, node.used | 1 << index, node, operation)
+
+    def _step_unanswered(self, node: _Node, operation: ModelOperation) -> list[Hashable]:
+        """The states that `operation` leads to, without those that it also leads to from an equally far parent."""
+        states = self._states.step(node.state, operation)
+        if states and node.parent is not None and node.parent.used != node.used:
+            direct = self._states.step(node.parent.state, operation)
+            return [state for state in states if state not in direct]
+        return states
+
+    def _place(self, node: _Node, index: int, state: Hashable) -> _Node:
+        others = list(node.pending)
+        others.remove(index)
+        return _Node(*self._admit(others, node.following), state, node.used, node, self._answered[index])
+
+    def _admit(self, pending: list[int], following: int) -> tuple[tuple[int, ...], int]:
+        """Extend `pending` with the operations that no unplaced operation precedes in real time."""
+        limit = self._finishes[pending[0]] if pending else math.inf
+        while following < len(self._answered) and self._answered[following].start <= limit:
+            pending.append(following)
+            limit = min(limit, self._finishes[following])
+            following += 1
+        return tuple(sorted(pending, key=self._finishes.__getitem__)), following

@@ -1,0 +1,1 @@
+"""Records a history in a user's test, and asserts that it is linearizable."""

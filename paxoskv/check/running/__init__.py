@@ -1,0 +1,1 @@
+"""Runs the checks of many keys: their order, worker processes and time limits."""

@@ -1,0 +1,1 @@
+"""The commands that run, inspect, secure and back up a cluster."""

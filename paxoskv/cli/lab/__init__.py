@@ -1,0 +1,1 @@
+"""The commands that demonstrate, measure, test and simulate the store."""

@@ -1,0 +1,124 @@
+"""`paxoskv compare`: benchmarks Paxos mode against Raft mode."""
+
+import json
+import os
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Number, check_writable, json_option, make_console, make_folder
+from paxoskv.cli.ending import interrupt_on_sigterm
+from paxoskv.cli.lab.workload import plan_of, workload_options
+from paxoskv.cli.params import Keyword
+from paxoskv.cli.streams import say
+from paxoskv.core.limits import Limits
+from paxoskv.tools.compare import runner, scenarios
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.report import content, page, terminal, verdict
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Pace
+
+_PARTIAL: Final = 1
+
+
+@click.command(short_help="Benchmark Paxos mode against Raft mode.")
+@click.option("--quick", is_flag=True, help="Run one round of short samples, in under two minutes.")
+@click.option(
+    "--html",
+    type=click.Path(dir_okay=False, path_type=Path),
+    callback=check_writable,
+    help="Also write a self-contained report with plots.",
+)
+@click.option(
+    "--scenario",
+    "names",
+    type=Keyword(list(scenarios.ALL)),
+    multiple=True,
+    help="Run only this scenario. May be repeated.",
+)
+@click.option(
+    "--repeat", type=click.IntRange(1, 99), metavar="N", help="Number of rounds.  [default: 3; 1 with --quick]"
+)
+@click.option(
+    "--duration", type=Number(0.1, 3600), metavar="SECONDS", help="Length of one sample.  [default: 3; 1 with --quick]"
+)
+@click.option(
+    "--dir",
+    "folder",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=".",
+    help="Directory on the disk to measure. The nodes' data is removed afterwards.  [default: the current directory]",
+)
+@workload_options
+@json_option("Print all samples and the verdict as JSON.")
+def compare(
+    quick: bool,
+    html: Path | None,
+    names: tuple[str, ...],
+    repeat: int | None,
+    duration: float | None,
+    folder: Path,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Start clusters in both modes on this machine, measure them alternately, and report where each wins.
+
+    The scenarios cover throughput and latency by number of clients, a hot key, transfers between two keys, a killed and
+    a paused node, three regions, and 3, 6 and 9 nodes. A full run takes about 13 minutes. Ctrl-C reports what has been
+    measured.
+
+    The workload options of `paxoskv bench` apply to the scenarios clients, throughput and more-nodes, which also vary
+    the number of clients.
+
+    \b
+    Examples:
+        paxoskv compare --quick --html compare.html
+        paxoskv compare --scenario failure --repeat 5
+        paxoskv compare --scenario clients --read-ratio 0.9 --value-size 1k
+
+    Exits with 1 if some trials failed, and with 3 if nothing was measured.
+    """
+    pace = Pace(duration or (1.0 if quick else Pace().seconds), quick)
+    workload = Load.of(plan_of([], pace.seconds, **options))
+    _check_limits(workload)
+    make_folder(folder, "--dir")
+    chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]
+    plan = runner.Plan(
+        (Leaderless, Raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
+    )
+    results = runner.new_results(plan)
+    try:
+        with interrupt_on_sigterm():
+            runner.run(plan, results, lambda text: say(text, err=True))
+        code = 0 if results.complete else _PARTIAL if results.records else DEFINITE_ERROR
+    except KeyboardInterrupt:
+        code = INTERRUPTED
+    _report(results, html, as_json)
+    raise SystemExit(code)
+
+
+def _check_limits(workload: Load) -> None:
+    limits = Limits()
+    if workload.value_size > limits.value_bytes_max:
+        raise click.UsageError(f"--value-size is at most {limits.value_bytes_max:,} bytes, the nodes' default limit")
+    if len(os.fsencode(f"{workload.prefix}{workload.keys}")) > limits.key_bytes_max:
+        raise click.UsageError(f"--prefix is too long: keys have at most {limits.key_bytes_max:,} bytes")
+
+
+def _report(results: Results, html: Path | None, as_json: bool) -> None:
+    """Write each output even if the other fails."""
+    sections = content.sections(results, scenarios.ALL.values())
+    try:
+        if as_json:
+            findings = [each._asdict() for each in verdict.findings(sections)]
+            click.echo(json.dumps(results.to_json() | {"verdict": findings}))
+        elif sections:
+            terminal.render(make_console(), results, sections)
+    finally:
+        for problem in content.problems(results):
+            say(problem, err=True)
+        if html is not None and sections:
+            html.write_text(page.render(results, sections), encoding="utf-8", errors="replace")
+            say(f"wrote {html}", err=True)

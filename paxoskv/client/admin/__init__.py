@@ -1,0 +1,1 @@
+"""Operator requests: membership changes and Raft leadership transfer."""

@@ -1,0 +1,287 @@
+"""Lends a client's idle connections to a thread that makes one call at a time, so that it needs no other thread.
+
+The event loop stops reading a lent connection. The borrower sends a first attempt on it and reads the reply. Anything
+else is left to the loop, which ends the loan and continues from the same point in the stream, with the same attempt in
+flight. The loop also ends the loan when it needs one of the connections itself, and after TERM_S, so that it soon reads
+what the nodes have announced. A lent connection is the usual one, with its TLS session and login.
+
+A signal handler can run, and raise, between any two steps of the borrower. Three rules cover that:
+
+1. The borrower holds a connection's lock for each write and each read, but not while it waits. An exception leaves the
+   lock held. The loop takes the lock for good. If it cannot, the position in the stream is unknown, so it closes the
+   connection.
+2. An attempt is listed as unanswered before its first byte is written. From then on it counts as possibly sent.
+3. Whoever takes an attempt off that list, which is atomic, decides its outcome. So the borrower never returns or
+   acknowledges a write that the loop has taken over (R8).
+"""
+
+import contextlib
+import socket
+import threading
+from collections.abc import Callable
+from typing import Final, Generic, Protocol, TypeVar
+
+from paxoskv.client.answers import Answered
+from paxoskv.client.nodes.connection import LOST, PAUSE_S, Connection, explain
+from paxoskv.client.nodes.link import Link, node_timeout_ms
+from paxoskv.client.requests.first_attempt import FirstAttempt, FirstAttempts, Operands, Waiter, prepare
+from paxoskv.core.errors import ProtocolError
+from paxoskv.core.operations import GET
+from paxoskv.core.retry import WriteIds
+from paxoskv.wire import client as wire
+from paxoskv.wire.framing import LENGTH_BYTES
+from paxoskv.wire.security.tls_stream import TlsStream
+
+TERM_S: Final = 0.25
+"""Well below the time for which a stopping node waits for its clients."""
+_READ_BYTES: Final = 64 * 1024
+# The loop reads longer replies, without copying them at every read.
+_REPLY_BYTES_MAX: Final = 4 * _READ_BYTES
+# How long the loop waits for a lock. It counts rounds, because the whole process may have been paused.
+_LOCK_ROUNDS: Final = 25
+_LOCK_ROUND_S: Final = 0.01
+# How often each node's latency is sampled.
+_SAMPLE_S: Final = 0.1
+_INTERRUPTED: Final = "a call was interrupted while it used the connection"
+
+
+class Channel(Protocol):
+    """A second handle of a connection's socket, which never blocks."""
+
+    def send(self, data: bytes, /) -> int: ...
+
+    def recv(self, size: int, /) -> bytes: ...
+
+    def shutdown(self, how: int, /) -> None: ...
+
+    def close(self) -> None: ...
+
+
+ChannelT = TypeVar("ChannelT", bound=Channel)
+
+
+class LentConnection(Generic[ChannelT]):
+    """One connection of a loan. Times are the loop's."""
+
+    def __init__(self, link: Link, connection: Connection, channel: ChannelT) -> None:
+        self.link = link
+        self.connection = connection
+        self.channel = channel
+        self.needs_loop = False
+        """Whether the borrower can do nothing more with this connection."""
+        self._transport = connection.transport
+        self._tls = self._transport if isinstance(self._transport, TlsStream) else None
+        self._lock = threading.Lock()
+        self._unanswered: list[FirstAttempt] = []
+        self._output = b""
+        """The rest of a partial write, encrypted."""
+        self._input = b""
+        """Bytes that were read and not handled, decrypted."""
+        self._failure = ""
+        self._heard_at = connection.heard_at
+        self._sample_at = 0.0
+
+    # On the borrower's thread.
+
+    def send(self, attempt: FirstAttempt) -> bool:
+        """Send the attempt. If this returns False, nothing was sent and the attempt is void."""
+        if not self._lock.acquire(False):
+            return False
+        if attempt.sent_at - self._heard_at > PAUSE_S and not self._unanswered:
+            # The node may have left while the connection was idle.
+            self._read()
+        is_free = not (self.needs_loop or self._unanswered or self._input)
+        if is_free:
+            kind, key, argument, condition, expiry, lifetime_ms = attempt.operands
+            identifier = attempt.identifier = self.connection.next_id()
+            timeout_ms = node_timeout_ms(attempt.timeout)
+            request = wire.Request(
+                identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms, attempt.retry
+            )
+            self._unanswered.append(attempt)
+            self._write(wire.pack_requests((request,)))
+        self._lock.release()
+        return is_free
+
+    def receive(self, ids: WriteIds, now: float) -> Answered | None:
+        """Read once, and return the attempt's result if it has arrived. Otherwise wait again, unless `needs_loop`."""
+        if not self._lock.acquire(False):
+            self.needs_loop = True
+            return None
+        self._read()
+        reply = None
+        if len(data := self._input) >= LENGTH_BYTES:
+            size = LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES])
+            if len(data) == size:
+                reply = self._settle(data[LENGTH_BYTES:], ids, now)
+            if reply is not None:
+                self._input, self._heard_at = b"", now
+            elif len(data) >= size or size > _REPLY_BYTES_MAX:
+                self.needs_loop = True
+        self._lock.release()
+        return reply
+
+    def _settle(self, body: bytes, ids: WriteIds, now: float) -> Answered | None:
+        """Complete the unanswered attempt, if this frame is its result and nothing else."""
+        if body[:2] != wire.ANSWERS_BEGIN:
+            return None
+        try:
+            answers = wire.parse_answers(body)
+        except ProtocolError:
+            return None
+        if len(answers) != 1 or (attempt := self._claim()) is None:
+            return None
+        [answer] = answers
+        reply: Answered = (answer.status, answer.value, answer.version)
+        if answer.expires_at:
+            reply = (answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
+        if now >= self._sample_at:
+            self._sample_at, self.link.health.samples = now + _SAMPLE_S, True
+        if answer.id == attempt.identifier and attempt.accept(reply, ids, now):
+            return reply
+        self._unanswered.append(attempt)
+        return None
+
+    def _claim(self) -> FirstAttempt | None:
+        """Take the unanswered attempt, unless the other thread has (rule 3)."""
+        try:
+            return self._unanswered.pop()
+        except IndexError:
+            return None
+
+    def _write(self, data: bytes) -> None:
+        try:
+            if self._tls is not None:
+                data = self._tls.encrypt(data)
+            data = data[self.channel.send(data) :]
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            self._fail(error)
+        if data:
+            self._output, self.needs_loop = data, True
+
+    def _read(self) -> None:
+        try:
+            data = self.channel.recv(_READ_BYTES)
+            if not data:
+                self.needs_loop = True  # The loop reads the end of the stream again.
+            self._input += data if self._tls is None else self._tls.decrypt(data)
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            self._fail(error)
+
+    def _fail(self, error: OSError) -> None:
+        if error.errno is None:
+            raise error  # It comes from a signal handler, such as an alarm's TimeoutError.
+        self._failure, self.needs_loop = explain(error), True
+
+    # On the loop's thread.
+
+    def take_back(self, is_stuck: Callable[[], bool], first_attempts: FirstAttempts) -> None:
+        """Return the connection to the loop, or close it. `is_stuck` tells that waiting for the lock is pointless."""
+        connection = self.connection
+        is_locked = self._lock.acquire(False)
+        for _ in range(_LOCK_ROUNDS):
+            if is_locked or is_stuck():
+                break
+            is_locked = self._lock.acquire(timeout=_LOCK_ROUND_S)
+        self.needs_loop = True
+        if is_locked:
+            self.channel.close()
+        else:
+            # The borrower may yet use its handle, so the descriptor must not be reused.
+            with contextlib.suppress(OSError):
+                self.channel.shutdown(socket.SHUT_RDWR)
+        connection.on_needed = None
+        if self._heard_at > connection.heard_at:
+            connection.heard, connection.heard_at = True, self._heard_at
+        self.hand_in(first_attempts)
+        if not is_locked or self._failure:
+            connection.close(self._failure or _INTERRUPTED)
+            return
+        if self._output:
+            (self._transport if self._tls is None else self._tls.tcp).write(self._output)
+        connection.resume(self._input)
+
+    def hand_in(self, first_attempts: FirstAttempts) -> None:
+        """Make the unanswered attempt, if there is one, the loop's."""
+        if (attempt := self._claim()) is None:
+            return
+        first_attempts.adopt(attempt)
+        if self.connection.closed:
+            self.connection.in_flight.pop(attempt.identifier)(LOST, _INTERRUPTED.encode(), 0)
+
+
+class Loan(Generic[ChannelT]):
+    """The connections that were idle at one moment. It is created on the loop's thread."""
+
+    def __init__(
+        self,
+        first_attempts: FirstAttempts,
+        open_channel: Callable[[Connection], ChannelT],
+        on_end: Callable[[], object],
+    ) -> None:
+        """`open_channel` may raise OSError. `on_end` must end the borrower's wait."""
+        self.has_ended = False
+        self.has_expired = False
+        """Whether the loan has lasted its whole term."""
+        self.is_interrupted = False
+        """Set when the borrower will not release a lock that it holds, or not before the loop has done more work."""
+        self._first_attempts = first_attempts
+        self._router = first_attempts.router
+        self._on_end = on_end
+        self._lent: dict[Link | None, LentConnection[ChannelT]] = {}
+        self._timer = first_attempts.loop.call_later(TERM_S, self._expire)
+        # Only a write with an id can survive the closing of its connection under rule 1.
+        for link in self._router.links if self._router.has_sent else ():
+            if (connection := link.connection) is not None and link.usable and connection.takes_ids:
+                with contextlib.suppress(OSError):
+                    if connection.is_idle:
+                        self._lent[link] = LentConnection(link, connection, open_channel(connection))
+                        connection.pause(self.end)
+
+    def prepare(
+        self, operands: Operands, timeout: float, ids: WriteIds, now: float
+    ) -> tuple[LentConnection[ChannelT], FirstAttempt] | None:
+        """On the borrower's thread: create an attempt, if the connection that it belongs on is lent."""
+        lent = self._lent.get(self._router.pick_sound(operands[1], operands[0] == GET))
+        if lent is None:
+            return None
+        attempt = prepare(self._router, lent.link, lent.connection, ids, operands, timeout, now)
+        return None if attempt is None else (lent, attempt)
+
+    def end(self) -> None:
+        """Take all connections back. This may be repeated."""
+        if self.has_ended:
+            return
+        self.has_ended = True
+        self._timer.cancel()
+        connections, self._lent = self._lent, {}
+        for lent in connections.values():
+            lent.take_back(lambda: self.is_interrupted, self._first_attempts)
+        self._on_end()
+
+    def _expire(self) -> None:
+        self.has_expired = True
+        connections = [lent.connection for lent in self._lent.values()]
+        self.end()
+        for connection in connections:
+            connection.refresh_clock()
+
+    def take_over(self, lent: LentConnection[ChannelT], attempt: FirstAttempt, waiter: Waiter) -> FirstAttempt:
+        """Continue an attempt that the borrower has sent and could not complete."""
+        self.end()
+        lent.hand_in(self._first_attempts)  # A stuck borrower may have listed it after the end.
+        if attempt.outcome is None:
+            attempt.waiter = waiter
+        else:
+            waiter.set_result(attempt.outcome)
+        return attempt
+
+    def give_up(self, attempt: FirstAttempt | None) -> None:
+        """End the loan after an exception on the borrower's thread, and abandon its attempt."""
+        self.end()
+        if attempt is not None:
+            attempt.abandon()

@@ -1,0 +1,161 @@
+"""Locks, semaphores and elections of the blocking client. Its background thread renews them."""
+
+import contextlib
+from collections.abc import Callable, Coroutine, Generator
+from types import TracebackType
+from typing import Any, Self, TypeVar
+
+from paxoskv.client.arguments import Data
+from paxoskv.client.blocking.loop_thread import LoopThread
+from paxoskv.client.blocking.watch import BlockingWatch
+from paxoskv.client.fence import Fence
+from paxoskv.client.locks.election import Election, Terms, published
+from paxoskv.client.locks.lock import Lock, Semaphore
+from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
+
+T = TypeVar("T")
+
+
+def _run_or_abandon(thread: LoopThread, call: Coroutine[Any, Any, T], abandon: Callable[[], object]) -> T:
+    """Run a call. An interrupt may come before it has begun or after it has ended, when cancelling it does nothing."""
+    try:
+        return thread.run(call)
+    except PaxosKVError:
+        raise
+    except BaseException:
+        thread.post(abandon)
+        with contextlib.suppress(PaxosKVError):
+            thread.run(thread.client._background.wait_for_cleanups())  # The process may be about to exit.
+        raise
+
+
+class BlockingLock:
+    """A lock, from `BlockingClient.lock()`. See `Lock`. Each thread needs its own object.
+
+    A `with` block cannot be interrupted when the lock is lost, so check `held` during long work. The block raises
+    `LockLost` at its end, unless it is already raising another exception.
+    """
+
+    def __init__(self, thread: LoopThread, lock: Lock, client: object = None) -> None:
+        self.name: bytes = lock.name
+        """See `Lock.name`."""
+        self._client = client
+        """The blocking client, which would close if it were collected."""
+        self._thread = thread
+        self._lock = lock
+        self._is_released = False
+
+    @property
+    def token(self) -> int:
+        """See `Lock.token`."""
+        return self._lock.token
+
+    @property
+    def slot(self) -> int:
+        """See `Lock.slot`."""
+        return self._lock.slot
+
+    @property
+    def held(self) -> bool:
+        """See `Lock.held`."""
+        return self._lock.held
+
+    @property
+    def loss(self) -> LockLost | None:
+        """See `Lock.loss`."""
+        return self._lock.loss
+
+    def acquire(self) -> int:
+        """See `Lock.acquire`."""
+        self._is_released = False
+        return _run_or_abandon(self._thread, self._lock.acquire(), self._lock._abandon)
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """See `Lock.wait_lost`."""
+        return self._thread.run(self._lock.wait_lost(timeout))
+
+    def release(self) -> bool:
+        """See `Lock.release`."""
+        self._is_released = True
+        with contextlib.suppress(ClientClosed):
+            return _run_or_abandon(self._thread, self._lock.release(), self._lock._abandon)
+        return self.held
+
+    def _fence(self) -> Fence:
+        return self._lock._fence()
+
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if not self._is_released and not self.release() and kind is None:
+            raise self._lock.lost_error()
+
+
+class BlockingSemaphore(BlockingLock):
+    """A semaphore, from `BlockingClient.semaphore()`. See `Semaphore`. It has all the members of a `BlockingLock`."""
+
+    def __init__(self, thread: LoopThread, semaphore: Semaphore, client: object = None) -> None:
+        super().__init__(thread, semaphore, client)
+        self.limit: int = semaphore.limit
+        """See `Semaphore.limit`."""
+
+
+class BlockingElection:
+    """A candidate or observer, from `BlockingClient.election()`. See `Election`."""
+
+    def __init__(self, thread: LoopThread, election: Election, client: object = None) -> None:
+        self.name: bytes = election.name
+        """See `Election.name`."""
+        self._client = client
+        self._thread = thread
+        self._election = election
+
+    @property
+    def is_leader(self) -> bool:
+        """See `Election.is_leader`."""
+        return self._election.is_leader
+
+    def campaign(self, value: Data = b"", *, timeout: float | None = None) -> BlockingLock:
+        """See `Election.campaign`."""
+        campaign = self._election.campaign(value, timeout=timeout)
+        return BlockingLock(
+            self._thread, _run_or_abandon(self._thread, campaign, self._election._abandon), self._client
+        )
+
+    def resign(self) -> None:
+        """See `Election.resign`."""
+        _run_or_abandon(self._thread, self._election.resign(), self._election._abandon)
+
+    def _fence(self) -> Fence:
+        return self._election._fence()
+
+    def leader(self) -> bytes | None:
+        """See `Election.leader`."""
+        return self._thread.run(self._election.leader())
+
+    def observe(self) -> "BlockingObserver":
+        """See `Election.observe`. The result is a generator for `for`, and any thread may end it with `close`."""
+        return BlockingObserver(BlockingWatch(self._thread, self._thread.client.watch(self.name)))
+
+
+class BlockingObserver(Generator[bytes | None, None, None]):
+    """From `BlockingElection.observe`. It goes on after an interrupt, and any thread may close it."""
+
+    def __init__(self, events: BlockingWatch) -> None:
+        self._events = events
+        self._terms = Terms()
+
+    def send(self, value: None) -> bytes | None:
+        """Wait for the next change of term."""
+        while not self._terms.is_new(event := next(self._events)):
+            pass
+        return published(event.value)
+
+    def throw(self, kind: Any, error: Any = None, traceback: Any = None) -> bytes | None:
+        """Stop observing and raise the exception, as a generator does."""
+        self._events.close()
+        return super().throw(kind, error, traceback)

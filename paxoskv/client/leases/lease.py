@@ -1,0 +1,259 @@
+"""A lease is a set of keys with a TTL, which the client renews. The nodes know nothing of it: see `lease_key`."""
+
+import asyncio
+import math
+import os
+from types import TracebackType
+from typing import Final
+
+from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of, seconds_of
+from paxoskv.client.fence import Fence
+from paxoskv.client.leases.key import LeaseKey, LeaseTenure
+from paxoskv.client.leases.loss import LeaseLoss
+from paxoskv.client.leases.store import LeaseStore
+from paxoskv.client.nodes.routing import CLOSED
+from paxoskv.client.store import Owner
+from paxoskv.core.errors import BadRequest, ClientClosed, OutcomeUnknown, PaxosKVError
+
+_TTL_S_MIN: Final = 0.1
+_LEASE_CLOSED: Final = "this lease is closed; call lease() again for another"
+
+
+class Lease:
+    """A set of self-renewing keys, from `Client.lease()`. Tasks may share it, and leaving `async with` closes it.
+
+    The keys are renewed every third of the TTL until the lease is closed, which deletes them, or until the client is
+    closed, after which they last for the rest of their TTL. A key that expires in an outage is written again. One that
+    another writer has changed or deleted is given up. Each key is renewed and expires by itself.
+    """
+
+    def __init__(self, client: Owner, ttl: float) -> None:
+        if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
+            raise BadRequest(f"a lease's ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
+        self.ttl: float = ttl
+        """The TTL of each key, in seconds."""
+        self._store = LeaseStore(client, ttl)
+        self._keys: dict[bytes, LeaseKey] = {}
+        self._unreported: dict[bytes, LeaseLoss] = {}
+        """Each key's latest loss that `wait_lost` has yet to return, oldest first."""
+        self._changed = asyncio.Event()
+        self._removals: list[asyncio.Future[int | PaxosKVError]] | None = None
+        """The outcomes of the final deletes, once the lease is closed."""
+        self._sentinel: asyncio.Task[object] | None = None
+        """Stands for the keys' tasks in the client's background, while the lease has keys or a waiter."""
+        self._waiters = 0
+        self._process = 0
+
+    @property
+    def lost(self) -> dict[bytes, LeaseLoss]:
+        """The keys that were put and are not held now, each with its `LeaseLoss`."""
+        if self._is_forked():
+            error = ClientClosed("this lease belongs to the process that it was forked from")
+            return {key: LeaseLoss(key, "refused", error) for key, each in self._keys.items() if each.is_wanted}
+        return {key: loss for key, each in self._keys.copy().items() if each.is_wanted and (loss := each.loss)}
+
+    def holds(self, key: Data) -> bool:
+        """Check a key without contacting the cluster. A change by another writer shows only at the next renewal.
+
+        Args:
+            key: The key to check.
+
+        Returns:
+            Whether the lease has the key, and its last write succeeded and has not run out.
+        """
+        each = self._keys.get(bytes_of(key, "key"))
+        return each is not None and each.is_wanted and each.loss is None and not self._is_forked()
+
+    def _fence_key(self, key: bytes) -> Fence:
+        each = self._keys.get(key)
+        tenure = LeaseTenure(each) if each is not None and self.holds(key) else None
+        return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure)
+
+    async def put(self, key: Data, value: Data, *, timeout: float | None = None) -> int:
+        """Set a key, whatever it holds now, and renew it from then on. Calls on one key take effect in order.
+
+        A put that fails or is cancelled does not add the key to the lease, or take back one that was given up: if its
+        write was already sent, the key is deleted afterwards. A key that the lease still keeps stays, with either
+        value.
+
+        Args:
+            key: The key to set.
+            value: The value, which is stored as given.
+            timeout: Seconds allowed, or `None` for the client's default. `math.inf` waits through an outage.
+
+        Returns:
+            The key's new version. Each renewal raises it further.
+
+        Raises:
+            BadRequest: The lease is closed.
+        """
+        name, data, seconds = bytes_of(key, "key"), bytes_of(value, "value"), self._seconds_of(timeout)
+        self._check_open()
+        if (each := self._keys.get(name)) is None:
+            each = self._keys[name] = LeaseKey(self._store, name, self._on_loss, self._on_idle)
+        self._start_sentinel()
+        try:
+            return await each.put(data, seconds)
+        finally:
+            self._on_idle(each)
+
+    async def delete(self, key: Data, *, timeout: float | None = None) -> bool:
+        """Stop renewing a key, and delete it unless another writer has changed it.
+
+        After an error or a cancellation the key is no longer renewed either, and is deleted or expires.
+
+        Args:
+            key: The key to delete. One that is not in the lease is left alone.
+            timeout: Seconds to wait, or `None` for the client's default.
+
+        Returns:
+            Whether the key was deleted.
+
+        Raises:
+            OutcomeUnknown: The key is not known to be gone, for example because the timeout ended.
+            BadRequest: The lease is closed.
+        """
+        name, seconds = bytes_of(key, "key"), self._seconds_of(timeout)
+        self._check_open()
+        if (each := self._keys.get(name)) is None:
+            return False
+        self._unreported.pop(name, None)
+        removal = each.remove()
+        await asyncio.wait([removal], timeout=None if seconds == math.inf else seconds)
+        if not removal.done():
+            raise OutcomeUnknown(f"the key was not deleted within {seconds:g} s; it will be, or else it will expire")
+        if isinstance(outcome := removal.result(), PaxosKVError):
+            raise outcome
+        return bool(outcome)
+
+    async def wait_lost(self, timeout: float | None = None) -> LeaseLoss | None:
+        """Wait until the lease loses a key.
+
+        Each loss is returned once, even if the key has been written again since. Of one key's losses, only the latest
+        is kept.
+
+        Args:
+            timeout: Seconds to wait, from 0 up. `None` waits without limit.
+
+        Returns:
+            The next `LeaseLoss`, or `None` at the timeout or once the lease is closed.
+
+        Raises:
+            ClientClosed: The client was closed before the lease.
+        """
+        if timeout is not None and (type(timeout) is bool or not (isinstance(timeout, int | float) and timeout >= 0)):
+            raise BadRequest(f"the timeout is None or a number of seconds from 0 up, not {timeout!r}")
+        if self._removals is None:
+            self._check_open()
+        self._waiters += 1
+        try:
+            async with asyncio.timeout(None if timeout == math.inf else timeout):
+                while self._removals is None and not self._unreported:
+                    self._check_open()
+                    self._start_sentinel()
+                    self._changed.clear()
+                    await self._changed.wait()
+        except TimeoutError:
+            return None
+        finally:
+            self._waiters -= 1
+            self._stop_idle_sentinel()
+        return self._unreported.pop(next(iter(self._unreported))) if self._unreported else None
+
+    async def close(self, *, timeout: float | None = None) -> bool:
+        """Stop renewing, and delete the keys that no other writer has changed.
+
+        This raises nothing in an outage. After the timeout, or after a cancellation, the client goes on deleting the
+        keys until they have expired. In a forked child it does nothing.
+
+        Args:
+            timeout: Seconds to wait, or `None` for the client's default. The wait never exceeds the TTL.
+
+        Returns:
+            Whether all of the lease's values are known to be gone.
+        """
+        seconds = min(self._seconds_of(timeout), self.ttl)
+        if self._is_forked():
+            return False
+        removals = self._begin_close()
+        if pending := [removal for removal in removals if not removal.done()]:
+            await asyncio.wait(pending, timeout=seconds)
+        if self._store.may_have_strays:
+            return False
+        return all([removal.done() and not isinstance(removal.result(), PaxosKVError) for removal in removals])
+
+    def _begin_close(self) -> "list[asyncio.Future[int | PaxosKVError]]":
+        if self._removals is None:
+            if self._keys:
+                self._store.check_loop()
+            self._removals = []
+            for each in self._keys.values():
+                each.refuse_puts(BadRequest(_LEASE_CLOSED))
+                self._removals.append(each.remove())
+            self._unreported.clear()
+            self._changed.set()
+        return self._removals
+
+    async def __aenter__(self) -> "Lease":
+        self._check_open()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    def _seconds_of(self, timeout: float | None) -> float:
+        if timeout is None:
+            return self._store.default_timeout
+        return math.inf if timeout == math.inf else seconds_of(timeout)
+
+    def _is_forked(self) -> bool:
+        return self._process not in (0, os.getpid())
+
+    def _check_open(self) -> None:
+        self._store.check_loop()
+        self._process = os.getpid()
+        if self._store.background.is_closing:
+            raise ClientClosed(CLOSED)
+        if self._removals is not None:
+            raise BadRequest(_LEASE_CLOSED)
+
+    def _on_loss(self, loss: LeaseLoss) -> None:
+        self._unreported[loss.key] = loss
+        self._changed.set()
+
+    def _on_idle(self, each: LeaseKey) -> None:
+        if each.is_unused and self._keys.get(each.key) is each:
+            del self._keys[each.key]
+            self._stop_idle_sentinel()
+
+    def _start_sentinel(self) -> None:
+        if self._sentinel is None:
+            self._sentinel = self._store.background.start(asyncio.Event().wait())
+            self._sentinel.add_done_callback(self._on_sentinel_done)
+
+    def _stop_idle_sentinel(self) -> None:
+        if self._sentinel is not None and not (self._keys or self._waiters):
+            self._sentinel.cancel()
+            self._sentinel = None
+
+    def _on_sentinel_done(self, sentinel: "asyncio.Task[object]") -> None:
+        if sentinel is self._sentinel:
+            self._sentinel = None
+            self._changed.set()
+            for each in self._keys.values():
+                each.on_client_closing()
+            if self._store.background.is_closing:
+                self._store.background.finish(self._drain()).add_done_callback(self._cancel_tasks)
+
+    async def _drain(self) -> None:
+        while tasks := self._tasks():
+            await asyncio.wait(tasks)
+
+    def _cancel_tasks(self, drain: "asyncio.Task[None]") -> None:
+        for task in self._tasks():
+            task.cancel()
+
+    def _tasks(self) -> "list[asyncio.Task[None]]":
+        return [each.task for each in self._keys.values() if each.task is not None]

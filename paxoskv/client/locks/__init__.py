@@ -1,0 +1,1 @@
+"""Locks, semaphores and elections (docs/internals/locks.md)."""

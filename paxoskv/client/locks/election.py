@@ -1,0 +1,131 @@
+"""Leader election: a lock whose holder publishes a value."""
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from paxoskv.client.arguments import Data, bytes_of, key_text
+from paxoskv.client.fence import Fence
+from paxoskv.client.locks.claim import LockStore, label_of
+from paxoskv.client.locks.lock import Lock
+from paxoskv.client.store import Event, Events
+from paxoskv.core.errors import BadRequest, LockTimeout
+
+
+class _Term(Lock):
+    _noun = "election"
+
+
+class Election:
+    """One candidate or observer, from `Client.election()`. A term of leadership is a lock with a published value.
+
+    An election does not support `async with`, so call `resign()` in a `finally` block. After a lost term, call
+    `campaign()` again. There is no need to resign first.
+    """
+
+    def __init__(self, store: LockStore, name: Data, ttl: float) -> None:
+        self.name: bytes = bytes_of(name, "key")
+        """The election's key."""
+        self._store = store
+        self._ttl = ttl
+        self._term: Lock | None = None
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this candidate leads, by this process's clock."""
+        return self._term is not None and self._term.held
+
+    async def campaign(self, value: Data = b"", *, timeout: float | None = None) -> Lock:
+        """Wait until this candidate is elected, and publish a value. Cancelling the call withdraws the candidate.
+
+        Args:
+            value: What `leader()` and `observe()` report during the term, such as this process's address.
+            timeout: Seconds to wait. `None` waits without limit, and 0 makes one attempt.
+
+        Returns:
+            The term, as a held `Lock`. Losing it cancels nothing, so check `Lock.held` or call `Lock.wait_lost()`.
+            `Lock.token` is the term's fencing token.
+
+        Raises:
+            LockTimeout: The timeout ended, or another task called `resign()` or `campaign` on this object meanwhile.
+            BadRequest: This candidate is already the leader, or the election's `ttl` is out of range.
+        """
+        if self.is_leader:
+            raise BadRequest("this candidate is already the leader; resign first")
+        term = _Term(self._store, self.name, self._ttl, timeout, bytes_of(value, "value"))
+        previous, self._term = self._term, term
+        if previous is not None:
+            await previous.release()
+        if self._term is not term:
+            raise LockTimeout("the candidate resigned before it was elected")
+        await term.acquire()
+        return term
+
+    async def resign(self) -> None:
+        """End this candidate's term or campaign, if any. Like `Lock.release()`, this raises nothing in an outage."""
+        if (removal := self._abandon()) is not None:
+            await asyncio.wait([removal])
+
+    def _abandon(self) -> asyncio.Task[None] | None:
+        """Start to resign, without suspending."""
+        term, self._term = self._term, None
+        return None if term is None else term._abandon()
+
+    def _fence(self) -> Fence:
+        term = self._term
+        return Fence(self._store, f"election {key_text(self.name)}", None) if term is None else term._fence()
+
+    async def leader(self) -> bytes | None:
+        """Read who leads, within the client's default timeout.
+
+        Returns:
+            The value that the leader has published, or `None` if there is no leader.
+        """
+        return published((await self._store.get(self.name)).value)
+
+    def observe(self) -> "Observer":
+        """Follow who leads. Short terms may be skipped.
+
+        The result is an async generator for `async for`, which `aclose` ends. It is built on a `Watch`, so it waits out
+        outages, and it continues after a wait has been cancelled.
+
+        Yields:
+            The leader's value as `bytes`, or `None` if there is no leader. The current one comes first, and
+            another follows each change of term.
+        """
+        return Observer(self._store.watch(self.name))
+
+
+class Terms:
+    """Tells a change of term from a renewal, which changes only the key's version."""
+
+    _last: bytes | None = b""
+
+    def is_new(self, event: Event) -> bool:
+        """Record the next event of the election's key, and return whether it begins or ends a term."""
+        last, self._last = self._last, event.value
+        return event.value != last
+
+
+class Observer(AsyncGenerator[bytes | None, None]):
+    """From `Election.observe`. Unlike a generator, it goes on after a wait has been cancelled."""
+
+    def __init__(self, events: Events) -> None:
+        self._events = events
+        self._terms = Terms()
+
+    async def asend(self, value: None) -> bytes | None:
+        """Wait for the next change of term."""
+        while not self._terms.is_new(event := await anext(self._events)):
+            pass
+        return published(event.value)
+
+    async def athrow(self, kind: Any, error: Any = None, traceback: Any = None) -> bytes | None:
+        """Stop observing and raise the exception, as a generator does."""
+        await self._events.aclose()
+        return await super().athrow(kind, error, traceback)
+
+
+def published(value: bytes | None) -> bytes | None:
+    """Return the leader's value from that of the election's key."""
+    return None if value is None else label_of(value)

@@ -1,0 +1,236 @@
+"""Locks and semaphores as an application sees them. Each acquisition is a `claim.Claim`."""
+
+import asyncio
+import math
+from types import TracebackType
+from typing import Any, Final, Self
+
+from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of
+from paxoskv.client.fence import Fence
+from paxoskv.client.locks.claim import Claim, LockStore
+from paxoskv.client.nodes.routing import CLOSED
+from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
+
+LIMIT_MAX: Final = 1024
+
+_TTL_S_MIN: Final = 0.1
+# No timeout cuts short the attempt on a free lock. It gets the time for two slow round trips, and for passing over a
+# failed node. A timeout of 0 also allows for the election of a Raft leader.
+_FAILOVER_S: Final = 0.25
+_ATTEMPT_S_MAX: Final = 4.0
+_SINGLE_ATTEMPT_S_MIN: Final = 1.0
+_ATTEMPT_PARTS: Final = 4
+# A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
+_CLEANUP_S: Final = 0.1
+
+
+class LockUnavailable(LockTimeout, Unavailable):
+    """The timeout ended while the lock's key could not be written."""
+
+
+class LockNotReached(LockTimeout, NotReached):
+    """The timeout ended while no node could be reached."""
+
+
+class Lock:
+    """A self-renewing lock, from `Client.lock()`. It is not reentrant, and each task needs its own object.
+
+    `async with` acquires the lock, gives the lock itself to `as`, and releases it at the end. If the lock is lost
+    inside the block, the block is cancelled and raises `LockLost`. To handle a loss yourself, use `acquire()`,
+    `wait_lost()` and `release()` instead.
+
+    The client renews a held lock every third of its TTL. The lock is lost if its key is deleted or overwritten, or if
+    no renewal succeeds for 90% of the TTL. Any call may be cancelled: the client then removes what it has written.
+    """
+
+    _noun = "lock"
+
+    def __init__(self, store: LockStore, name: Data, ttl: float, timeout: float | None, label: bytes = b"") -> None:
+        if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
+            raise BadRequest(f"the {self._noun}'s ttl must be at least {_TTL_S_MIN} seconds, not {ttl!r}")
+        if timeout is not None and not (isinstance(timeout, int | float) and timeout >= 0):
+            raise BadRequest(f"the {self._noun}'s timeout is None or a number of seconds from 0 up, not {timeout!r}")
+        self.name: bytes = bytes_of(name, "key")
+        """The lock's key."""
+        self.token: int = 0
+        """The fencing token of the latest acquisition, or 0. It exceeds those of all earlier holders of the slot."""
+        self.slot: int = 0
+        """The slot of the latest acquisition, from 0 to the limit minus one. A lock has only slot 0."""
+        self._store = store
+        self._keys = [self.name]
+        self._ttl = ttl
+        self._timeout = math.inf if timeout is None else timeout
+        self._label = label
+        self._claim: Claim | None = None
+        """The latest acquisition. The object is in use until that has ended."""
+        self._block: asyncio.Task[Any] | None = None
+        """The task that is inside ``async with``."""
+        self._cancelled_block = False
+
+    @property
+    def held(self) -> bool:
+        """Whether the lock is still held, by this process's clock. This turns false at once after a long pause."""
+        return self._claim is not None and bool(self._claim.token) and self._claim.held
+
+    @property
+    def loss(self) -> LockLost | None:
+        """The `LockLost` error, with the reason, if the latest acquisition was lost before its release."""
+        return self.lost_error() if self._claim is not None and self._claim.is_lost else None
+
+    @property
+    def _is_in_use(self) -> bool:
+        return self._claim is not None and not self._claim.is_ended
+
+    async def acquire(self) -> int:
+        """Wait for the lock, for at most the `timeout` that it was created with.
+
+        Waiters are served in order of arrival while no node fails. An outage is waited out like another holder. An
+        attempt on a lock that may be free is not cut short, so a very short timeout can be exceeded.
+
+        Returns:
+            The fencing token, which is also stored in `token`.
+
+        Raises:
+            LockTimeout: The timeout ended, or another task called `release()` during the wait.
+            BadRequest: This object is already waiting, or was acquired and not released. A lost lock must also be
+                released before it is acquired again.
+        """
+        if self._is_in_use:
+            raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
+        self._store._start()
+        claim = self._claim = Claim(self._store, self._keys, self._ttl, self._label)
+        try:
+            await self._wait_for(claim)
+        except asyncio.CancelledError:
+            await asyncio.wait([claim.end()], timeout=_CLEANUP_S)
+            raise
+        except Exception:
+            claim.end()
+            raise
+        claim.hold(self._cancel_block)
+        self.token, self.slot = claim.token, self._keys.index(claim.key)
+        return self.token
+
+    async def _wait_for(self, claim: Claim) -> None:
+        contending = claim.contend(waits=self._timeout > 0)
+        loop = asyncio.get_running_loop()
+        began, attempt_s = loop.time(), min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), _ATTEMPT_S_MAX)
+        if not self._timeout:
+            attempt_s = max(attempt_s, _SINGLE_ATTEMPT_S_MIN)
+        # The attempt's time is counted in parts, so that a pause of this process does not use it up.
+        for _ in range(_ATTEMPT_PARTS if self._timeout < math.inf else 0):
+            if contending.done() or (self._timeout and (claim.has_seen_holder or claim.was_behind)):
+                break
+            await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
+        if not contending.done():
+            left_s = began + self._timeout - loop.time()
+            await asyncio.wait([contending], timeout=None if left_s == math.inf else left_s)
+        is_taken = contending.done() and not contending.cancelled() and contending.result()
+        if self._store._background.is_closing:
+            raise ClientClosed(CLOSED)
+        if claim.is_ended:
+            raise LockTimeout(f"the wait for {self._shown} was given up")
+        if not is_taken:
+            raise self._timeout_error(claim, max(self._timeout, loop.time() - began)) from claim.obstacle
+
+    def _timeout_error(self, claim: Claim, seconds: float) -> LockTimeout:
+        failed = f"{self._shown} was not acquired within {round(seconds, 1) or self._timeout:g} s"
+        if not any([link.connection for link in self._store._router.links]):
+            return LockNotReached(f"{failed}: {self._store._router.unreachable(round(seconds, 1))}")
+        if claim.obstacle is None and claim.has_seen_holder:
+            hint = "; its key has a value that no lock has written" if claim.is_foreign else ""
+            return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s{hint}")
+        if claim.obstacle is None and claim.was_behind:
+            return LockTimeout(f"{failed}: other waiters were ahead")
+        return LockUnavailable(f"{failed}: {claim.obstacle or 'no answer came from a majority of its replicas'}")
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until the lock is lost or released. If it is not held, return at once.
+
+        Args:
+            timeout: Seconds to wait. `None` waits without limit.
+
+        Returns:
+            `True` if the lock is not held, or `False` if it is still held at the timeout.
+        """
+        if self._claim is not None:
+            await self._claim.wait_ended(timeout)
+        return not self.held
+
+    async def release(self) -> bool:
+        """Give up the lock, or the wait for it. Releasing a lock that is not held is not an error.
+
+        This raises nothing in an outage. If it is cancelled or no node answers, the client goes on trying until it
+        closes. After that, the TTL frees the lock.
+
+        Returns:
+            Whether the lock was held until now. After an acquisition, `False` means that the lock was lost or had
+            already been released.
+        """
+        claim = self._claim
+        if claim is None or claim.is_ended:
+            return False
+        await asyncio.wait([claim.end()])
+        return bool(claim.token) and not claim.is_lost
+
+    def _abandon(self) -> asyncio.Task[None] | None:
+        """Start to release, without suspending."""
+        return None if self._claim is None or self._claim.is_ended else self._claim.end()
+
+    def lost_error(self) -> LockLost:
+        """Return the error that ends a block whose lock was lost. Applications use `loss`.
+
+        :meta private:
+        """
+        claim = self._claim
+        reason = (claim and claim.loss) or "it could not be renewed in time, or its key was changed"
+        cause = None if claim is None else claim.error
+        error = LockLost(f"{self._shown} was lost: {reason}" + ("" if cause is None else f": {cause}"))
+        error.__cause__ = cause
+        return error
+
+    @property
+    def _shown(self) -> str:
+        return f"{self._noun} {key_text(self.name)}"
+
+    def _fence(self) -> Fence:
+        return Fence(self._store, self._shown, self._claim if self.held else None)
+
+    def _cancel_block(self) -> None:
+        if self._block is not None:
+            self._cancelled_block = self._block.cancel()
+
+    async def __aenter__(self) -> Self:
+        await self.acquire()
+        self._block, self._cancelled_block = asyncio.current_task(), False
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        block, self._block = self._block, None
+        # As in `asyncio.timeout`, a cancellation from elsewhere takes precedence.
+        is_own_cancel = self._cancelled_block and block is not None and not block.uncancel()
+        is_lost = self._is_in_use and not await self.release()
+        if is_lost and (kind is None or (is_own_cancel and kind is asyncio.CancelledError)):
+            raise self.lost_error()
+
+
+class Semaphore(Lock):
+    """One of `limit` locks that share a queue, from `Client.semaphore()`. It has all the members of a `Lock`.
+
+    Slot 0 is the key `name`, slot 1 the key `name#1`, and so on. Fencing tokens rise within a slot, but cannot be
+    compared across slots.
+    """
+
+    _noun = "semaphore"
+
+    def __init__(self, store: LockStore, name: Data, limit: int, ttl: float, timeout: float | None) -> None:
+        super().__init__(store, name, ttl, timeout)
+        if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
+            raise BadRequest(f"a semaphore's limit is a whole number from 1 to {LIMIT_MAX:,}, not {limit!r}")
+        if not self.name:
+            raise BadRequest("a semaphore's name cannot be empty")
+        self.limit: int = limit
+        """The number of slots."""
+        self._keys += [b"%s#%d" % (self.name, slot) for slot in range(1, limit)]

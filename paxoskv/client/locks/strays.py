@@ -1,0 +1,84 @@
+"""Removes lock values that nobody holds: those of abandoned writes with an unknown outcome, and of failed releases.
+
+Nothing can fence off a write to an absent key, because the key may be absent again when the write arrives. So the
+client watches the key for a while, and deletes the value if it appears. Otherwise the lock would wait for its TTL.
+"""
+
+import asyncio
+import contextlib
+from typing import Final, NamedTuple
+
+from paxoskv.client.background import Background
+from paxoskv.client.store import Store, is_transient
+from paxoskv.core.errors import ConditionFailed, PaxosKVError
+from paxoskv.wire.net.machine import current_machine
+
+# A paused node may run a request this much later, and the TTL starts only then.
+_LATE_S: Final = 30.0
+_CALL_S: Final = 2.0
+_RETRY_S: Final = 0.1
+
+
+async def delete_own(store: Store, key: bytes, value: bytes, version: int, timeout: float) -> bool:
+    """Delete the key if it has this value, and return whether it had. `version` is the last one known."""
+    while True:
+        try:
+            return await store.delete(key, if_version=version, timeout=timeout)
+        except ConditionFailed as conflict:
+            if conflict.value != value:
+                return False
+            version = conflict.version
+
+
+class _Stray(NamedTuple):
+    until: float
+    """When the value can no longer matter."""
+    may_arrive: bool
+    """Whether a write may still store it. If not, one look at the key is enough."""
+
+
+class Strays:
+    """One client's stray values, with one task for each key."""
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+        self._by_key: dict[bytes, tuple[dict[bytes, _Stray], asyncio.Task[None]]] = {}
+
+    def add(self, store: Store, key: bytes, value: bytes, ttl: float, may_arrive: bool) -> None:
+        """Delete the key if it has this value, which was written with this TTL."""
+        now = current_machine().monotonic()
+        strays: dict[bytes, _Stray] = {}
+        if key in self._by_key:
+            earlier, task = self._by_key[key]
+            task.cancel()  # Its watch may have passed the new value already.
+            strays = {each: stray for each, stray in earlier.items() if stray.until > now}
+        strays[value] = _Stray(now + ttl + _LATE_S, may_arrive)
+        task = self._background.start(_sweep(store, key, strays, max(strays.values()).until - now))
+        self._by_key[key] = strays, task
+        task.add_done_callback(lambda _: self._forget(key, task))
+
+    def _forget(self, key: bytes, task: asyncio.Task[None]) -> None:
+        if key in self._by_key and self._by_key[key][1] is task:
+            del self._by_key[key]
+
+
+async def _sweep(store: Store, key: bytes, strays: dict[bytes, _Stray], seconds: float) -> None:
+    with contextlib.suppress(TimeoutError, PaxosKVError):
+        async with asyncio.timeout(seconds), contextlib.aclosing(store.watch(key)) as events:
+            async for _, value, version in events:
+                if value is not None and value in strays:
+                    await _delete_when_possible(store, key, value, version)
+                if not any([stray.may_arrive for stray in strays.values()]):
+                    return
+
+
+async def _delete_when_possible(store: Store, key: bytes, value: bytes, version: int) -> None:
+    while True:
+        try:
+            await delete_own(store, key, value, version, _CALL_S)
+        except PaxosKVError as error:
+            if not is_transient(error):
+                raise
+            await asyncio.sleep(_RETRY_S)
+        else:
+            return

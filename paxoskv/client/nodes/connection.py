@@ -1,0 +1,675 @@
+"""A pipelined connection to one node. Replies arrive in any order.
+
+Operations complete through callbacks, so the load generator can use this layer without a task or future per request.
+"""
+
+import asyncio
+import json
+import math
+import os
+import re
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeVar, cast
+
+import msgspec
+
+from paxoskv.client.answers import error_of
+from paxoskv.client.nodes.causes import Cause, ConnectionFailed, NoAnswer, cause_of, cause_of_goodbye
+from paxoskv.client.nodes.credentials import Credentials
+from paxoskv.client.nodes.hedging import SMALL_BYTES
+from paxoskv.client.nodes.probes import Probe, Probes
+from paxoskv.client.nodes.receiving import ReceivingProtocol
+from paxoskv.core import features
+from paxoskv.core.errors import BadRequest, NotReached, Overloaded, PaxosKVError, ProtocolError
+from paxoskv.core.operations import Argument, Expiry
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
+from paxoskv.wire.handshake import validate
+from paxoskv.wire.net.sockets import discard_unsent, keep_alive
+from paxoskv.wire.security.tls import explain_failure
+from paxoskv.wire.security.tls_stream import TlsStream
+
+ResultT = TypeVar("ResultT")
+
+# Local status codes. LOST: the request was sent and got no reply.
+LOST: Final = -1
+# UNSENT: the request never left this process, so it had no effect.
+UNSENT: Final = -2
+
+# Flush at this size, so that a frame stays within the node's limit even after adding the largest request.
+_FRAME_BYTES: Final = 256 * 1024
+# Maximum encoded size of a request, excluding its key and values.
+_REQUEST_BYTES: Final = 69
+_BUFFER_BYTES: Final = 1024 * 1024
+PAUSE_S: Final = 0.01
+"""After this long without running or reading, a request may have expired or its connection may have closed."""
+# How often a connection in use asks for the node's time.
+_CLOCK_S: Final = 10.0
+# A node hashes passwords one at a time, so a login may have to queue.
+_LOGIN_S: Final = 10.0
+
+
+class CallsUnsupported(BadRequest):
+    """The node runs a release without named calls."""
+
+
+class Callback(Protocol):
+    """Receives a reply: status, value, version, and the expiry fields of a key with a TTL."""
+
+    def __call__(self, status: int, value: Argument, version: int, /, *expiry: int) -> None: ...
+
+
+PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]
+"""Receives a scan page: status, error message, items and next cursor."""
+
+
+class _TlsStream(TlsStream, ReceivingProtocol):
+    """Unlike asyncio's TLS transport, this lets a borrower of the connection use its session."""
+
+
+class Connection(ReceivingProtocol):
+    """An open connection, created by `open`.
+
+    `submit` and `submit_scan` call their callback exactly once, from the loop, unless `forget` came first.
+    """
+
+    def __init__(self, address: str, on_lost: Callable[["Connection", str], None], hello: bytes = b"") -> None:
+        self.address = address
+        self._own_hello = hello or wire.pack_hello()
+        self.hello: wire.NodeHello | None = None
+        self.verified = False
+        """Whether the node is known to belong to the client's cluster. Set by `ClusterPin`."""
+        self.on_hello: Callable[[Connection], object] | None = None
+        """Called when the node repeats its HELLO, as it does on learning its cluster id."""
+        self.in_flight: dict[int, Callback] = {}
+        self.is_silent = False
+        """Set by `Health`, and cleared when data arrives."""
+        self.probes = Probes()
+        self._unsent_probe: Probe | None = None
+        self.closed = False
+        self.heard = True
+        """Set when data arrives; cleared by the health check."""
+        self.writable = True
+        """False while the transport is above its high-water mark; submitting then only grows its buffer."""
+        self.on_room: Callable[[], object] | None = None
+        """Called when `writable` becomes true again."""
+        self.leader_hint = 0
+        """The id of the leader according to this node, or 0."""
+        self.on_route: Callable[[], object] | None = None
+        """Called when `leader_hint` has changed."""
+        self.on_heard: Callable[[], object] | None = None
+        """Called when `is_silent` ends."""
+        self.on_leaving: Callable[[], object] | None = None
+        """Called when the node is about to stop."""
+        self.on_needed: Callable[[], object] | None = None
+        """Set while the connection is lent. It is called before any use, to get the connection back."""
+        self.leaving = False
+        """Whether the node is draining. Further requests would delay it and risk an unknown outcome."""
+        self._on_lost = on_lost
+        self._handshake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
+        self.loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._last_id = 0
+        self._opened_at = self.heard_at = 0.0
+        self.transferred_at = 0.0
+        """When a receipt, or a part of a long frame, last arrived."""
+        self.owed = 0
+        """The number of operations that were sent and not answered, including abandoned ones."""
+        self.answered_at = 0.0
+        """When the latest reply to an operation arrived."""
+        self._answered_id = 0
+        self._requests: list[wire.Request] = []
+        self._requests_bytes = 0
+        self._flushing = False
+        self._is_paused = False
+        self._has_given_up = False
+        """Whether any request was abandoned before its reply."""
+        self._waiting_since = 0.0
+        """When the oldest unsent request was submitted."""
+        self._asked: dict[int, asyncio.Future[Any]] = {}
+        self._movable: dict[asyncio.Future[Any], None] = {}
+        """The calls among `_asked` that another node can serve."""
+        self.takes_ids = False
+        """Whether the node supports retryable writes."""
+        self.reports_progress = False
+        """Whether the node sends receipts for slow uploads, and says whether a key's queue is moving."""
+        self.clock_read_at = 0.0
+        self.clock_offset_ms = 0.0
+        """The node's wall clock minus loop time, as of its last report."""
+        self._scans: dict[int, PageCallback] = {}
+        self.reason = "the node closed the connection"
+        self.cause: Cause = "unreachable"
+        """With `reason`, why the connection has ended."""
+
+    @classmethod
+    async def open(
+        cls,
+        host: str,
+        port: int,
+        timeout_s: float,
+        on_lost: Callable[["Connection", str], None],
+        name: str = "",
+        cluster_id: str = "",
+        credentials: Credentials | None = None,
+        server_name: str = "",
+        is_discovered: bool = False,
+    ) -> "Connection":
+        """Connect, negotiate the protocol version and log in. Raises NotReached or AuthenticationFailed.
+
+        `timeout_s` applies to each round trip before the login, so that a long path is not taken for a dead node.
+        `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
+        `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
+        `is_discovered` means that the user did not give this address, so the node must show `cluster_id` for a login.
+        """
+        credentials = credentials or Credentials.resolve()
+        tls = await credentials.tls_context()
+        loop = asyncio.get_running_loop()
+        address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+
+        limit = asyncio.timeout(timeout_s)
+
+        def extend_limit() -> None:
+            if not limit.expired():
+                limit.reschedule(loop.time() + timeout_s)
+
+        async def dial(hello: bytes) -> Connection:
+            dialed = cls(address, on_lost, hello)
+            if tls is None:
+                await loop.create_connection(lambda: dialed, host, port)
+                extend_limit()
+                return dialed
+            stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
+            await loop.create_connection(lambda: stream, host, port)
+            extend_limit()
+            try:
+                failure = await stream.handshake
+            except BaseException:
+                stream.abort()
+                raise
+            if failure:
+                if not stream.has_received:
+                    # A proxy or a published port does this when nothing is behind it.
+                    raise ConnectionFailed(f"{address}: {failure}")
+                raise ConnectionFailed(f"{address}: TLS failed: {failure.removeprefix('TLS failed: ')}", "tls")
+            extend_limit()
+            return dialed
+
+        connection: Connection | None = None
+        try:
+            async with limit:
+                connection = await dial(wire.pack_hello(cluster_id))
+                try:
+                    await connection._handshake
+                except ProtocolError as error:
+                    if wire.LEGACY_REFUSAL not in str(error):
+                        raise
+                    connection = await dial(wire.pack_legacy_hello())
+                    await connection._handshake
+        except TimeoutError:
+            reason = f"it did not answer within {timeout_s:.1f} s"
+            if connection is not None:
+                connection.close(reason)
+            raise NoAnswer(f"{address}: {reason}") from None
+        except ProtocolError as error:
+            assert connection is not None
+            has_remedy = wire.FULL in str(error) or "TLS" in str(error)
+            advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
+            raise ConnectionFailed(f"{address}: {error}{advice}", connection.cause) from None
+        except OSError as error:
+            raise NotReached(f"{address}: {explain(error)}") from None
+        except asyncio.CancelledError:
+            if connection is not None:
+                connection.close()
+            raise
+        assert connection.hello is not None
+        # A node of another cluster never gets the password.
+        if credentials.user and (not cluster_id or connection.hello.cluster_id in ("", cluster_id)):
+            if is_discovered and not connection.hello.cluster_id:
+                connection.close()
+                raise ConnectionFailed(f"{address}: the node has no cluster id yet, so no login was sent", "refused")
+            await connection._log_in(credentials)
+        return connection
+
+    async def _log_in(self, credentials: Credentials) -> None:
+        try:
+            async with asyncio.timeout(_LOGIN_S):
+                await self.call("login", (credentials.user, credentials.password), type(None))
+        except BaseException as error:
+            self.close(str(error) or "the login did not finish")
+            if isinstance(error, TimeoutError):
+                raise NoAnswer(f"{self.address}: the login timed out") from None
+            if isinstance(error, PaxosKVError) and error.retryable:
+                # A node reports a lockout as Overloaded.
+                cause = "login" if isinstance(error, Overloaded) else cause_of(error)
+                raise ConnectionFailed(str(error), cause) from None
+            raise
+
+    def submit(
+        self,
+        kind: int,
+        key: bytes,
+        argument: Argument,
+        condition: Argument,
+        timeout_ms: int,
+        callback: Callback,
+        expiry: Expiry = None,
+        lifetime_ms: int | None = None,
+        retry: bytes = b"",
+    ) -> int:
+        """Queue an operation for this loop iteration's batch. Returns its id, for `forget`.
+
+        `lifetime_ms` replaces `expiry` and counts from when the node receives the request.
+        """
+        assert not self.closed
+        if self.on_needed is not None:
+            self.on_needed()
+        # Ids wrap after 2^32 operations, which takes longer than the maximum timeout of one hour.
+        identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
+        self.in_flight[identifier] = callback
+        self._requests.append(
+            wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms, retry)
+        )
+        size = self._requests_bytes + len(key) + len(retry) + _REQUEST_BYTES
+        if type(argument) is bytes:
+            size += len(argument)
+        if type(condition) is bytes:
+            size += len(condition)
+        self._requests_bytes = size
+        if not self._flushing:
+            self._flushing = True
+            now = self.loop.time()
+            if len(self._requests) == 1:
+                self._waiting_since = now
+            if len(self.in_flight) == 1 and now - self.heard_at > PAUSE_S:
+                # After an idle period, poll the socket once before writing. If the connection has closed meanwhile, the
+                # request fails definitely instead of having an unknown outcome.
+                self.loop.call_soon(self.loop.call_soon, self.flush)
+            else:
+                self.loop.call_soon(self.flush)
+        if size > _FRAME_BYTES:
+            self.flush()
+        return identifier
+
+    def submit_scan(
+        self,
+        start: bytes,
+        end: bytes | None,
+        cursor: bytes | None,
+        keys_only: bool,
+        timeout_ms: int,
+        limit: int | None,
+        callback: PageCallback,
+    ) -> int:
+        """Request a page of at most `limit` keys. Returns the request id, for `forget`."""
+        assert self._transport is not None
+        self._reclaim()
+        identifier = self.next_id()
+        frame = framing.pack((wire.SCAN, identifier, start, end, cursor, keys_only, timeout_ms, limit))
+        self._scans[identifier] = callback
+        self._transport.write(frame)
+        return identifier
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether any request awaits a reply."""
+        return bool(self.in_flight or self._scans or self._asked)
+
+    @property
+    def incoming_bytes(self) -> int:
+        """The length of the frame that is being received, or 0."""
+        return self._frames.expected_bytes()
+
+    def has_answered_before(self, identifier: int) -> bool:
+        """Whether the latest reply to an operation was for one that was sent before this one."""
+        return 0 < (identifier - self._answered_id) & wire.ID_MAX < wire.ID_MAX // 2
+
+    def forget(self, identifier: int) -> None:
+        """Drop the callback of an abandoned request."""
+        if self.in_flight.pop(identifier, None) is None:
+            self._scans.pop(identifier, None)
+        else:
+            self._has_given_up = True
+
+    def flush(self) -> None:
+        """Send the queued requests, unless the node is stopping or they expired while this process was busy."""
+        self._flushing = False
+        requests = self._requests
+        if requests and self._transport is not None and not self._transport.is_closing():
+            self._requests = []
+            self._requests_bytes = 0
+            waited_s = self.loop.time() - self._waiting_since
+            if self.leaving:
+                # The node's notice may have been unread when these were queued, and it may be gone by now.
+                self._fail_unsent(requests, b"the node is stopping")
+                self._leave()
+                return
+            if waited_s > PAUSE_S:
+                requests = self._without_expired(requests, waited_s)
+            if requests:
+                self.owed += len(requests)
+                self._transport.write((wire.pack_legacy_requests if self._is_legacy else wire.pack_requests)(requests))
+
+    def _without_expired(self, requests: list[wire.Request], waited_s: float) -> list[wire.Request]:
+        """Fail the expired requests as UNSENT and return the rest."""
+        waited_ms = waited_s * 1000
+        reason = b"this process had no time to send it for %.3g s" % waited_s
+        self._fail_unsent([request for request in requests if request.timeout_ms <= waited_ms], reason)
+        return [request for request in requests if request.timeout_ms > waited_ms]
+
+    def _fail_unsent(self, requests: list[wire.Request], reason: bytes) -> None:
+        for request in requests:
+            if (callback := self.in_flight.pop(request.id, None)) is not None:
+                callback(UNSENT, reason, 0)
+
+    async def status(self) -> dict[str, Any]:
+        """Fetch the node's status."""
+        text = await self._ask((wire.STATUS,))
+        try:
+            found = json.loads(text)
+        except (ValueError, TypeError, RecursionError):
+            found = None
+        if not isinstance(found, dict):
+            raise ProtocolError(f"{self.address}: malformed STATUS")
+        return found
+
+    async def inject_fault(self, name: str, argument: bool | float) -> None:
+        """Inject a fault into the node: "disk-stall" on or off, or "clock-jump" by a number of seconds.
+
+        Raises ProtocolError when the node refuses.
+        """
+        if refusal := await self._ask((wire.FAULT,), name, argument):
+            raise ProtocolError(f"{self.address}: {refusal}")
+
+    async def command(self, name: str, argument: object) -> None:
+        """Run an admin command such as "raft-transfer". Raises BadRequest if the node refuses."""
+        if refusal := await self._ask((wire.COMMAND,), name, argument):
+            raise BadRequest(f"{self.address}: {refusal}")
+
+    @property
+    def _is_legacy(self) -> bool:
+        return self.hello is None or self.hello.cluster_id is None
+
+    async def call(self, name: str, request: object, result_type: type[ResultT], fails_over: bool = False) -> ResultT:
+        """Run a named call. With `fails_over`, `abandon_calls` ends it."""
+        if self._is_legacy:
+            raise CallsUnsupported(f"{self.address}: this node's release does not support {name}; upgrade it")
+        payload = await self._ask((wire.CALL,), name, framing.encode(request), fails_over=fails_over)
+        try:
+            return msgspec.msgpack.decode(payload, type=result_type)
+        except msgspec.DecodeError as error:
+            raise ProtocolError(f"{self.address}: malformed reply to {name}: {error}") from None
+
+    def abandon_calls(self) -> None:
+        """Fail the calls that another node can serve."""
+        for future in self._movable:
+            if not future.done():
+                future.set_exception(NotReached(f"{self.address}: the node is unresponsive"))
+
+    async def _ask(self, head: tuple[int], *rest: object, fails_over: bool = False) -> Any:
+        self._reclaim()
+        if self._transport is None or self._transport.is_closing():
+            raise ConnectionFailed(f"{self.address}: {self.reason}", self.cause)
+        identifier = self.next_id()
+        future = self._asked[identifier] = self.loop.create_future()
+        self._transport.write(framing.pack((*head, identifier, *rest)))
+        if fails_over:
+            self._movable[future] = None
+        try:
+            return await future
+        finally:
+            self._movable.pop(future, None)
+            if self._asked.pop(identifier, None) is not None and head[0] == wire.CALL:
+                self._write((wire.CANCEL, identifier))
+
+    def _write(self, frame: tuple[object, ...]) -> None:
+        self._reclaim()
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(framing.pack(frame))
+
+    def probe(self, key: bytes | None = None) -> Probe:
+        """Send a probe, which asks about the key's queue if one is given. One loop iteration's callers share it."""
+        self._reclaim()
+        key = key if self.reports_progress else None
+        probe = self._unsent_probe
+        if probe is None or (key is not None and len(probe.moved_at) == wire.PING_KEYS_MAX):
+            probe = self._unsent_probe = Probe(self.next_id(), self.loop.time())
+            self.probes.unanswered.append(probe)
+            self.loop.call_soon(self._send_probe, probe)
+        if key is not None:
+            probe.moved_at[key] = -math.inf
+        return probe
+
+    def _send_probe(self, probe: Probe) -> None:
+        if self._unsent_probe is probe:
+            self._unsent_probe = None
+        probe.sent_at = self.loop.time()
+        keys = [list(probe.moved_at)] if probe.moved_at else []
+        self._write((wire.STATUS if self._is_legacy else wire.PING, probe.identifier, *keys))
+
+    def refresh_clock(self) -> None:
+        """Ask for the node's time if the connection has been in use for long since the last report."""
+        if self.heard_at > self.clock_read_at + _CLOCK_S and not self.probes.unanswered:
+            self.probe()
+
+    def next_id(self) -> int:
+        """Return a new request id."""
+        self._last_id = (self._last_id + 1) & wire.ID_MAX
+        return self._last_id
+
+    def close(self, reason: str = "this client closed the connection") -> None:
+        """Close the connection; pending callbacks get LOST or UNSENT, with the reason."""
+        self._reclaim()
+        if self._transport is not None:
+            self.reason = reason
+            if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
+                # An abandoned write must not arrive much later and overwrite newer data.
+                discard_unsent(self._transport)
+            self._transport.abort()
+
+    # Lending (see `loan`).
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        """The transport of an open connection."""
+        assert self._transport is not None
+        return self._transport
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the connection is open, awaits no reply, and is between frames in both directions."""
+        if self._transport is None or self._transport.is_closing() or self._transport.get_write_buffer_size():
+            return False
+        return not (self._is_paused or self.has_pending or self._requests or self._frames or self._unsent_probe)
+
+    def pause(self, on_needed: Callable[[], object]) -> None:
+        """Stop reading. `on_needed` must call `resume` or `close`."""
+        self.on_needed, self._is_paused = on_needed, True
+        self.transport.pause_reading()
+
+    def resume(self, data: bytes) -> None:
+        """Read again, beginning with `data`."""
+        if data:
+            # Not now, since this may run in the middle of any use of any connection.
+            self.loop.call_soon(self._resume_with, data)
+        else:
+            self._is_paused = False
+            if self._transport is not None and not self._transport.is_closing():
+                self._transport.resume_reading()
+
+    def _resume_with(self, data: bytes) -> None:
+        if not self.closed:
+            self.data_received(data)
+        self.resume(b"")
+
+    def _reclaim(self) -> None:
+        if self.on_needed is not None:
+            self.on_needed()
+
+    # asyncio.Protocol callbacks.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        keep_alive(transport)
+        self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
+        self._transport.write(self._own_hello)
+        self._opened_at = self.loop.time()
+        if isinstance(transport, TlsStream):
+            transport.on_partial_record = self._record_transfer
+
+    def pause_writing(self) -> None:
+        self.writable = False
+
+    def resume_writing(self) -> None:
+        self.writable = True
+        if self.on_room is not None:
+            self.on_room()
+
+    def _record_input(self) -> None:
+        self.heard, self.heard_at = True, self.loop.time()
+        if self.is_silent:
+            self.is_silent = False
+            if self.on_heard is not None:
+                self.on_heard()
+
+    def _record_transfer(self) -> None:
+        self._record_input()
+        self.transferred_at = self.heard_at
+
+    def data_received(self, data: bytes) -> None:
+        self._record_input()
+        try:
+            for body in self._frames.feed(data):
+                if body[:2] == wire.ANSWERS_BEGIN:
+                    self._answered(wire.parse_answers(body))
+                else:
+                    self._receive(framing.unpack(body))
+            if self._frames and self.incoming_bytes > SMALL_BYTES:
+                self.transferred_at = self.heard_at
+            if self.leaving:
+                self._leave()
+        except ProtocolError as error:
+            self.reason = str(error)
+            if data == wire.TOO_MANY:
+                self.reason, self.cause = f"it has too many connections; {wire.FULL}", "refused"
+            if self._transport is not None:
+                self._transport.abort()
+
+    def _answered(self, answers: list[wire.Answer]) -> None:
+        in_flight = self.in_flight
+        if answers:
+            self.owed = max(self.owed - len(answers), 0)  # A borrower's requests are not counted.
+            self.answered_at, self._answered_id = self.heard_at, answers[0].id
+        for answer in answers:
+            callback = in_flight.pop(answer.id, None)
+            if callback is None:
+                continue
+            if answer.expires_at:
+                callback(answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
+            else:
+                callback(answer.status, answer.value, answer.version)
+
+    def _receive(self, body: tuple[Any, ...]) -> None:
+        kind = body[0]
+        if kind == wire.HELLO:
+            try:
+                self.hello = wire.parse_node_hello(body)
+            except ProtocolError:
+                self.cause = "refused"
+                raise
+            self.takes_ids = features.RETRYABLE_WRITES in self.hello.capabilities
+            self.reports_progress = wire.PROGRESS in self.hello.capabilities
+            self._read_clock(self.hello.wall_ms)
+            if not self._handshake.done():
+                self.probes.round_trip_s = self.heard_at - self._opened_at
+                self._handshake.set_result(None)
+            if self.on_hello is not None:
+                self.on_hello(self)
+        elif kind in (wire.STATUS, wire.FAULT, wire.COMMAND) and len(body) == 3:
+            self.probes.record_answer(body[1], (), self.heard_at)  # A version 3 node is probed with STATUS.
+            future = self._asked.get(body[1])
+            if future is not None and not future.done():
+                future.set_result(body[2])
+        elif kind == wire.REPLY:
+            self._on_reply(wire.parse_reply(body))
+        elif kind == wire.PING:
+            pong = validate(body[1:], wire.Pong, "PING")
+            self.probes.record_answer(pong.id, pong.idle_ms, self.heard_at, pong.is_transferring)
+            self._read_clock(pong.wall_ms)
+        elif kind == wire.PAGE:
+            identifier, status, reason, items, cursor = wire.parse_page(body)
+            take = self._scans.pop(identifier, None)
+            if take is not None:
+                take(status, reason, items, cursor)
+        elif kind == wire.WRITES_TO and len(body) == 2 and type(body[1]) is int:
+            self.leader_hint = body[1]
+            if self.on_route is not None:
+                self.on_route()
+        elif kind == wire.LEAVING:
+            self.leaving = True
+            if self.on_leaving is not None:
+                self.on_leaving()
+        elif kind == wire.GOODBYE and len(body) == 2:
+            self.cause = cause_of_goodbye(str(body[1]))
+            raise ProtocolError(f"the node closed the connection: {body[1]}")
+        elif kind == wire.RECEIPT:
+            self.transferred_at = self.heard_at
+        else:
+            raise ProtocolError("the node sent an unknown frame type")
+
+    def _read_clock(self, wall_ms: int) -> None:
+        self.clock_offset_ms, self.clock_read_at = max(wall_ms, 1) - 1000 * self.heard_at, self.heard_at
+
+    def _on_reply(self, reply: wire.CallReply) -> None:
+        future = self._asked.pop(reply.id, None)
+        if future is None or future.done():
+            return
+        if reply.status:
+            future.set_exception(error_of(reply.status, reply.payload, 0, self.address))
+        else:
+            future.set_result(reply.payload)
+
+    def _leave(self) -> None:
+        """Close the connection to a draining node once all replies have arrived."""
+        if self._transport is not None and not (self.in_flight or self._scans or self._asked):
+            self.reason = "the node is stopping"
+            self._transport.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._reclaim()
+        self.closed = True
+        self._transport = None
+        if exc is not None and self.cause == "unreachable":
+            self.reason = getattr(exc, "strerror", None) or str(exc)
+        if not self._handshake.done():
+            self._handshake.set_exception(ProtocolError(self.reason))
+            self._handshake.exception()  # Mark it as retrieved, since there may be no waiter.
+        for future in self._asked.values():
+            if not future.done():
+                future.set_exception(ConnectionFailed(f"{self.address}: {self.reason}", self.cause))
+        callbacks, self.in_flight = self.in_flight, {}
+        unsent = {request.id for request in self._requests}
+        self._requests = []
+        reason = self.reason.encode()
+        for identifier, callback in callbacks.items():
+            callback(UNSENT if identifier in unsent else LOST, reason, 0)
+        scans, self._scans = self._scans, {}
+        for take in scans.values():
+            take(LOST, reason, (), None)
+        self._on_lost(self, self.reason)
+
+
+def explain(error: OSError) -> str:
+    """Describe why a connection, or an attempt to open one, has failed."""
+    if isinstance(error, ssl.SSLError):
+        return explain_failure(error)
+    if isinstance(error, socket.gaierror):
+        return f"the host's name cannot be resolved ({error.strerror})"
+    if error.errno:
+        # asyncio replaces strerror with its own message.
+        return os.strerror(error.errno)
+    # For a host with several addresses, asyncio reports the error numbers only in the message.
+    numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))
+    return ", ".join(os.strerror(int(number)) for number in numbers) or str(error)

@@ -1,0 +1,245 @@
+"""What the client believes about one node. It judges a connection by its progress, not by the age of its requests.
+
+| State | Begins when | Ends when | New calls go to the node |
+| --- | --- | --- | --- |
+| UP | A handshake is verified | Another state begins | First |
+| SLOW | A hedge overtakes it, or it reports no quorum | A trial call is prompt | As trials, or if none is UP |
+| | It is far slower than the others, and not preferred | The same | The same |
+| | A probe has waited _BACKLOG_S behind a transfer | The probe is answered | If none is UP |
+| SILENT | A probe or an overdue call gets no byte in answer | Any byte arrives | Reads, if none is UP or SLOW |
+| LEAVING | The node announces that it is stopping | The connection closes | Never: they wait for another |
+| DOWN | There is no verified connection | A handshake is verified | Never |
+
+Reads and writes are SLOW separately, since a node with a hung disk still serves reads. The longer a node stays SILENT,
+the more the client does. Each of these times is extended by the slack of a transfer that was under way (see `probes`).
+
+| After | Action |
+| --- | --- |
+| One check | Hedges away from the node need no budget |
+| _STALLED_S | Named calls move to other nodes, and the link dials a second connection |
+| _SILENCE_S_MAX | The connection is closed. TCP does not report a host that has lost power |
+"""
+
+import asyncio
+import enum
+import math
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.wire.net.machine import Machine, current_machine
+
+CHECK_S: Final = 0.1
+"""A connection with pending requests is checked at this interval, and probed if it has been quiet."""
+# Each answered probe doubles the number of quiet checks before the next one, to spare a busy node.
+_PROBE_AFTER_MAX: Final = 16
+_UNANSWERED_CHECKS: Final = 2
+_STALLED_S: Final = 0.3
+_SILENCE_S_MAX: Final = 10.0
+_BACKLOG_S: Final = 0.5
+# Contact is broken if two checks are this far apart, or if the node is quiet for longer than the probes allow.
+_GAP_S: Final = 1.0
+_QUIET_S_MAX: Final = 2.5
+# A node is slow after this many consecutive samples above _SLOW_TIMES * baseline + _SLOW_S.
+_SLOW_ANSWERS: Final = 3
+_SLOW_TIMES: Final = 3.0
+_SLOW_S: Final = 0.005
+# The interval between trial calls doubles within these bounds.
+_TRIAL_S_MIN: Final = 0.05
+_TRIAL_S_MAX: Final = 1.0
+
+
+class State(enum.IntEnum):
+    """See the module's table. Calls prefer the lowest."""
+
+    UP = 0
+    SLOW = 1
+    SILENT = 2
+    LEAVING = 3
+    DOWN = 4
+
+
+class _Speed:
+    """How one node serves reads, or writes."""
+
+    __slots__ = ("best_s", "last_s", "slow_answers", "trial_at", "trial_s")
+
+    def __init__(self) -> None:
+        self.last_s = 0.0
+        self.best_s = math.inf
+        self.slow_answers = 0
+        self.trial_s = 0.0
+        """The interval between trial calls while the node is SLOW, else 0."""
+        self.trial_at = 0.0
+
+
+class Health:
+    """The health of one node. It adds itself to `group`, the nodes that its latency is compared with."""
+
+    def __init__(self, group: "list[Health]", on_silent: Callable[[], None], on_stalled: Callable[[], None]) -> None:
+        """`on_stalled` is called at every check once the node has been SILENT for _STALLED_S."""
+        self.watched: Connection | None = None
+        """The connection that is being checked."""
+        self.samples = True
+        """Whether to sample the latency of the next request."""
+        self._group = group
+        self._on_silent = on_silent
+        self._on_stalled = on_stalled
+        self._speeds = (_Speed(), _Speed())
+        """Indexed by `is_read`."""
+        self._is_backlogged = False
+        self._checks = 0
+        """Checks since the latest byte, probe or change of state. Unlike seconds, a pause of this process adds none."""
+        self._probe_after = 1
+        self._is_probed = False
+        self._watched_at = self._silent_at = 0.0
+        self._machine = Machine()
+        self._checked_at = self._gap_at = self._contact_until = -math.inf
+        """These three are in the machine's monotonic time, which any thread may read."""
+        group.append(self)
+
+    # The state. Any thread may read it.
+
+    def state(self, connection: Connection | None, is_read: bool) -> State:
+        """Return the state of the node, given its current connection."""
+        if connection is None or not connection.verified:
+            return State.DOWN
+        if connection.leaving:
+            return State.LEAVING
+        if connection.is_silent:
+            return State.SILENT
+        return State.SLOW if self.is_slow(is_read) else State.UP
+
+    def is_slow(self, is_read: bool) -> bool:
+        """Whether a node that is connected and not silent is SLOW."""
+        return self._is_backlogged or self._speeds[is_read].trial_s > 0
+
+    @property
+    def has_contact(self) -> bool:
+        """Whether this process and the node have both been running and in touch, so that no reply can be overdue.
+
+        It is known only while calls are pending.
+        """
+        connection = self.watched
+        if connection is None or connection.closed or connection.is_silent or connection.leaving:
+            return False
+        return self._machine.monotonic() < self._contact_until
+
+    # Silence.
+
+    def watch(self, connection: Connection) -> None:
+        """Check the connection for as long as it owes an answer."""
+        if self.watched is connection:
+            return
+        self.watched, self._watched_at, self._machine = connection, connection.loop.time(), current_machine()
+        self._checks, self._is_backlogged, connection.heard = 0, False, False
+        now = self._checked_at = self._machine.monotonic()
+        if now > self._gap_at + _GAP_S / 2:  # Otherwise the overdue replies may not have reached their callers yet.
+            self._contact_until = now + _GAP_S
+        connection.loop.call_later(CHECK_S, self._check, connection)
+
+    def mark_silent(self, connection: Connection) -> None:
+        """Probe the node, and route around it until it sends anything."""
+        if connection.closed or connection.is_silent or connection.leaving:
+            return
+        connection.is_silent, connection.heard = True, False
+        self._checks, self._silent_at = 0, connection.loop.time()
+        self._probe_after, self._is_probed = 1, False
+        if not connection.probes.unanswered:
+            connection.probe()
+        self.watch(connection)
+        self._on_silent()
+
+    def has_stopped(self, connection: Connection, now: float) -> bool:
+        """Whether the node has been SILENT for longer than a hiccup."""
+        return connection.is_silent and now - self._silent_at >= CHECK_S + _slack_s(connection)
+
+    def quiet_s(self, connection: Connection) -> float:
+        """Return for how long the connection has owed an answer and sent nothing. Idle time does not count."""
+        return connection.loop.time() - max(connection.heard_at, self._watched_at)
+
+    def _check(self, connection: Connection) -> None:
+        if self.watched is not connection:
+            return
+        self.samples = True
+        is_owed = connection.has_pending or bool(connection.probes.unanswered) or connection.is_silent
+        if connection.takes_ids and connection.heard:
+            connection.refresh_clock()
+        self._record_contact(connection)
+        # A reply that has just arrived may not have reached its caller, who will ask about contact. If checks stopped
+        # now, the next call would grant contact anew, and hide a pause of this process in between (W7).
+        if connection.closed or not (is_owed or connection.heard):
+            self.watched, self._is_backlogged = None, False
+            return
+        self._is_backlogged = connection.probes.backlog_s(connection.loop.time()) > _BACKLOG_S
+        if connection.heard:
+            connection.heard, self._checks = False, 0
+            self._probe_after = min(2 * self._probe_after, _PROBE_AFTER_MAX) if self._is_probed else 1
+            self._is_probed = False
+        else:
+            self._checks += 1
+            self._check_quiet(connection)
+        connection.loop.call_later(CHECK_S, self._check, connection)
+
+    def _check_quiet(self, connection: Connection) -> None:
+        checks = self._checks - int(_slack_s(connection) / CHECK_S)
+        if connection.is_silent or connection.leaving:
+            if self._checks * CHECK_S >= _SILENCE_S_MAX:
+                connection.close(f"no response for {_SILENCE_S_MAX:g} s")
+            elif checks * CHECK_S >= _STALLED_S:
+                self._on_stalled()
+            if self._checks % _UNANSWERED_CHECKS == 0:
+                connection.probe()  # A host that has rebooted resets the connection only when it receives data.
+        elif connection.probes.unanswered:
+            if checks >= _UNANSWERED_CHECKS:
+                self.mark_silent(connection)
+        elif self._checks >= self._probe_after:
+            self._checks, self._is_probed = 0, True
+            connection.probe()
+
+    def _record_contact(self, connection: Connection) -> None:
+        """After a gap, contact returns only when there has been time to handle the overdue replies."""
+        now, is_quiet = self._machine.monotonic(), connection.loop.time() > connection.heard_at + _QUIET_S_MAX
+        if now > self._checked_at + _GAP_S or connection.is_silent or is_quiet:
+            self._gap_at = now
+        elif now > self._gap_at + _GAP_S / 2:
+            self._contact_until = now + _GAP_S
+        self._checked_at = now
+
+    # Slowness.
+
+    def record_latency(self, is_read: bool, seconds: float, is_preferred: bool) -> None:
+        """Record a sample. A preferred node, such as the leader, is not given up for its latency alone."""
+        speed, self.samples = self._speeds[is_read], False
+        speed.last_s, speed.best_s = seconds, min(speed.best_s, seconds)
+        others = [last_s for each in self._group if each is not self and (last_s := each._speeds[is_read].last_s)]
+        # The baseline includes the node's own best, so that distance alone does not move its keys to other nodes.
+        usual_s = max(min(others, default=seconds), speed.best_s)
+        is_slow = seconds > _SLOW_TIMES * usual_s + _SLOW_S and not is_preferred
+        speed.slow_answers = speed.slow_answers + 1 if is_slow else 0
+
+    def record_answer(self, is_read: bool, now: float) -> None:
+        """Record that the node has answered before any hedge did. That ends SLOW, unless its latency says otherwise."""
+        if self._speeds[is_read].slow_answers < _SLOW_ANSWERS:
+            self._speeds[is_read].trial_s = 0.0
+        else:
+            self.mark_slow(is_read, now)
+
+    def mark_slow(self, is_read: bool, now: float) -> None:
+        """Route reads or writes around the node, except for trial calls."""
+        speed = self._speeds[is_read]
+        if not speed.trial_s:
+            speed.trial_s, speed.trial_at = _TRIAL_S_MIN, now + _TRIAL_S_MIN
+
+    def take_trial(self, is_read: bool) -> bool:
+        """Return True if a SLOW node is due for a trial call, which the caller should then send."""
+        speed, now = self._speeds[is_read], asyncio.get_running_loop().time()
+        if self._is_backlogged or now < speed.trial_at:
+            return False
+        speed.trial_s = min(2 * speed.trial_s, _TRIAL_S_MAX)
+        speed.trial_at, self.samples = now + speed.trial_s, True
+        return True
+
+
+def _slack_s(connection: Connection) -> float:
+    return connection.probes.round_trip_s + connection.probes.slack_s(connection.heard_at)

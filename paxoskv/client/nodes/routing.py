@@ -1,0 +1,413 @@
+"""The client's links to the nodes, and the choice of node for each request.
+
+Any node can coordinate any request. The router tries the user's preferred node, then the Raft leader for writes, then
+the key's replicas in an order given by its hash. All clients use the same order, so a key keeps its owner and a write
+needs one round trip instead of two. Slow and silent nodes come last (see `health`).
+"""
+
+import asyncio
+import collections
+import contextlib
+import math
+from collections.abc import Callable, Container, Iterable
+from typing import Any, Final
+
+from paxoskv.client.deadlines import Deadlines
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.credentials import Credentials
+from paxoskv.client.nodes.endpoints import parse_endpoints
+from paxoskv.client.nodes.health import Health, State
+from paxoskv.client.nodes.hedging import READ, WRITE, Hedging
+from paxoskv.client.nodes.identity import ClusterPin, explain_unverified
+from paxoskv.client.nodes.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWindow
+from paxoskv.client.nodes.link import Hooks, Link
+from paxoskv.client.nodes.topology import Topology
+from paxoskv.core.address import Address
+from paxoskv.core.cluster.quorum import ReplicaSet
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
+from paxoskv.core.retry import SEED_BITS, WriteIds
+from paxoskv.wire.net.machine import current_machine
+
+CLOSED: Final = "the client is closed; create a new one with connect()"
+
+# Once one node has connected, the others get twice as long as it took, within these bounds.
+_GRACE_S_MIN: Final = 0.01
+_GRACE_S_MAX: Final = 0.1
+_PREFERRED_S: Final = 0.25
+_SUMMARIES: Final = {
+    "login": "no node accepted the login",
+    "tls": "no TLS connection could be established",
+    "refused": "no node accepted the connection",
+}
+
+_Waiters = dict[asyncio.Future[None], None]
+"""Waiting calls in order of arrival. Unlike with an event, removing one takes constant time."""
+
+
+class Router:
+    """Owns one link per node. It holds no reference to the client, so an abandoned client can be collected."""
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str],
+        prefer: str | int | None = None,
+        discover: bool = False,
+        credentials: Credentials | None = None,
+        retry_writes: bool = False,
+    ) -> None:
+        self.write_ids: WriteIds | None = None
+        """Set by `start`, if writes are retried."""
+        self.key_window = KeyWindow() if retry_writes else None
+        self.transaction_window = KeyWindow(TRANSACTIONS_MAX) if retry_writes else None
+        self.fence_window = KeyWindow(FENCED_MAX)
+        self.hedging = Hedging()
+        self.timers = [Deadlines() for _ in self.hedging.delays_s]
+        """By request class, since only similar timeouts can share a timer."""
+        self.closed = False
+        self.has_sent = False
+        """Whether any request was sent, which commits the client to the pinned cluster."""
+        self.on_reroute: Callable[[], object] = lambda: None
+        """Called when the map, the leader or the connected nodes may have changed, or a silent node has answered."""
+        self._changed = asyncio.Event()
+        """Set after each handshake and on close."""
+        self._waiting: _Waiters = {}
+        self._backing_off: _Waiters = {}
+        hooks = Hooks(
+            self._on_handshake, self._on_heard, self._on_route, self._on_refused, self._is_connected, retry_writes
+        )
+        pin = self._pin = ClusterPin()
+        group: list[Health] = []
+        login = credentials or Credentials.resolve()
+
+        def start_link(address: Address) -> Link:
+            link = Link(address, hooks, group, pin, login, is_discovered=True)
+            link.start()
+            return link
+
+        given = [Link(address, hooks, group, pin, login) for address in parse_endpoints(endpoints)]
+        self._topology = Topology(given, start_link if discover else None, self._reroute)
+        self.links = self._topology.links
+        """The endpoints, then the discovered nodes. The topology changes this list in place."""
+        self._preferred = self._preferred_endpoint = _find_preferred(self.links, prefer)
+        """`_preferred` follows the endpoint's node to a new address."""
+        self._leader: Link | None = None
+        self._conflict = ""
+        """Set permanently if the endpoints turn out to span clusters before the first request."""
+        self._has_inherited = False
+
+    def inherit(self, parent: "Router") -> None:
+        """In a forked child, before `start`: take over the parent's addresses if it depends on them.
+
+        The endpoints may all be out of date by now. The addresses are valid only for the parent's cluster.
+        """
+        links = list(parent.links)
+        has_learned = parent._has_inherited or any(link.is_discovered and link.was_verified for link in links)
+        if has_learned and not all(link.usable for link in links):
+            self._has_inherited = True
+            self._pin.inherit(parent._pin)
+            self._topology.inherit(parent._topology)
+
+    def start(self) -> None:
+        """Start connecting to every node. From now on the router belongs to this process."""
+        if self.key_window is not None:
+            self.write_ids = self._new_write_ids()
+        if not self.closed:
+            for link in self.links:
+                link.start()
+            self._topology.update()
+
+    def _new_write_ids(self) -> WriteIds:
+        """Draw the first serial in the process that uses it (R1).
+
+        Workers that are forked after the client was created would otherwise issue the same ids, and a node would take
+        one worker's write for a copy of another's.
+        """
+        return WriteIds(current_machine().rng.getrandbits(SEED_BITS))
+
+    async def wait_connected(self, timeout: float) -> None:
+        """Wait for the first connection, then briefly for the others. Raises NotReached."""
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            async with asyncio.timeout(timeout):
+                while not self.closed and not any(
+                    link.connection or link.mismatch or link.login_error for link in self.links
+                ):
+                    await self._wait_for_change()
+        except TimeoutError:
+            raise self.unreachable(timeout) from None
+        if self._preferred is not None and not self._preferred.usable:
+            await self._preferred.first_attempt(min(_PREFERRED_S, timeout))
+        # This lets keys start at their usual coordinators, and exposes mixed endpoints before any write.
+        grace = min(max(_GRACE_S_MIN, 2 * (loop.time() - began)), _GRACE_S_MAX, timeout)
+        if self._topology.fetch is not None:
+            await asyncio.wait([self._topology.fetch], timeout=grace)
+        await asyncio.gather(*[link.first_attempt(grace) for link in self.links])
+        self.check_open()
+        self._check_login()
+
+    async def wait_settled(self, timeout: float) -> None:
+        """Wait until routing is stable, as a benchmark needs. Raises NotReached if no endpoint is usable then.
+
+        Unlike `wait_connected`, this waits for the first attempt on every link, and not for a second one. The cluster
+        id and the map each get up to `timeout` seconds more.
+        """
+        await asyncio.gather(*[link.first_attempt(None) for link in self.links])
+        deadline = asyncio.get_running_loop().time() + timeout
+        while any(map(_awaits_cluster_id, self.links)) and await self._wait_for_handshake(deadline):
+            pass
+        self.check_open()
+        self._check_login()
+        if not any(link.usable for link in self.links):
+            raise NotReached("; ".join(map(_explain, self.links)))
+        if self._topology.fetch is not None:
+            await asyncio.wait([self._topology.fetch], timeout=timeout)
+
+    def stop(self) -> None:
+        """Start closing every link, and wake all waiting calls."""
+        self.closed = True
+        self._wake_calls()
+        if self._topology.fetch is not None:
+            self._topology.fetch.cancel()
+        for link in self.links:
+            link.stop()
+
+    async def close(self) -> None:
+        """Close every link. Cancelling this leaves nothing running."""
+        self.stop()
+        for link in self.links:
+            await link.stopped()
+
+    def check_open(self) -> None:
+        """Raise if no request may be sent any more."""
+        if self.closed:
+            raise ClientClosed(CLOSED)
+        if self._conflict:
+            raise BadRequest(self._conflict)
+
+    def _check_login(self) -> None:
+        """Raise AuthenticationFailed if some node has refused the login and none has accepted it."""
+        refusals = [link.login_error for link in self.links if link.login_error]
+        if refusals and not self._is_connected():
+            raise AuthenticationFailed(refusals[0])
+
+    def link_to(self, node: int) -> Link | None:
+        """Return the link that last reached the node with this id."""
+        return self._topology.by_node.get(node)
+
+    async def status(self, timeout: float) -> list[dict[str, Any]]:
+        """Return each node's status, in endpoint order. A node that has moved keeps its place."""
+        if self.closed:
+            raise ClientClosed(CLOSED)
+        links = map(self._topology.follow, self._topology.endpoints)
+        statuses = await asyncio.gather(*[link.status(timeout) for link in links])
+        self._check_login()
+        return statuses
+
+    @property
+    def is_sharded(self) -> bool:
+        """Whether keys are known to have different replicas."""
+        return self._topology.is_sharded
+
+    def replicas(self, key: bytes) -> ReplicaSet | None:
+        """See `Topology.replicas`."""
+        return self._topology.replicas(key)
+
+    def pick_ready(self, key: bytes, is_read: bool) -> Link | None:
+        """Return the best link for a new request if it can take one right now."""
+        if self.closed or self._conflict:
+            return None
+        link = self.pick_sound(key, is_read) or self.pick(key, (), is_read)
+        return link if link is not None and link.is_ready else None
+
+    def pick_sound(self, key: bytes, is_read: bool) -> Link | None:
+        """Return what `pick` would, unless a slow node has to be considered. Any thread may call this."""
+        link = self._preferred or (None if is_read else self._leader)
+        for each in self._topology.order(key) if link is None else (link,):
+            connection = each.connection
+            if connection is not None and connection.verified and not (connection.is_silent or connection.leaving):
+                return None if each.health.is_slow(is_read) else each
+        return None
+
+    def pick(self, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
+        """Return the best verified link outside `avoid`, if there is one."""
+        preferred = self._preferred_for(is_read)
+        if preferred is not None and preferred not in avoid and _is_due(preferred, preferred.state(is_read), is_read):
+            return preferred
+        return first_available(self._topology.order(key), avoid, is_read)
+
+    def _preferred_for(self, is_read: bool) -> Link | None:
+        return self._preferred or (None if is_read else self._leader)
+
+    def record_latency(self, link: Link, request_class: int, seconds: float) -> None:
+        """Add a sample of a small request to the client's estimates, and to the node's if it wants one."""
+        self.hedging.record_latency(request_class, seconds)
+        if link.health.samples and request_class in (READ, WRITE):
+            is_read = request_class == READ
+            link.health.record_latency(is_read, seconds, link is self._preferred_for(is_read))
+
+    def pick_replica(self, key: bytes, avoid: Container[Link]) -> Link | None:
+        """Return the first usable link outside `avoid`, in the order that all clients have for the key."""
+        return next((link for link in self._topology.order(key) if link.usable and link not in avoid), None)
+
+    def has_transferred_since(self, time: float) -> bool:
+        """Whether any connection has carried part of a long frame since then, which may delay all others."""
+        return any([link.connection is not None and link.connection.transferred_at > time for link in self.links])
+
+    def slow_write_s(self) -> float:
+        """Return the time after which a write is overdue. Handshakes tell that before any write has been timed."""
+        handshake_s = min([link.handshake_s for link in self.links])
+        return max(self.hedging.delays_s[WRITE], handshake_s if handshake_s < math.inf else 0.0)
+
+    def check_reachable(self) -> None:
+        """Raise if waiting for a connection is pointless: the cluster was rebuilt, or refuses the login."""
+        self._check_login()
+        if all(link.mismatch for link in self._topology.endpoints) and not self._is_connected():
+            raise BadRequest(self.links[0].mismatch)
+
+    async def _wait_for_handshake(self, deadline: float) -> bool:
+        """Wait for any node's next handshake. Returns False at the deadline, which is in loop time."""
+        self.check_reachable()
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._wait_for_change()
+        except TimeoutError:
+            return False
+        return True
+
+    async def wait_for_node(self, seconds: float) -> None:
+        """Wait up to `seconds` for a node to connect or to end its silence. Calls resume in order of arrival."""
+        await _wait(self._waiting, seconds)
+
+    async def back_off(self, seconds: float) -> None:
+        """Sleep up to `seconds`, with jitter. Only a new connection ends that early."""
+        await _wait(self._backing_off, current_machine().rng.uniform(0.5, 1.0) * seconds)
+
+    def _wake_calls(self) -> None:
+        self._changed.set()
+        for future in (*self._waiting, *self._backing_off):
+            _resolve(future)
+
+    def _is_connected(self) -> bool:
+        return any(link.connection for link in self.links)
+
+    def unreachable(self, timeout: float) -> PaxosKVError:
+        """Build the error for a call that found no node to send to."""
+        reasons = "; ".join(map(_explain, self.links))
+        if self._is_connected():
+            return Unavailable(f"no node was ready within {timeout:g} s: {reasons}")
+        causes = {link.cause for link in self.links}
+        summary = next((text for cause, text in _SUMMARIES.items() if cause in causes), "no node could be reached")
+        return NotReached(f"{summary} within {timeout:g} s: {reasons}")
+
+    async def _wait_for_change(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
+
+    def _on_handshake(self, link: Link, connection: Connection) -> None:
+        self._changed.set()
+        if connection.verified and not self.closed:
+            self._on_route()
+            self._wake_calls()
+        elif link.mismatch:
+            # A race between handshakes must not decide which cluster gets the data. Later, a foreign node is only
+            # skipped: it may have been given the address of a node that is down.
+            if not (link.was_verified or link.is_discovered or self.has_sent):
+                self._conflict = link.mismatch
+            self._on_refused()
+
+    def _on_heard(self) -> None:
+        self.on_reroute()
+        for future in self._waiting:
+            _resolve(future)
+
+    def _on_refused(self) -> None:
+        """Let waiting calls check whether any node is left to wait for."""
+        self._changed.set()
+        for future in self._waiting:
+            _resolve(future)
+
+    def _on_route(self) -> None:
+        if not self.closed:
+            self._topology.update()
+        self._reroute()
+
+    def _reroute(self) -> None:
+        if self._preferred_endpoint is not None:
+            self._preferred = self._topology.follow(self._preferred_endpoint)
+        self.on_reroute()
+        former, self._leader = self._leader, self._find_leader()
+        if former is not None and former is not self._leader:
+            former.wake_all()  # Writes queued for the former leader are routed again.
+
+    def _find_leader(self) -> Link | None:
+        """Return the connected link to the node that most nodes name as leader, if any."""
+        named = [link.connection.leader_hint for link in self.links if link.connection is not None]
+        for leader, _ in collections.Counter(filter(None, named)).most_common(1):
+            link = self.link_to(leader)
+            return link if link is not None and link.connection is not None else None
+        return None
+
+
+def first_available(links: Iterable[Link], avoid: Container[Link], is_read: bool) -> Link | None:
+    """Return the first link outside `avoid` that is in the best state, unless that is DOWN."""
+    best, best_state = None, State.DOWN
+    for link in links:
+        if link in avoid:
+            continue
+        if _is_due(link, state := link.state(is_read), is_read):
+            return link
+        if state < best_state:
+            best, best_state = link, state
+    return best
+
+
+def _is_due(link: Link, state: State, is_read: bool) -> bool:
+    """Whether a node gets the calls that it is first in line for."""
+    return state is State.UP or (state is State.SLOW and link.health.take_trial(is_read))
+
+
+async def _wait(waiters: _Waiters, seconds: float) -> None:
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[None] = loop.create_future()
+    waiters[future] = None
+    timer = loop.call_later(seconds, _resolve, future)
+    try:
+        await future
+    finally:
+        timer.cancel()
+        del waiters[future]
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+def _awaits_cluster_id(link: Link) -> bool:
+    connection = link.connection
+    return connection is not None and connection.hello is not None and connection.hello.cluster_id == ""
+
+
+def _explain(link: Link) -> str:
+    if link.connection is not None and not link.connection.verified:
+        return explain_unverified(link.connection)
+    return link.reason or f"{link.address}: no answer"
+
+
+def _find_preferred(links: list[Link], prefer: str | int | None) -> Link | None:
+    if prefer is None:
+        return None
+    if not isinstance(prefer, str):
+        if type(prefer) is not int:
+            raise BadRequest(f"prefer is {prefer!r}; it must be one of the endpoints or its index")
+        if not 0 <= prefer < len(links):
+            raise BadRequest(f"prefer is {prefer}; there are {len(links)} endpoints, counted from 0")
+        return links[prefer]
+    with contextlib.suppress(BadRequest):
+        wanted = parse_endpoints(prefer)
+        for link in links:
+            if wanted == [(link.host, link.port)]:
+                return link
+    known = ", ".join(link.address for link in links)
+    raise BadRequest(f"prefer is {prefer!r}, which is not among the endpoints; those are {known}")

@@ -1,0 +1,200 @@
+"""The client's view of the cluster: which links it has, and their order of preference for each key.
+
+An endpoint may be a proxy or a published port, so it need not equal the address that its node advertises. It stands for
+the address that the node advertised when the endpoint last led to it, and the client does not dial that one, even while
+the endpoint is down. Any other address means that the node has moved, and gets a link of its own.
+"""
+
+import asyncio
+import contextlib
+import copy
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.client.nodes.address_book import AddressBook
+from paxoskv.client.nodes.link import Link
+from paxoskv.core import features
+from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement, home_index
+from paxoskv.core.cluster.quorum import ReplicaSet
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.wire.client import NodeHello
+
+Orders = list[list[Link]]
+"""An order of preference for each home."""
+
+_RETRY_S: Final = 0.2
+
+
+class Topology:
+    """Follows the cluster map. The user's endpoints are always kept, and preferred to advertised addresses."""
+
+    def __init__(
+        self, endpoints: list[Link], discover: Callable[[Address], Link] | None, on_map: Callable[[], object]
+    ) -> None:
+        """`discover` starts a link to an advertised address. Without it, the map only orders the endpoints."""
+        self.endpoints = endpoints
+        self.links = list(endpoints)
+        self.by_node: dict[int, Link] = {}
+        self.fetch: asyncio.Task[None] | None = None
+        self._discover = discover
+        self._on_map = on_map
+        self._placement: Placement | None = None
+        self._book = AddressBook()
+        self._covered: dict[Link, tuple[int, set[Address]]] = {}
+        """By endpoint: its node, and the advertised addresses that it stands for."""
+        self._successors: dict[Link, Link] = {}
+        """By endpoint: the link to its node's new address."""
+        # Without a map, address order is the best guess at node order.
+        self._orders: Orders | tuple[Placement, dict[ReplicaSet, Orders]] = _rotations(
+            sorted(endpoints, key=lambda link: (link.host, link.port))
+        )
+        """With several replica sets, each has its own. It is replaced as a whole, so any thread may read it."""
+
+    @property
+    def is_sharded(self) -> bool:
+        """Whether the map has several replica sets."""
+        return isinstance(self._orders, tuple)
+
+    def replicas(self, key: bytes) -> ReplicaSet | None:
+        """Return the key's replica set, or None without a map."""
+        return None if self._placement is None else self._placement.replicas(key)
+
+    def order(self, key: bytes) -> list[Link]:
+        """Return the key's home, then its other replicas, then all other nodes."""
+        orders = self._orders
+        if isinstance(orders, tuple):
+            orders = orders[1][orders[0].replicas(key)]
+        return orders[home_index(key, len(orders))]
+
+    def follow(self, endpoint: Link) -> Link:
+        """Return the link to the new address of an endpoint's node, or the endpoint if the node has not moved."""
+        return self._successors.get(endpoint, endpoint)
+
+    def inherit(self, parent: "Topology") -> None:
+        """Start from what another client with the same endpoints knows."""
+        self._placement, self._book = parent._placement, copy.copy(parent._book)
+        for own, other in zip(self.endpoints, parent.endpoints, strict=True):
+            own.node, own.was_verified = other.node, True
+            if other in parent._covered:
+                self._covered[own] = parent._covered[other]
+
+    def update(self) -> None:
+        """Update the topology after a handshake or a lost connection."""
+        self._arrange()
+        if (self.fetch is None or self.fetch.done()) and any(map(self._has_news, self.links)):
+            self.fetch = asyncio.get_running_loop().create_task(self._fetch_maps(), name="paxoskv map")
+
+    def _has_news(self, link: Link) -> bool:
+        hello = _hello_of(link)
+        return hello is not None and features.CLUSTER_MAP in hello.capabilities and self._book.has_news(hello)
+
+    async def _fetch_maps(self) -> None:
+        while True:
+            for link in sorted(self.links, key=lambda link: not link.usable):
+                if self._has_news(link):
+                    with contextlib.suppress(PaxosKVError, ValueError):
+                        await self._fetch_map(link)
+            if not any(map(self._has_news, self.links)):
+                return
+            await asyncio.sleep(_RETRY_S)
+
+    async def _fetch_map(self, link: Link) -> None:
+        hello = _hello_of(link)
+        assert hello is not None
+        fetched = ClusterMap.decode(await link.call("map", None, bytes, fails_over=True))
+        self._book.record_map(hello, fetched)
+        if self._placement is None or fetched.epoch > self._placement.map.epoch:
+            self._placement = Placement(fetched)
+        self._arrange()
+        self._on_map()
+
+    def _arrange(self) -> None:
+        self._record_handshakes()
+        if self._placement is not None and self._discover is not None:
+            self._follow_members(self._placement.map, self._discover)
+        # Later entries win: a connected link over a broken one, a new address over an endpoint whose machine may have
+        # vanished without closing the connection, and any other endpoint over a discovered address.
+        moved = self._successors.values()
+        ranked = sorted(
+            self.links, key=lambda link: (link.connection is not None, link in moved, not link.is_discovered)
+        )
+        self.by_node = {link.node: link for link in ranked if link.node}
+        if self._placement is not None:
+            orders = {group: self._orders_of(group) for group in self._placement.groups}
+            self._orders = (self._placement, orders) if len(orders) > 1 else orders[self._placement.groups[0]]
+
+    def _orders_of(self, group: ReplicaSet) -> Orders:
+        orders = []
+        for home in range(len(group.new)):
+            nodes = group.new[home:] + group.new[:home] + group.old
+            replicas = [self.by_node[node] for node in nodes if node in self.by_node]
+            orders.append(list(dict.fromkeys(replicas + self.links)))
+        return orders
+
+    def _record_handshakes(self) -> None:
+        self._book.record_hellos([hello for link in self.links if (hello := _hello_of(link)) is not None])
+        if self._placement is None:
+            return
+        for link in self.endpoints:
+            if (hello := _hello_of(link)) is None:
+                if link not in self._covered:
+                    self._identify(link, self._placement.map)
+            elif (advertised := self._book.advertised_by(hello)) is not None:
+                self._covered[link] = (link.node, advertised)
+            elif self._covered.get(link, (0,))[0] != link.node:
+                # The node's own report is still to come. Until then, assume that it agrees with the others.
+                self._covered[link] = (link.node, self._book.addresses_of(link.node))
+
+    def _identify(self, endpoint: Link, cluster_map: ClusterMap) -> None:
+        """Let an endpoint that has not answered stand for the member that is said to be at its address."""
+        address = Address(endpoint.host, endpoint.port)
+        for node in cluster_map.ids:
+            if address in self._book.addresses_of(node):
+                self._covered[endpoint] = (node, {address})
+
+    def _follow_members(self, cluster_map: ClusterMap, discover: Callable[[Address], Link]) -> None:
+        """Link to the addresses that no endpoint stands for, and drop other discovered links once they are idle."""
+        uncovered = {node: self._book.addresses_of(node) for node in cluster_map.ids}
+        for node, addresses in self._covered.values():
+            if node in uncovered:
+                uncovered[node] -= addresses
+        wanted = {address for addresses in uncovered.values() for address in addresses}
+        for link in self.links[len(self.endpoints) :]:
+            link.is_retired = (link.host, link.port) not in wanted
+            if link.is_retired and (link.connection is None or not link.connection.has_pending):
+                self.links.remove(link)
+                link.stop()
+        known = {(link.host, link.port) for link in self.links}
+        self.links += [discover(address) for address in sorted(wanted) if address not in known]
+        successors = {
+            endpoint: link
+            for link in sorted(self.links[len(self.endpoints) :], key=lambda link: link.connection is not None)
+            for endpoint, (node, _) in self._covered.items()
+            if (link.host, link.port) in uncovered.get(node, ())
+            and link.node in (0, node)
+            and _supersedes(link, endpoint)
+        }
+        for endpoint in successors:
+            if endpoint not in self._successors and endpoint.connection is not None:
+                endpoint.health.mark_silent(endpoint.connection)  # An idle client would not notice a dead socket.
+        self._successors = successors
+
+
+def _supersedes(link: Link, endpoint: Link) -> bool:
+    """Whether to use a link to another address of the endpoint's node in place of the endpoint."""
+    new, old = _hello_of(link), _hello_of(endpoint)
+    # A node repeats its handshake on every connection, so one that has missed a change is probably dead.
+    return old is None or (
+        new is not None and (new.map_epoch, new.address_digest) != (old.map_epoch, old.address_digest)
+    )
+
+
+def _hello_of(link: Link) -> NodeHello | None:
+    """Return the latest handshake of a link that is connected to the pinned cluster."""
+    return link.connection.hello if link.connection is not None and link.connection.verified else None
+
+
+def _rotations(links: list[Link]) -> Orders:
+    return [links[first:] + links[:first] for first in range(len(links))]

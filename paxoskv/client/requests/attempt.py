@@ -1,0 +1,146 @@
+"""One copy of a request, and the decision whether it is overdue.
+
+An attempt is overdue when it has made no progress for its limit, which is about twice the usual latency. The client
+sends a probe halfway through (see `probes`), so it knows by the limit whether any of these counts as progress:
+
+| Progress | Evidence |
+| --- | --- |
+| The request or its reply is being transferred | Receipts or parts of a long frame arrive ahead of the probe's answer |
+| The request waits behind transactions | The probe's answer says that the key's queue has moved |
+| A large request is being replicated | The probe's answer says that transfers to the node's peers are moving |
+| A large request waits behind other large ones | Earlier requests are answered, or anything overtakes the probe |
+
+Without progress, the node is silent, or it has the request and cannot complete it: it is cut off from its quorum, its
+disk hangs, or it is slow. Another node may do better in each of these cases.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.hedging import transfer_s
+from paxoskv.client.nodes.link import Link
+from paxoskv.client.nodes.probes import SLACK_S_MAX, Probe
+from paxoskv.client.nodes.routing import Router
+from paxoskv.client.requests.kinds import Request
+
+# A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
+_UPLOAD_TIMES: Final = 3
+
+
+class Limits(NamedTuple):
+    """How long an attempt may make no progress."""
+
+    limit_s: float
+    patience_s: float
+    """While the node answers probes. It is longer where a needless copy is costly, and otherwise 0."""
+    replicating_s: float
+    """While the node reports transfers to its peers. Only its own link may be thin, so others need time too."""
+
+
+class Attempt:
+    """One copy of a request on one connection. Times are the event loop's."""
+
+    def __init__(
+        self, wake: Callable[[], None], link: Link, connection: Connection, now: float, limits: Limits
+    ) -> None:
+        self.link = link
+        self.connection = connection
+        self.sent_at = self.progress_at = now
+        self.limit_s, self._patience_s, self._replicating_s = limits
+        self._probe_at = now + self.limit_s / 2
+        self.probe: Probe | None = None
+        """The probe by which it will be judged."""
+        self._received_at = math.inf
+        """When a probe first showed that the node has the request."""
+        self._was_held = False
+        """Whether a probe has had to wait. Otherwise the connection's transfers were fast, or those of other calls."""
+        self.identifier = 0
+        self.reply: tuple[Any, ...] = ()
+        self._wake = wake
+
+    def on_reply(self, *reply: Any) -> None:
+        """Record the reply or the loss of the connection."""
+        self.reply = reply
+        self._wake()
+
+    def review(self, router: Router, request: Request, now: float) -> float:
+        """Record progress and probe if it is time. Returns when to review again, or at most `now` if it is overdue."""
+        half_s, probe = self.limit_s / 2, self.probe
+        if probe is not None and self.connection.probes.held_s(probe, self.connection.heard_at) > half_s / 8:
+            self._was_held = True
+        if probe is not None and probe.answered_at is not None:
+            self._received_at = min(self._received_at, probe.answered_at)
+            moved_at = self._latest_progress(request, probe)
+            # The tolerance keeps the jitter of a stalled node's answers from looking like progress.
+            if moved_at > self.progress_at + half_s / 4:
+                self.progress_at, self.probe, self._probe_at = moved_at, None, moved_at + half_s
+            elif probe.is_replicating and now < self._received_at + self._replicating_s:
+                self.progress_at, self.probe, self._probe_at = probe.answered_at, None, probe.answered_at + half_s
+            elif now < max(self.progress_at + self._patience_s, self._replicated_at(request)):
+                self.probe, self._probe_at = None, probe.sent_at + half_s
+        if self.probe is None:
+            if now < self._probe_at:
+                return self._probe_at
+            self.probe = self._send_probe(router, request)
+        due_at = self._due_at(request, self.probe)
+        return max(due_at, min(self._replicated_at(request), now + half_s))
+
+    def _replicated_at(self, request: Request) -> float:
+        """Return until when the traffic that follows a slow upload can delay even the answers to probes."""
+        uploaded_at = min(self.connection.transferred_at, self._received_at)
+        if not request.is_large or uploaded_at <= self.sent_at or not self._was_held:
+            return -math.inf
+        return uploaded_at + min(_UPLOAD_TIMES * (uploaded_at - self.sent_at), SLACK_S_MAX, self._replicating_s)
+
+    def is_transferring(self, now: float) -> bool:
+        """Whether the connection has carried part of a long frame, in either direction, late in the wait."""
+        return self.connection.transferred_at > now - (now - self.sent_at) / 4
+
+    def on_overdue(self, now: float) -> None:
+        """Mark a quiet node as silent. One that answers is asked again, since its queue may resume."""
+        if self.probe is not None and self.probe.answered_at is not None:
+            self.probe = None
+        elif now - self.connection.heard_at > (now - self.progress_at) / 2:
+            self.link.health.mark_silent(self.connection)
+
+    def _moved_at(self, request: Request) -> float:
+        """Return when the connection last carried data that can explain a delay.
+
+        Small replies do not: they keep arriving from a node that is merely slow, and a small copy is cheap.
+        """
+        return self.connection.heard_at if request.is_large else self.connection.transferred_at
+
+    def _latest_progress(self, request: Request, probe: Probe) -> float:
+        connection = self.connection
+        times = [probe.moved_at.get(request.key, -math.inf)]
+        held_s = connection.probes.held_s(probe, connection.heard_at)
+        if held_s > self.limit_s / 2 and self._moved_at(request) > probe.sent_at:
+            times.append(probe.sent_at + held_s)  # The node may have got the request only then.
+        if transfer_s(connection.incoming_bytes):
+            times.append(connection.heard_at)
+        if request.is_large and connection.has_answered_before(self.identifier):
+            times.append(connection.answered_at)
+        return max(times)
+
+    def _send_probe(self, router: Router, request: Request) -> Probe:
+        probe = self.connection.probe(request.key if request.may_queue else None)
+        if request.is_large or router.has_transferred_since(self.progress_at):
+            # If the client's own link is the bottleneck, these probes are late too, and no copy is sent.
+            for link in router.links:
+                if link.usable and (connection := link.connection) is not None and not connection.probes.unanswered:
+                    connection.probe()
+                    link.health.watch(connection)
+        return probe
+
+    def _due_at(self, request: Request, probe: Probe) -> float:
+        connection, probes, moved_at = self.connection, self.connection.probes, self._moved_at(request)
+        since = probe.sent_at
+        # Bytes that were already on their way when the probe left say nothing about the node since.
+        has_moved = moved_at > since + min(probes.round_trip_s, self.limit_s / 4)
+        if probe.answered_at is not None:
+            return since + (probes.held_s(probe, moved_at) if has_moved else 0.0) + self.limit_s / 2
+        if has_moved or request.is_large:
+            since = (moved_at if has_moved else since) + probes.slack_s(moved_at)
+        return since + self.limit_s / 2 + transfer_s(connection.incoming_bytes)

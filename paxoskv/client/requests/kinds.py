@@ -1,0 +1,155 @@
+"""The kinds of request, in the form that the retry policy sends them."""
+
+from collections.abc import Callable
+from typing import ClassVar, Final
+
+from msgspec import Struct
+
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.hedging import FEW_KEYS, KEY_S, READ, SCAN, SMALL_BYTES, TRANSACTION, WRITE
+from paxoskv.client.nodes.link import Link
+from paxoskv.core import features, operations, transaction
+from paxoskv.core.errors import OutOfLimits
+from paxoskv.core.operations import GET, Argument, Expiry
+
+_HOLD_PATIENCE_S: Final = 0.25
+
+
+class KeyRequest(Struct, gc=False):
+    """An operation on one key."""
+
+    name: ClassVar[str] = "this read"
+    patience_s: ClassVar[float] = 0.0
+    """How long a responsive node may make no progress before a hedge, however short the usual latency."""
+    keys_s: ClassVar[float] = 0.0
+    """How much longer than others of its class the request may take for its number of keys."""
+    on_late_reply: ClassVar[None] = None
+    request_class: int
+    kind: int
+    key: bytes
+    argument: Argument
+    condition: Argument
+    expiry: Expiry
+    lifetime_ms: int | None
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the request changes nothing, so that it can be repeated without an id."""
+        return self.request_class == READ
+
+    @property
+    def may_queue(self) -> bool:
+        """Whether the request may have to wait behind transactions on its key."""
+        return self.request_class == WRITE
+
+    @property
+    def size(self) -> int:
+        """The length of the value that it carries."""
+        return len(self.argument) if type(self.argument) is bytes else 0
+
+    @property
+    def is_large(self) -> bool:
+        return self.size > SMALL_BYTES
+
+    def is_supported(self, connection: Connection) -> bool:
+        return True
+
+    def check_limits(self, link: Link) -> None:
+        link.check(self.key, self.argument, self.condition)
+
+    def submit(self, connection: Connection, timeout_ms: int, callback: Callable[..., None], retry: bytes) -> int:
+        return connection.submit(
+            self.kind,
+            self.key,
+            self.argument,
+            self.condition,
+            timeout_ms,
+            callback,
+            self.expiry,
+            self.lifetime_ms,
+            retry,
+        )
+
+
+class ScanPage(Struct, gc=False):
+    """One page of a scan."""
+
+    name: ClassVar[str] = "the scan"
+    request_class: ClassVar[int] = SCAN
+    kind: ClassVar[int] = GET
+    is_read: ClassVar[bool] = True
+    may_queue: ClassVar[bool] = False
+    size: ClassVar[int] = 0
+    is_large: ClassVar[bool] = False
+    keys_s: ClassVar[float] = 0.0
+    on_late_reply: ClassVar[None] = None
+    patience_s: ClassVar[float] = 0.0
+    start: bytes
+    end: bytes | None
+    cursor: bytes | None
+    keys_only: bool
+    limit: int | None
+
+    @property
+    def key(self) -> bytes:
+        """The routing key, which spreads the pages over the nodes."""
+        return self.cursor or self.start
+
+    def is_supported(self, connection: Connection) -> bool:
+        return True
+
+    def check_limits(self, link: Link) -> None:
+        link.check_bounds(self.start, self.end)
+
+    def submit(self, connection: Connection, timeout_ms: int, callback: Callable[..., None], retry: bytes) -> int:
+        return connection.submit_scan(
+            self.start, self.end, self.cursor, self.keys_only, timeout_ms, self.limit, callback
+        )
+
+
+class TransactionRequest:
+    """A transaction. It is routed, and gets its operation id, like a write to its smallest key."""
+
+    name: Final = "the transaction"
+    request_class: Final = TRANSACTION
+    kind: Final = operations.TRANSACTION
+    may_queue: Final = True
+
+    def __init__(self, request: transaction.Request) -> None:
+        keys = request.keys()
+        self.key = keys[0]
+        self.is_read = not any([action.writes for action in request.actions])
+        self.has_hold = bool(request.hold)
+        self._actions = request.actions
+        self._encoded = transaction.encode(request)
+        self._checked: tuple[int, int] | None = None
+        """The limits that the request is known to meet."""
+        self.size = len(self._encoded)
+        self.is_large = self.size > SMALL_BYTES
+        self.keys_s = KEY_S * len(keys) if len(keys) > FEW_KEYS else 0.0
+        self.on_late_reply: Callable[..., None] | None = None
+        """If set, it gets the link and the reply of each copy that has not delivered the result."""
+        # A hold waits for contended keys, and a needless copy would lock them a second time.
+        self.patience_s = _HOLD_PATIENCE_S if request.begins_hold else 0.0
+
+    def is_supported(self, connection: Connection) -> bool:
+        """Whether the node has enabled transactions. An older release would close the connection."""
+        return connection.hello is not None and features.TRANSACTIONS in connection.hello.capabilities
+
+    def check_limits(self, link: Link) -> None:
+        assert link.connection is not None
+        hello = link.connection.hello
+        assert hello is not None
+        if (limits := (hello.key_bytes_max, hello.value_bytes_max)) == self._checked:
+            return
+        for action in self._actions:
+            link.check(action.key, action.argument, action.condition)
+        if (size := len(self._encoded)) > (limit := transaction.bytes_max(hello.value_bytes_max)):
+            raise OutOfLimits(f"a transaction has at most {limit} bytes, this one {size}; split it into smaller ones")
+        self._checked = limits
+
+    def submit(self, connection: Connection, timeout_ms: int, callback: Callable[..., None], retry: bytes) -> int:
+        return connection.submit(self.kind, self.key, self._encoded, None, timeout_ms, callback, retry=retry)
+
+
+Request = KeyRequest | ScanPage | TransactionRequest

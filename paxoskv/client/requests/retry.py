@@ -1,0 +1,418 @@
+"""The retry policy for every request.
+
+    An attempt                  Read or scan   Write with an operation id     Write without one
+    is overdue                  hedge          hedge                          wait
+    definitely had no effect    next node      next node                      next node
+    has an unknown outcome      next node      resend under the same id       raise OutcomeUnknown
+    fails in any other way      raise          raise, once all copies have    raise
+
+`attempt` decides when a copy is overdue, and `core.retry` what the copies of a write prove. `failover` chooses the next
+node, until the call's deadline. A transaction counts as a read unless it has an action that writes. Most operations
+never get here: see `first_attempt`.
+"""
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import Container
+from typing import Any, Final
+
+from paxoskv.client import answers
+from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
+from paxoskv.client.nodes.health import State
+from paxoskv.client.nodes.hedging import READ, SAMPLE_EVERY, SCAN, TRANSACTION, WRITE, transfer_s
+from paxoskv.client.nodes.link import Link, node_timeout_ms
+from paxoskv.client.nodes.routing import Router
+from paxoskv.client.requests.attempt import Attempt, Limits
+from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
+from paxoskv.client.requests.kinds import Request, TransactionRequest
+from paxoskv.core import operations, retry
+from paxoskv.core.errors import OutcomeUnknown, OutOfLimits, PaxosKVError, Unavailable, ValueUnavailable
+from paxoskv.core.operations import CONDITION_FAILED, ERROR_STATUS_MIN
+from paxoskv.core.results import Result
+from paxoskv.core.retry import Verdict, WriteCopies
+from paxoskv.wire.lock_queue import LOCK_QUEUES
+
+Reply = tuple[Any, ...]
+
+# A refused write is not retried with less time than this left.
+_ATTEMPT_S_MIN: Final = 0.2
+_ATTEMPTS_IN_FLIGHT_MAX: Final = 3
+# uvloop rounds timers to this, and would spin on a shorter one.
+_TICK_S: Final = 0.001
+# How long to wait for the copy that executed a write, when another reports only that it did.
+_VALUE_S: Final = 1.0
+_NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
+
+
+class Call:
+    """The attempts of one request."""
+
+    # Most calls never change these.
+    _hedge_at = 0.0
+    """The earliest time for the next hedge."""
+    _error: PaxosKVError | None = None
+    """The latest definite failure, raised if time runs out."""
+    _stall: PaxosKVError | None = None
+    """Set if a write was held back from an unresponsive node. Raised only if there is no `_error`."""
+    _doubt: PaxosKVError | None = None
+    """Set once a copy of the write may have executed. No definite error may be raised after that."""
+    _copies: WriteCopies | None = None
+    _timestamp = 0
+    """The timestamp that a refusal has asked for."""
+    _is_in_window = False
+    """Whether the call holds a place in the key window."""
+    answered_by: Link | None = None
+    """The link that has delivered the result."""
+
+    def __init__(self, router: Router, loop: asyncio.AbstractEventLoop, request: Request, timeout: float) -> None:
+        self._router = router
+        self._loop = loop
+        self._request = request
+        self._timeout = timeout
+        self._deadline = 0.0
+        self._is_read = request.is_read
+        self._window = router.key_window
+        if type(request) is TransactionRequest:
+            # The calls in either window may be waiting for this one's hold.
+            self._window = None if request.has_hold else router.transaction_window
+        self._first = b""
+        """The first copy's operation id, if the write has one."""
+        self._attempts: list[Attempt] = []
+        self._failover = Failover(router)
+        self._waiter: asyncio.Future[None] = loop.create_future()
+
+    def wake(self) -> None:
+        """Resume `run` after a reply or a timeout."""
+        if not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def adopt(self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float) -> Attempt:
+        """Take over a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
+        attempt = Attempt(self.wake, link, connection, sent_at, self._limits(self._timeout))
+        attempt.identifier = identifier
+        if identifier in connection.in_flight:
+            connection.in_flight[identifier] = attempt.on_reply
+        self._attempts.append(attempt)
+        self._first, self._deadline = first, sent_at + self._timeout
+        self._is_in_window = not self._is_read
+        self.wake()
+        return attempt
+
+    def on_first_reply(self, reply: Reply) -> None:
+        """Record the reply that has ended the adopted attempt."""
+        self._attempts[0].reply = reply
+
+    def abandon(self) -> None:
+        """Stop waiting for replies, and leave the key window. This may be repeated."""
+        self._abandon_attempts()
+        if self._is_in_window and self._window is not None:
+            self._is_in_window = False
+            self._window.release(self._request.key)
+
+    async def run(self, link: Link | None = None) -> Reply:
+        """Return the first successful reply, or raise the error that ends the call. `link` is tried first."""
+        router, loop, attempts = self._router, self._loop, self._attempts
+        key, now = self._request.key, loop.time()
+        if not attempts:
+            self._deadline = now + self._timeout
+            if not self._is_read and self._window is not None:
+                if not self._window.try_acquire(key):
+                    await self._window.wait(key, self._timeout)
+                    now = loop.time()
+                self._is_in_window = True
+        try:
+            link = self._first_link(link) if not attempts and now < self._deadline else None
+            review_at = now
+            while True:
+                if not attempts:
+                    if link is None:
+                        link = await self._wait_for_link()
+                        now = loop.time()
+                    self._send(link, now)
+                    link, self._hedge_at = None, 0.0
+                    review_at = self._review(now)
+                if not self._waiter.done():
+                    wake = self.wake
+                    timer = router.timers[self._request.request_class].add(now, max(review_at - now, _TICK_S), wake)
+                    try:
+                        await self._waiter
+                    finally:
+                        timer.cancel(wake)
+                for attempt in attempts:
+                    if attempt.reply and 0 <= attempt.reply[0] < ERROR_STATUS_MIN:
+                        return self._finish(attempt)
+                self._waiter, now = loop.create_future(), loop.time()
+                review_at = self._continue(now)
+        except PaxosKVError as error:
+            # The inner frames refer to the error. Dropping them avoids a cycle that keeps the caller's locals alive.
+            final = self._doubt or error
+            self._doubt = self._error = self._stall = None
+            try:
+                raise final.with_traceback(None) from final.__cause__
+            finally:
+                del final
+        finally:
+            self.abandon()
+
+    def _first_link(self, preferred: Link | None) -> Link | None:
+        """Return the link for the first attempt, if one can take it right now."""
+        link = preferred
+        if link is None or self._router.closed or not (link.usable and link.is_ready):
+            link = self._router.pick_ready(self._request.key, self._is_read)
+        return link if link is not None and self._can_carry(link) else None
+
+    def _send(self, link: Link, now: float) -> None:
+        router, request, connection = self._router, self._request, link.connection
+        assert connection is not None
+        request.check_limits(link)
+        copy = b""
+        if self._first:
+            copy = self._write_copies().resend()
+        elif not self._is_read and connection.takes_ids and router.write_ids is not None:
+            timestamp = self._timestamp or int(1000 * now + connection.clock_offset_ms)
+            copy = self._first = router.write_ids.issue(request.key, timestamp)
+        router.has_sent = True
+        attempt = Attempt(self.wake, link, connection, now, self._limits(self._deadline - now))
+        self._attempts.append(attempt)
+        attempt.identifier = request.submit(connection, node_timeout_ms(self._deadline - now), attempt.on_reply, copy)
+        link.health.watch(connection)
+
+    def _write_copies(self) -> WriteCopies:
+        if self._copies is None:
+            self._copies = WriteCopies(self._first)
+        return self._copies
+
+    def _abandon_attempts(self) -> None:
+        on_late_reply = self._request.on_late_reply
+        for attempt in self._attempts:
+            if attempt.reply:
+                if on_late_reply is not None and attempt.link is not self.answered_by:
+                    on_late_reply(attempt.link, *attempt.reply)
+            elif on_late_reply is not None:
+                attempt.connection.in_flight[attempt.identifier] = functools.partial(on_late_reply, attempt.link)
+            else:
+                attempt.connection.forget(attempt.identifier)
+            if attempt.link.waiting:
+                attempt.link.wake_next()
+        self._attempts.clear()
+
+    # Replies.
+
+    def _finish(self, attempt: Attempt) -> Reply:
+        """Return or raise the result of the attempt that was executed."""
+        router, request, reply = self._router, self._request, attempt.reply
+        self._doubt, self.answered_by = None, attempt.link
+        if self._first and router.write_ids is not None and (self._copies is None or self._copies.may_acknowledge):
+            router.write_ids.acknowledge(request.key, self._first)
+        if attempt is not self._attempts[0]:
+            self._attempts[0].link.health.mark_slow(self._is_read, self._loop.time())
+        router.hedging.replies += 1
+        is_on_one_key = request.request_class in (READ, WRITE)
+        if attempt.link.health.samples or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
+            self._record_latency(attempt)
+        if request.request_class == TRANSACTION:
+            return reply  # Only its decoded value tells which action has failed.
+        if reply[0] >= CONDITION_FAILED:
+            raise self._error_of(reply, attempt.link.address)
+        if is_on_one_key and type(reply[1]) not in answers.TYPES[request.kind]:
+            name = operations.KIND_NAMES[request.kind]
+            raise OutcomeUnknown(f"a node answered the {name} with a value of the wrong type")
+        return reply
+
+    def _record_latency(self, attempt: Attempt) -> None:
+        router, request, now = self._router, self._request, self._loop.time()
+        if not (request.is_large or request.keys_s):
+            router.record_latency(attempt.link, request.request_class, now - attempt.sent_at)
+        if attempt is self._attempts[0]:
+            attempt.link.health.record_answer(self._is_read, now)
+
+    def _continue(self, now: float) -> float:
+        """Handle the attempts that have failed, then hedge or time out the others. Returns when to continue."""
+        attempts = self._attempts
+        while failed := next((attempt for attempt in attempts if attempt.reply), None):
+            attempts.remove(failed)
+            failed.link.wake_next()
+            self._on_failure(failed, now)
+            self._hedge_at = 0.0
+        if not attempts:
+            return now
+        if now < self._deadline:
+            return self._review(now)
+        for attempt in attempts:
+            attempt.on_overdue(now)
+        reason = b"the call's %g s ended with no answer" % self._timeout
+        if any([attempt.is_transferring(now) for attempt in attempts]):
+            reason += b" while data was still being transferred (a slow link needs a longer timeout)"
+        raise self._error_of((LOST, reason, 0), attempts[-1].link.address)
+
+    def _on_failure(self, attempt: Attempt, now: float) -> None:
+        error = self._error_of(attempt.reply, attempt.link.address)
+        self._failover.tried.add(attempt.link)
+        if isinstance(error, Unavailable) and attempt.reply[0] >= 0 and not self._router.is_sharded:
+            attempt.link.health.mark_slow(self._is_read, now)  # The node is cut off, not just one replica set.
+        if self._first and not self._has_write_failed(attempt, error, now):
+            return
+        if isinstance(error, ValueUnavailable):
+            error = Unavailable(f"{attempt.link.address}: the write changed nothing, and its result was not kept")
+        if not error.retryable:
+            raise error
+        self._error = error
+
+    def _has_write_failed(self, attempt: Attempt, error: PaxosKVError, now: float) -> bool:
+        """Record the end of one copy. If the write can no longer take effect, drop its id and return True."""
+        copies, status = self._write_copies(), attempt.reply[0]
+        result = Result(Unavailable.status if status == UNSENT else status, *attempt.reply[1:4])
+        verdict = copies.on_lost() if status == LOST else copies.on_result(result)
+        if status == retry.REFUSED:
+            attempt.connection.probe()  # The reply corrects this client's estimate of the time.
+        if verdict is Verdict.FAILED:
+            self._abandon_attempts()
+            self._first, self._copies, self._doubt, self._timestamp = b"", None, None, copies.reissue_timestamp
+            return True
+        if verdict is Verdict.DONE:
+            self._doubt, self._deadline = error, min(self._deadline, now + _VALUE_S)
+        elif not error.definite and self._doubt is None:
+            self._doubt = error
+        is_evicted = status == retry.REFUSED and result.version >= retry.timestamp_of(self._first)
+        is_final = is_evicted or isinstance(self._doubt, ValueUnavailable) or (error.definite and not error.retryable)
+        if is_final and not self._attempts:
+            assert self._doubt is not None
+            raise self._doubt
+        return False
+
+    def _error_of(self, reply: Reply, address: str) -> PaxosKVError:
+        request = self._request
+        status, value = reply[:2]
+        if status == UNSENT:
+            return Unavailable(f"{address}: {answers.text_of(value)}; it was not sent")
+        if status == LOST:
+            reason = answers.text_of(value)
+            if not self._is_read:
+                return answers.unknown_outcome(request.kind, address, reason)
+            return Unavailable(
+                f"no node answered {request.name} within {self._timeout:g} s; last tried {address}: {reason}"
+            )
+        if status == retry.VALUE_UNAVAILABLE and request.request_class == TRANSACTION and not self._is_read:
+            return ValueUnavailable(_NO_RESULTS)
+        error = answers.error_of(status, value, 0 if request.request_class == SCAN else reply[2], address)
+        return error if error.definite or not self._is_read else Unavailable(str(error))
+
+    # Hedging.
+
+    def _limits(self, left: float) -> Limits:
+        """Return the limits of a new attempt, when the call has `left` seconds."""
+        hedging, request = self._router.hedging, self._request
+        bytes_s = transfer_s(request.size)
+        limit_s, patience_s = hedging.delays_s[request.request_class] + request.keys_s + bytes_s, 0.0
+        if request.patience_s:
+            # Contention raises the usual latency, but not that of a probe.
+            limit_s, patience_s = 2 * hedging.probe_s + bytes_s, max(request.patience_s, limit_s)
+        return Limits(_fit(limit_s, left), _fit(patience_s, left), _share_of(left) if request.is_large else 0.0)
+
+    def _review(self, now: float) -> float:
+        """Hedge if every attempt is overdue. Returns when to review them again, or else the deadline."""
+        router, attempts = self._router, self._attempts
+        if not (self._first or self._is_read) or router.closed:
+            return self._deadline
+        if len(router.links) == 1:
+            return min(self._deadline, now + BACKOFF_S_MAX)  # The client may yet discover other nodes.
+        times = [attempt.review(router, self._request, now) for attempt in attempts]
+        if max(*times, self._hedge_at) <= now:
+            self._hedge(now)
+            # Further hedges come at growing intervals.
+            wait_s = max(router.hedging.probe_s, min(now - attempts[0].progress_at, BACKOFF_S_MAX))
+            self._hedge_at = now + min(wait_s, _share_of(self._deadline - now))
+            times = [attempt.review(router, self._request, now) for attempt in attempts]
+        return min([self._deadline, *[time for time in (*times, self._hedge_at) if time > now]])
+
+    def _hedge(self, now: float) -> None:
+        """Send another copy if a responsive node is free and the budget allows it."""
+        router, attempts, tried = self._router, self._attempts, self._failover.tried
+        for attempt in attempts:
+            attempt.on_overdue(now)
+        # A copy would only lengthen the backlog of a connection whose probes are late as well.
+        busy = [link for link in router.links if link.is_backlogged(now, attempts[-1].limit_s / 4)]
+        link = self._pick({*tried, *busy, *[attempt.link for attempt in attempts]})
+        if link is None or not (link.usable and link.has_room and self._can_carry(link)):
+            tried.clear()
+        # Leaving a node that has stopped adds no load, so it needs no budget.
+        elif all([attempt.link.health.has_stopped(attempt.connection, now) for attempt in attempts]) or (
+            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and router.hedging.take_token(now)
+        ):
+            # While limits are being changed, nodes differ. That error would be definite, but a copy is in flight.
+            with contextlib.suppress(OutOfLimits):
+                self._send(link, now)
+
+    def _pick(self, avoid: Container[Link]) -> Link | None:
+        return self._router.pick(self._request.key, avoid, self._is_read)
+
+    def _can_carry(self, link: Link) -> bool:
+        """Whether the node would recognize the request and its id. In an upgrade, some enable features earlier."""
+        connection = link.connection
+        if connection is None or not self._request.is_supported(connection):
+            return False
+        return not self._first or connection.takes_ids
+
+    def _pass_over(self, link: Link) -> None:
+        """Skip a node that cannot carry the request. Raises if an older release keeps transactions off."""
+        self._failover.tried.add(link)
+        connections = [each.connection for each in self._router.links if each.connection and each.connection.verified]
+        if any(map(self._request.is_supported, connections)):
+            return
+        for connection in connections:
+            # Every release that supports transactions has this capability, whatever its cluster has enabled.
+            if connection.hello is not None and LOCK_QUEUES not in connection.hello.capabilities:
+                raise Unavailable(
+                    f"{connection.address} runs a release without transactions; upgrade all nodes to use them"
+                )
+        self._error = Unavailable(
+            f"{link.address}: transactions are not enabled until all nodes are upgraded and have been up together"
+        )
+
+    # Waiting for a node, while no attempt is in flight.
+
+    async def _wait_for_link(self) -> Link:
+        router, request = self._router, self._request
+        while True:
+            if (link := await self._failover.next_link(self._pick, self._deadline)) is None:
+                raise self._error or router.unreachable(self._timeout)
+            request.check_limits(link)
+            left = self._deadline - self._loop.time()
+            error = self._error or self._stall
+            if left <= 0:
+                raise error or Unavailable(f"not sent within {self._timeout:g} s, so it did not happen")
+            if not self._can_carry(link):
+                self._pass_over(link)
+            elif not self._is_read and link.state(False) is State.SILENT:
+                await self._hold_write(link, left)
+            elif not link.has_room:
+                await self._wait_for_room(link, left)
+            elif error and not (self._is_read or self._first) and left < min(_ATTEMPT_S_MIN, self._timeout / 4):
+                # A last-moment attempt would turn a definite failure into an unknown outcome.
+                raise error
+            else:
+                return link
+
+    async def _hold_write(self, link: Link, left: float) -> None:
+        """Keep a write back from an unresponsive node, so that a timeout remains a definite failure."""
+        self._stall = self._stall or Unavailable(
+            f"{link.address}: the node is unresponsive, so this call was never sent"
+        )
+        await self._failover.start_over(left)
+
+    async def _wait_for_room(self, link: Link, left: float) -> None:
+        try:
+            await link.wait_for_room(_share_of(left))
+        except Unavailable as error:
+            self._error = error
+            self._failover.tried.add(link)
+
+
+def _fit(seconds: float, left: float) -> float:
+    return seconds if 3 * seconds < left else min(seconds, _share_of(left))
+
+
+def _share_of(left: float) -> float:
+    """Return the share of the remaining time that one node gets when another can be tried after it."""
+    return left / 3 if left > 0.75 else min(left, 0.25)

@@ -1,0 +1,95 @@
+"""Named calls (see `server.clients.calls`). They are idempotent, so a failed one is repeated until its deadline."""
+
+import asyncio
+from collections.abc import Container
+from typing import Final, Protocol, TypeVar
+
+from paxoskv.client.nodes.health import State
+from paxoskv.client.nodes.link import Link
+from paxoskv.client.nodes.routing import Router
+from paxoskv.client.requests.failover import Failover
+from paxoskv.core.errors import NotReached, OutcomeUnknown, PaxosKVError, ShuttingDown, Unavailable
+
+ResultT = TypeVar("ResultT")
+
+_BACKOFF_S_MAX: Final = 0.1
+
+
+class Caller(Protocol):
+    """Implemented by `paxoskv.Client`."""
+
+    _router: Router
+    _timeout: float
+
+    def _start(self) -> asyncio.AbstractEventLoop: ...
+
+
+async def call(
+    kv: Caller,
+    name: str,
+    request: object,
+    result_type: type[ResultT],
+    *,
+    node: int | None = None,
+    timeout: float | None = None,
+    is_write: bool = False,
+    repeats_unknown: bool = True,
+) -> ResultT:
+    """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release.
+
+    With `is_write`, every failure after an attempt that may have taken effect raises OutcomeUnknown.
+    Without `repeats_unknown`, a node that answers with OutcomeUnknown ends the call.
+    """
+    in_doubt: list[Link] = []
+    try:
+        return await _repeat(kv, name, request, result_type, node, timeout, repeats_unknown, in_doubt)
+    except PaxosKVError as error:
+        if is_write and in_doubt and error.definite:
+            raise OutcomeUnknown(f"the change sent to {in_doubt[0].address} may have taken effect ({error})") from None
+        raise
+
+
+async def _repeat(
+    kv: Caller,
+    name: str,
+    request: object,
+    result_type: type[ResultT],
+    node: int | None,
+    timeout: float | None,
+    repeats_unknown: bool,
+    in_doubt: list[Link],
+) -> ResultT:
+    """Try until the deadline. Adds the link of each attempt to `in_doubt`, unless its node refused the call."""
+    kv._start()
+    router, seconds = kv._router, kv._timeout if timeout is None else timeout
+    failover = Failover(router, _BACKOFF_S_MAX)
+    failure: PaxosKVError | None = None
+
+    def pick(tried: Container[Link]) -> Link | None:
+        link = router.pick(b"", tried, True) if node is None else router.link_to(node)
+        return None if link is None or link in tried or link.state(True) is State.DOWN else link
+
+    link = None
+    try:
+        async with asyncio.timeout(seconds):
+            while True:
+                link = await failover.next_link(pick)
+                assert link is not None
+                failover.tried.add(link)
+                router.has_sent = True
+                in_doubt.append(link)
+                try:
+                    return await link.call(name, request, result_type, fails_over=node is None)
+                except PaxosKVError as error:
+                    # These two also end calls that are already running.
+                    if error.definite and not isinstance(error, NotReached | ShuttingDown):
+                        in_doubt.pop()
+                    if not (error.retryable if error.definite else repeats_unknown):
+                        raise
+                    failure = error
+    except TimeoutError:
+        if failure is None and link is not None:
+            failure = Unavailable(f"{link.address}: no answer to {name} within {seconds:g} s")
+        elif failure is None and node is not None:
+            failure = NotReached(f"node {node} could not be reached within {seconds:g} s")
+        raise failure or router.unreachable(seconds) from None

@@ -1,0 +1,1 @@
+"""Watches of a key or a prefix (docs/internals/watch.md)."""

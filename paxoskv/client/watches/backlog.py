@@ -1,0 +1,150 @@
+"""The events that a watch has read and not yet delivered."""
+
+import hashlib
+import math
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import chain, islice
+
+from paxoskv.client.store import Event
+from paxoskv.core.scan import Item
+from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.view import View
+
+
+class Backlog:
+    """Holds at most one event for each key. A later state replaces it and keeps its place."""
+
+    def __init__(self, key: bytes, is_prefix: bool, skips_renewals: bool) -> None:
+        self._view = View(key, is_prefix)
+        self._items: OrderedDict[bytes, Item] = OrderedDict()
+        self._postponed: OrderedDict[bytes, int] = OrderedDict()
+        """Changed keys that become events once they are read again, with the size that their values had."""
+        self._fresh_until: dict[bytes, float] = {}
+        self._created: set[bytes] = set()
+        """The keys in the backlog that the application takes to be absent."""
+        self._first_state: set[bytes] | None = None
+        """The undelivered keys of the first state, once all of it has been read."""
+        self._skips_renewals = skips_renewals
+        self._delivered: dict[bytes, tuple[bytes, bool]] = {}
+        """With `skips_renewals`: the digest of each delivered value, and whether its key has a TTL."""
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    @property
+    def has_first_state(self) -> bool:
+        """Whether all of the first state has been read."""
+        return self._first_state is not None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all of the first state has been taken."""
+        return self._first_state is not None and not self._first_state
+
+    @property
+    def has_postponed(self) -> bool:
+        """Whether some changed keys have yet to be read."""
+        return bool(self._postponed)
+
+    def known_keys(self) -> Iterator[bytes]:
+        """Iterate over the keys of the events, and then over all keys known to exist."""
+        return chain(self._items, self._view.versions)
+
+    def next_postponed(self, count: int, size: int) -> list[bytes]:
+        """Return the oldest postponed keys, up to `count` and about `size` bytes of values."""
+        keys = []
+        for key, value_size in islice(self._postponed.items(), count):
+            keys.append(key)
+            if (size := size - value_size) < 0:
+                break
+        return keys
+
+    def oldest_keys(self, count: int) -> list[bytes]:
+        """Return the keys of the next events."""
+        return list(islice(self._items, count))
+
+    def is_fresh(self, now: float) -> bool:
+        """Whether there is a next event that may be delivered without reading its key again."""
+        for key in self._items:
+            return now <= self._fresh_until[key]
+        return False
+
+    def keep_fresh(self, keys: list[bytes], until: float) -> None:
+        """Let the events of these keys be delivered as they are until the given time."""
+        self._fresh_until.update({key: until for key in keys if key in self._items})
+
+    def add_names(self, batch: Batch) -> None:
+        """Like `add`, but postpone the keys that would need room for another value."""
+        versions, kept = self._view.versions, []
+        for item in batch.items:
+            key, value, version, _ = item
+            if value is None or key in self._items or version == versions.get(key):
+                kept.append(item)
+            else:
+                self._postponed[key] = len(value)
+                self._view.postpone(key)
+        self.add(batch._replace(items=kept), -math.inf)
+
+    def add_postponed(self, keys: list[bytes], items: list[Item], fresh_until: float) -> None:
+        """Add the results of reading these postponed keys. Those without one are left to the next scan."""
+        for key in keys:
+            del self._postponed[key]
+        for key in set(keys).difference([item.key for item in items]):
+            self._view.give_up(key)
+        self.add(Batch(items), fresh_until)
+
+    def add(self, batch: Batch, fresh_until: float) -> None:
+        """Add the changes in a batch."""
+        items, versions = self._items, self._view.versions
+        self._created.update(
+            [key for key, value, _, _ in batch.items if value is not None and key not in versions and key not in items]
+        )
+        for item in self._view.apply(batch):
+            key = item.key
+            if (item.value is None and key in self._created) or (self._delivered and self._is_renewal(item)):
+                self._remove(key)
+            else:
+                # A scan reports its deletes at its end, which may be long after it has passed their keys.
+                is_inferred = batch.ends_scan and item.value is None
+                items[key], self._fresh_until[key] = item, -math.inf if is_inferred else fresh_until
+        if self._first_state is None and self._view.is_complete and not self._postponed:
+            self._first_state = set(items)
+
+    def take(self) -> Event:
+        """Remove and return the next event."""
+        key, (_, value, version, expires_at) = self._items.popitem(False)
+        self._remove(key)
+        if value is None:
+            self._delivered.pop(key, None)
+        elif self._skips_renewals:
+            self._delivered[key] = _digest(value), bool(expires_at)
+        return Event(key, value, version)
+
+    def take_first_state(self) -> list[Event]:
+        """Remove and return the events up to the last one of the first state."""
+        events = []
+        while self._first_state:
+            events.append(self.take())
+        return events
+
+    def _is_renewal(self, item: Item) -> bool:
+        """Whether the item differs from the delivered state only in its TTL."""
+        if item.value is None or item.key not in self._delivered:
+            return False
+        digest, had_ttl = self._delivered[item.key]
+        if not (had_ttl or item.expires_at) or digest != _digest(item.value):
+            return False
+        self._delivered[item.key] = digest, bool(item.expires_at)
+        return True
+
+    def _remove(self, key: bytes) -> None:
+        self._items.pop(key, None)
+        self._fresh_until.pop(key, None)
+        self._created.discard(key)
+        if self._first_state is not None:
+            self._first_state.discard(key)
+
+
+def _digest(value: bytes) -> bytes:
+    return hashlib.blake2b(value, digest_size=16).digest()

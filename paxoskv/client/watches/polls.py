@@ -1,0 +1,126 @@
+"""A watch as a sequence of long polls. It changes nodes after a failure, or if another may reach more shards."""
+
+import asyncio
+import contextlib
+import math
+from typing import Final
+
+from paxoskv.client.nodes.link import Link
+from paxoskv.client.nodes.routing import Router
+from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
+from paxoskv.client.store import is_transient
+from paxoskv.core.errors import BadRequest, PaxosKVError
+from paxoskv.core.scan import ALL_SLOTS
+from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN_FIELDS, WAIT, WATCH_CALL, Batch, Poll
+from paxoskv.wire.net.machine import current_machine
+
+# How long a watch stays on a node that cannot read all shards: if another node may read more, and if all have been
+# tried. Each change of node costs a scan.
+_STAY_S: Final = 4.0
+_STAY_S_MAX: Final = 60.0
+
+
+class Polls:
+    """One watch's polls, one at a time."""
+
+    def __init__(self, router: Router, key: bytes, is_prefix: bool) -> None:
+        self.link: Link | None = None
+        """The node that has the watch, if any."""
+        self.is_scanning = False
+        self._router = router
+        self._failover = Failover(router)
+        self._poll = Poll(b"", key, is_prefix, WAIT)
+        self._unread: dict[Link, int] = {}
+        """The slots that each node has left out since the watch was last whole. A failed poll counts as all slots."""
+        self._partial_since = math.inf
+        """When a scan on `link` first ended with unread slots."""
+        self._failure: PaxosKVError | None = None
+
+    @property
+    def can_confirm(self) -> bool:
+        """Whether the node can be asked to answer although nothing has changed."""
+        return self.link is None or not self.link.has_plain_watches
+
+    async def next_batch(self, waits: bool) -> Batch:
+        """Poll once. Without `waits`, the node answers at once. After an error, the next call tries another node."""
+        if self.link is None or self.is_scanning or self._partial_since == math.inf:
+            return await self._next_batch(waits)
+        link, unread = self.link, self._unread[self.link]
+        stay_s = _STAY_S if self._pick(unread) else _STAY_S_MAX
+        if (seconds := self._partial_since + stay_s - current_machine().monotonic()) > 0:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    return await self._next_batch(waits)
+        self.close()
+        if stay_s == _STAY_S_MAX:
+            self._unread = {link: unread}
+        return await self._next_batch(waits, unread)
+
+    async def _next_batch(self, waits: bool, wanted: int = ALL_SLOTS) -> Batch:
+        link = self.link = self.link or self._choose(wanted)
+        if link is None:
+            await self._failover.start_over(BACKOFF_S_MAX)
+            raise (self._failure or self._router.unreachable(BACKOFF_S_MAX)).with_traceback(None)
+        try:
+            batch = await self._call(link, self._poll._replace(action=WAIT if waits else CONFIRM))
+        except PaxosKVError as error:
+            if is_transient(error):
+                self._unread[link], self._failure = ALL_SLOTS, error
+                self._failover.tried.add(link)
+                self.close()
+            raise
+        self._poll = self._poll._replace(cursor=batch.cursor)  # Starting over could starve the last keys (W5).
+        if batch.unread:
+            self._unread[link] = int.from_bytes(batch.unread, "little")
+            if not self.is_scanning:
+                self._partial_since = min(self._partial_since, current_machine().monotonic())
+        else:
+            self._partial_since = math.inf
+            if batch.is_current:
+                self._unread.clear()
+        return batch
+
+    def close(self) -> None:
+        """Make the node forget the watch. Cancelling a poll is not enough, since its reply may be on the way."""
+        link, self.link, self._partial_since = self.link, None, math.inf
+        if link is not None and not link.has_plain_watches:
+            link.notify(WATCH_CALL, self._poll._replace(action=CLOSE))
+
+    def _pick(self, wanted: int) -> Link | None:
+        """Return a node that may be able to read some of the `wanted` slots."""
+        useless = [link for link, unread in self._unread.items() if not wanted & ~unread]
+        # Routed like a write: a Raft follower may learn of a commit only with the next heartbeat.
+        link = self._router.pick(self._poll.key, useless, False)
+        return link if link is not None and link.usable else None
+
+    def _choose(self, wanted: int) -> Link | None:
+        router, key = self._router, self._poll.key
+        router.check_open()
+        link = self._pick(wanted) or self._pick(ALL_SLOTS)
+        if link is None:
+            router.check_reachable()
+            self._unread.clear()
+            if self._pick(ALL_SLOTS) is None:  # Otherwise nodes answer, and their error is the cause.
+                self._failure = None
+            return None
+        if key or not self._poll.is_prefix:
+            link.check(key, None, None)
+        router.has_sent = True
+        # A new id, because the reply to the last poll may have been lost.
+        self._poll = self._poll._replace(watch_id=current_machine().rng.randbytes(16))
+        return link
+
+    async def _call(self, link: Link, poll: Poll) -> Batch:
+        if not link.has_plain_watches:
+            try:
+                batch = await link.call(WATCH_CALL, poll, Batch, fails_over=True)
+            except BadRequest as error:
+                if "malformed request" not in str(error):
+                    raise
+                link.has_plain_watches = True
+            else:
+                self.is_scanning = bool(batch.cursor)
+                return batch
+        batch = await link.call(WATCH_CALL, poll[:PLAIN_FIELDS], Batch, fails_over=True)
+        self.is_scanning = (self.is_scanning or batch.begins_scan) and not batch.ends_scan
+        return batch._replace(is_current=not self.is_scanning)

@@ -1,0 +1,306 @@
+"""The task that reads for one watch, and what it knows about the watch's health.
+
+The application only takes events from the backlog, so a wait can end at any moment without losing one. While the
+backlog is empty, the task polls. Otherwise it only reads the keys of the next events again, so a slow application gets
+recent values and costs one batch of memory. The task makes one request at a time, which keeps each key's events in
+order.
+"""
+
+import asyncio
+import contextlib
+import math
+import os
+from itertools import islice
+from typing import Final
+
+from paxoskv.client.nodes.routing import CLOSED
+from paxoskv.client.store import Event, Owner, is_transient
+from paxoskv.client.watches.backlog import Backlog
+from paxoskv.client.watches.polls import Polls
+from paxoskv.client.watches.rereads import Rereads
+from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
+from paxoskv.core.scan import ALL_SLOTS
+from paxoskv.core.watch.messages import Batch
+from paxoskv.wire.net.machine import current_machine
+
+# An event that was read on demand may be delivered for this long. After that, its key is read again.
+_FRESH_S: Final = 0.5
+# A busy application will soon ask again, and a read that it has not asked for would have to be repeated then.
+_LINGER_S: Final = 0.05
+# While events wait, a read at this interval shows whether the cluster still answers.
+_CHECK_S: Final = 1.0
+# How long an answer counts, unless a poll extends it while the link has contact.
+_RECENT_S: Final = 2.5
+_REREADS_MIN: Final = 4
+_REREADS_MAX: Final = 256
+_REREAD_BYTES: Final = 256 * 1024
+# How long a scan waits for the application in all. Then it runs ahead, since keys may be added faster than it goes.
+_PACED_S: Final = 3.0
+
+
+class Reader:
+    """Starts at once. It holds no reference to its `Watch`, so that a dropped watch is finalized."""
+
+    def __init__(self, owner: Owner, key: bytes, is_prefix: bool, skips_renewals: bool) -> None:
+        self.backlog = Backlog(key, is_prefix, skips_renewals)
+        self.error: BaseException | None = None
+        """What has ended the watch, or else what keeps it from reading all its keys."""
+        self._is_prefix = is_prefix
+        self._polls = Polls(owner._router, key, is_prefix)
+        self._rereads = Rereads(owner)
+        self._loop, self._process, self._machine = owner._start(), os.getpid(), current_machine()
+        self._is_stopped = False
+        self._is_polling = False
+        self._is_ahead = False
+        """Whether the latest poll ran ahead of the application."""
+        self._paced_until = self._reread_at = -math.inf
+        self._needs_scan = False
+        """Whether postponed keys have been given up. Only a new scan finds them again."""
+        self._is_served = False
+        """Whether the latest request succeeded."""
+        self._served_at = -math.inf
+        self._is_partial = False
+        """Whether the latest request was a poll that could not read all shards."""
+        self._is_caught_up = False
+        """Whether the latest batch left nothing to read."""
+        self._batch_at = -math.inf
+        self._waiters: dict[asyncio.Future[None], bool] = {}
+        """The application's waits, and whether each is for the whole first state."""
+        self._was_impatient = False
+        """Whether a wait was cancelled while its event was being read again."""
+        self._taken = 0
+        """Events taken since their keys were last read again on demand."""
+        self._alarm: asyncio.Future[None] | None = None
+        self.task = owner._background.start(self._run())
+        self.task.add_done_callback(self._on_done)
+
+    # Any thread may use these.
+
+    @property
+    def is_running(self) -> bool:
+        """Whether more events can come."""
+        return not self._is_stopped and self._process == os.getpid()
+
+    @property
+    def is_connected(self) -> bool:
+        """See `Watch.is_connected`."""
+        return self.is_running and self._is_served and self._still_holds(self._served_at)
+
+    @property
+    def is_current(self) -> bool:
+        """See `Watch.is_current`."""
+        return self.is_connected and self._is_caught_up and self._still_holds(self._batch_at) and self._is_drained
+
+    @property
+    def _is_drained(self) -> bool:
+        return not self.backlog and not self.backlog.has_postponed
+
+    def _still_holds(self, answered_at: float) -> bool:
+        """Whether an answer is recent, or its node would have reported a change since (W7)."""
+        link = self._polls.link
+        is_followed = self._is_polling and link is not None and link.health.has_contact
+        return is_followed or self._machine.monotonic() < answered_at + _RECENT_S
+
+    def stop(self) -> None:
+        """End the task and all waits, without blocking."""
+        if not self.is_running:
+            return
+        self._is_stopped = True
+        if self.is_in_own_loop() and asyncio.current_task() is not None:
+            self.task.cancel()
+        elif not self._loop.is_closed():
+            with contextlib.suppress(RuntimeError):  # Another thread may have closed the loop.
+                self._loop.call_soon_threadsafe(self.task.cancel)
+
+    def is_in_own_loop(self) -> bool:
+        """Whether the caller runs in the task's process and event loop."""
+        return asyncio._get_running_loop() is self._loop and self._process == os.getpid()
+
+    # The application's side.
+
+    async def wait(self, seconds: float, for_first_state: bool) -> None:
+        """Wait until an event or the whole first state can be taken, the task has ended, or `seconds` have passed."""
+        if self._is_ready(for_first_state):
+            return
+        waiter: asyncio.Future[None] = self._loop.create_future()
+        self._waiters[waiter] = for_first_state
+        timer = None if seconds == math.inf else self._loop.call_later(seconds, _resolve, waiter)
+        _resolve(self._alarm)
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            # Otherwise waits that are shorter than a read would never get an event.
+            self._was_impatient = bool(self.backlog)
+            raise
+        finally:
+            del self._waiters[waiter]
+            if timer is not None:
+                timer.cancel()
+
+    def take(self) -> Event:
+        """Remove and return the next event."""
+        self._taken += 1
+        self._was_impatient = False
+        event = self.backlog.take()
+        if not self.backlog:
+            _resolve(self._alarm)
+        return event
+
+    def take_if_fresh(self) -> Event | None:
+        """Like `take`, if that needs no wait. Most events of a large first state come this way."""
+        if self._is_stopped or not self.backlog.is_fresh(self._machine.monotonic()) or not self.is_in_own_loop():
+            return None
+        return self.take()
+
+    def take_first_state(self) -> list[Event]:
+        """Remove and return the remaining events of the first state."""
+        events = self.backlog.take_first_state()
+        if events and not self.backlog:
+            _resolve(self._alarm)
+        return events
+
+    def _is_ready(self, for_first_state: bool) -> bool:
+        backlog = self.backlog
+        if self._is_stopped:
+            return True
+        if for_first_state:
+            return backlog.has_first_state
+        if not backlog:
+            return False
+        may_take_long = self._is_polling and not self._is_ahead
+        return backlog.is_fresh(self._machine.monotonic()) or may_take_long or self._was_impatient
+
+    def _wake_waiters(self) -> None:
+        for waiter, for_first_state in self._waiters.items():
+            if self._is_ready(for_first_state):
+                _resolve(waiter)
+
+    # The task.
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        error = ClientClosed(CLOSED) if task.cancelled() else task.exception()
+        self.error = None if self._is_stopped else error
+        self._is_stopped = True
+        self._polls.close()
+        self._rereads.close()
+        self._wake_waiters()
+
+    @property
+    def _is_asked(self) -> bool:
+        return any(not waiter.done() for waiter in self._waiters)
+
+    @property
+    def _wants_first_state(self) -> bool:
+        return not self.backlog.has_first_state and any(self._waiters.values())
+
+    @property
+    def _is_scan_overdue(self) -> bool:
+        return self._polls.is_scanning and self._machine.monotonic() > self._paced_until
+
+    async def _run(self) -> None:
+        while True:
+            may_rest = await self._step()
+            self._wake_waiters()
+            if may_rest and self.backlog and not self._is_asked and not self._is_scan_overdue:
+                await self._sleep(_CHECK_S)
+            if self._taken and self._is_drained and not self._is_asked:
+                await self._sleep(_LINGER_S)
+                self._taken = 0
+
+    async def _step(self) -> bool:
+        """Make the most urgent request. Returns False if it has left open whether the cluster answers."""
+        backlog, wants_all = self.backlog, self._wants_first_state
+        is_applications_turn = self._is_asked and self._machine.monotonic() > self._reread_at + _FRESH_S
+        if self._is_scan_overdue and not (wants_all or self._is_drained or is_applications_turn):
+            await self._poll(is_ahead=True)
+        elif backlog and not wants_all:
+            return await self._reread()
+        elif backlog.has_postponed:
+            await self._read_postponed()
+        else:
+            await self._poll(is_ahead=False)
+        return True
+
+    async def _sleep(self, seconds: float) -> None:
+        """Sleep until the application asks for an event or takes the last one."""
+        self._alarm = self._loop.create_future()
+        timer = self._loop.call_later(seconds, _resolve, self._alarm)
+        try:
+            await self._alarm
+        finally:
+            timer.cancel()
+
+    async def _poll(self, is_ahead: bool) -> None:
+        if self._needs_scan and not self._polls.is_scanning:
+            self._needs_scan = False
+            self._polls.close()
+        sent_at = self._machine.monotonic()
+        waits = sent_at < self._batch_at + _RECENT_S or not self._polls.can_confirm
+        self._is_caught_up &= waits
+        self._taken, self._is_polling, self._is_ahead = self._taken if is_ahead else 0, True, is_ahead
+        try:
+            batch = await self._polls.next_batch(waits)
+        except PaxosKVError as error:
+            if not is_transient(error):
+                raise
+            # A watch that lacks a shard tries other nodes. If one of them fails, the last one still serves.
+            self._is_served, self._is_partial, self._is_caught_up = self._is_partial, False, False
+            self.error = error
+            return
+        finally:
+            self._is_polling = False
+        link, now = self._polls.link, self._machine.monotonic()
+        self._paced_until = now + _PACED_S if batch.begins_scan else self._paced_until + now - sent_at
+        if is_ahead and not batch.begins_scan:
+            self.backlog.add_names(batch)
+        else:
+            self.backlog.add(batch, now + _FRESH_S if self._is_asked else -math.inf)
+        # The reply may have waited in a socket while this process was paused or the network was down.
+        self._served_at = self._batch_at = now if link is not None and link.health.has_contact else sent_at
+        self._is_served = int.from_bytes(batch.unread, "little") != ALL_SLOTS
+        self._is_partial = self._is_served and bool(batch.unread)
+        self._is_caught_up = batch.is_current and not self._needs_scan
+        self.error = Unavailable("a shard has no quorum, so its keys are not watched") if batch.unread else None
+
+    async def _reread(self) -> bool:
+        """Read the keys of the next events again. If that fails, the events are delivered as they are."""
+        sent_at, is_asked, count = self._machine.monotonic(), self._is_asked, 1
+        if is_asked:
+            count, self._taken = min(max(_REREADS_MIN, 2 * self._taken), _REREADS_MAX), 0
+        keys = self.backlog.oldest_keys(count)
+        items = await self._rereads.read(list(self._rereads.readable(keys)) or self._key_to_check())
+        self.backlog.add(Batch(items), -math.inf)
+        if is_asked:
+            self.backlog.keep_fresh(keys, self._machine.monotonic() + _FRESH_S)
+        if items and not self._is_prefix:
+            self._is_caught_up, self._batch_at = True, sent_at
+        return self._record_reads(bool(items), sent_at)
+
+    async def _read_postponed(self) -> None:
+        sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, _REREAD_BYTES)
+        items = await self._rereads.read(keys)
+        self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
+        if len(items) < len(keys):
+            self._needs_scan, self._is_caught_up = True, False
+        self._record_reads(bool(items), sent_at)
+
+    def _key_to_check(self) -> list[bytes]:
+        """Return a watched key whose shard may answer, if there is one."""
+        return list(islice(self._rereads.readable(islice(self.backlog.known_keys(), _REREADS_MAX)), 1))
+
+    def _record_reads(self, has_answer: bool, sent_at: float) -> bool:
+        """Update the status. Returns False if none of the reads has succeeded, but another shard may answer."""
+        self._reread_at = self._machine.monotonic()
+        if (error := self._rereads.error) is not None:
+            self.error, self._is_caught_up, self._batch_at = error, False, -math.inf
+        elif not self._is_partial:
+            self.error = None
+        if not has_answer and self._key_to_check():
+            return False
+        self._is_served, self._served_at = has_answer, sent_at
+        return True
+
+
+def _resolve(future: asyncio.Future[None] | None) -> None:
+    if future is not None and not future.done():
+        future.set_result(None)

@@ -1,0 +1,283 @@
+"""Reads the `records` table on a dedicated connection, so that writes do not delay reads.
+
+Every row's checksum is verified. Corruption raises StorageError and is never returned as data or as an absent key.
+
+Queries return one row, with each column's values concatenated in hexadecimal. Fetching each row would reacquire the
+GIL, which takes up to 5 ms while the event loop is busy.
+"""
+
+import asyncio
+import operator
+import sqlite3
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from itertools import accumulate
+from pathlib import Path
+from typing import Any
+
+from paxoskv.core.errors import StorageError
+from paxoskv.core.limits import HEAD_BYTES
+from paxoskv.storage import errors
+from paxoskv.storage.database import checksum
+from paxoskv.storage.database.connection import Connection
+from paxoskv.storage.database.listing import SHORT_BYTES_MAX, Listing, Rows, from_hex
+
+LOAD_SIZES = (1, 8, 32, 128, 500)
+"""Parameter counts of the SELECTs. A few fixed sizes keep the prepared statement cache effective."""
+KEYS_ROWS = 1024
+LOAD_INLINE_BYTES_MAX = 16 << 10
+"""Longer records are fetched one at a time, to bound the size of a result."""
+LOAD_BYTES_MAX = 8 << 20
+"""A `load` stops after this many bytes."""
+LOAD_ROWS_MAX = 2000
+"""A `load` stops after this many keys, which take the event loop about 15 ms."""
+SCAN_BYTES = 256 << 10
+SCAN_ROWS = 256
+"""Rows in the first read of a scan page."""
+SCAN_ROWS_MAX = LOAD_ROWS_MAX
+"""Maximum rows in a page. Pages of small records are extended by a second read, to save round trips."""
+_KEY_CRC = "hex(key) || ':' || ifnull(guard, '')"
+_LONG = "long"
+"""Stands for the checksum of a record that a lookup omits."""
+_IS_SHORT = f"length(record) <= {LOAD_INLINE_BYTES_MAX}"
+_LOOKUPS = {
+    size: f"""SELECT group_concat(hex(key)),
+        group_concat(CASE WHEN {_IS_SHORT} THEN ifnull(crc, '') ELSE '{_LONG}' END),
+        group_concat(CASE WHEN {_IS_SHORT} THEN hex(record) ELSE '' END)
+        FROM records WHERE key IN ({",".join("?" * size)})"""
+    for size in LOAD_SIZES
+}
+
+
+def _chunks(keys: Sequence[bytes]) -> Iterator[list[bytes | None]]:
+    """Split keys into parameter lists, padded with NULL to one of LOAD_SIZES."""
+    for begin in range(0, len(keys), LOAD_SIZES[-1]):
+        part = keys[begin : begin + LOAD_SIZES[-1]]
+        yield [*part, *[None] * (next(size for size in LOAD_SIZES if size >= len(part)) - len(part))]
+
+
+class RecordReader:
+    """Implements `load`, `list_keys` and `scan` of the `Storage` contract."""
+
+    def __init__(self, path: Path, connection: Connection) -> None:
+        self.connection = connection
+        self.lock = asyncio.Lock()
+        """Held for each SELECT. A WAL restart takes it too, because an active reader would defeat the restart."""
+        self._path = path
+        self._listing = Listing(self._read)
+        self._key_bytes = 1
+        """Mean length of the keys on the last page."""
+
+    async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        found: dict[bytes, bytes | None] = {}
+        size = 0
+        for chunk in _chunks(list(dict.fromkeys(keys))):
+            if size > LOAD_BYTES_MAX or len(found) >= LOAD_ROWS_MAX:
+                break
+            size += await self._load_chunk(chunk, size, found)
+        if absent := [key for key, record in found.items() if record is None]:
+            await self._check_absent(absent)
+        return found
+
+    def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
+        if self.connection.is_late:
+            return None
+        # This needs no `lock`. The event loop cannot start a WAL restart while it waits here, and a read that begins
+        # after the preceding checkpoint does not use the WAL. Only a late read can postpone a restart.
+        chunk = next(_chunks(keys))
+        rows = self.connection.run_within(_LOOKUPS[len(chunk)], chunk, seconds)
+        try:
+            return None if rows is None else self._verify_lookup(*rows[0])[0]
+        except StorageError:
+            return None  # `load` reports it.
+
+    def _verify_lookup(self, names: str | None, crcs: str, parts: str) -> tuple[dict[bytes, bytes], set[bytes]]:
+        """Return the short records in the result of a lookup, and the keys of the long ones."""
+        if names is None:
+            return {}, set()
+        keys, records, stored = from_hex(names), from_hex(parts), crcs.split(",")
+        computed = list(map(str, checksum.of_records(checksum.of_keys(keys), records)))
+        short = dict(zip(keys, records, strict=True))
+        long: set[bytes] = set()
+        if computed != stored or len(short) < len(keys):
+            seen: set[bytes] = set()
+            for key, crc, expected in zip(keys, stored, computed, strict=False):
+                # A key appears twice if its corrupt checksum made a later upsert insert a duplicate.
+                if key in seen or crc not in (expected, _LONG):
+                    raise self._damaged(key)
+                seen.add(key)
+                if crc == _LONG:
+                    long.add(key)
+                    del short[key]
+        return short, long
+
+    def _damaged(self, key: Any) -> StorageError:
+        return errors.damaged_row(self._path, "records", errors.describe_key(key))
+
+    async def _load_chunk(self, chunk: Sequence[bytes | None], size: int, found: dict[bytes, bytes | None]) -> int:
+        """Add the keys' records to `found` and return the bytes added.
+
+        `size` bytes are already loaded. Long records beyond LOAD_BYTES_MAX are omitted.
+        """
+        [row] = await self._read(_LOOKUPS[len(chunk)], chunk)
+        short, long = self._verify_lookup(*row)
+        found.update({key: short.get(key) for key in chunk if key is not None})
+        before = size
+        size += sum(map(len, short.values()))
+        for key in [key for key in chunk if key in long]:
+            # Keep the request order, since callers consume the first keys first.
+            if size > LOAD_BYTES_MAX:
+                del found[key]
+                continue
+            # No row means that it was just deleted or the index is corrupt. `_check_absent` detects the latter.
+            for record, crc in await self._read("SELECT CAST(record AS BLOB), crc FROM records WHERE key = ?", (key,)):
+                if not checksum.is_record(key, record, crc):
+                    raise self._damaged(key)
+                found[key] = record
+                size += len(record)
+        return size - before
+
+    async def _check_absent(self, keys: Sequence[bytes]) -> None:
+        """Raise StorageError if corruption could be hiding one of these keys.
+
+        A corrupt index entry can steer a search past an existing key. That entry is then a neighbor of the position
+        where the search ended, so both neighbors are verified.
+        """
+        for chunk in _chunks(keys):
+            # Read the neighbors in the same search: a separate lookup could take a different path.
+            [(text,)] = await self._read(
+                f"""WITH
+                    wanted (k) AS (VALUES {",".join(["(?)"] * len(chunk))}),
+                    beside (text) AS (
+                        SELECT (SELECT {_KEY_CRC} FROM records WHERE key < k ORDER BY key DESC LIMIT 1) FROM wanted
+                        UNION SELECT (SELECT {_KEY_CRC} FROM records WHERE key > k ORDER BY key LIMIT 1) FROM wanted
+                    )
+                    SELECT group_concat(text) FROM beside""",
+                chunk,
+            )
+            self._verify_keys(text)
+
+    def _verify_keys(self, text: str | None) -> list[bytes]:
+        """Parse and verify concatenated _KEY_CRC values. Raises StorageError on a mismatch."""
+        keys = []
+        for item in text.split(",") if text is not None else ():
+            name, guard = item.split(":")
+            key = bytes.fromhex(name)
+            if str(checksum.of_key(key)) != guard:
+                raise self._damaged(key)
+            keys.append(key)
+        return keys
+
+    async def list_keys(self) -> AsyncIterator[list[bytes]]:
+        after = b""
+        while True:
+            rows = self._rows_for_keys(KEYS_ROWS)
+            [(text,)] = await self._read(
+                f"""SELECT group_concat({_KEY_CRC}) FROM
+                    (SELECT key, guard FROM records WHERE key > ? ORDER BY key LIMIT ?)""",
+                (after, rows),
+            )
+            keys = self._verify_keys(text)
+            for key in keys:
+                if key <= after:
+                    # Keys out of order mean a corrupt index, which may have skipped others.
+                    raise self._damaged(key)
+                after = key
+            self._record_key_sizes(keys)
+            yield keys
+            if len(keys) < rows:
+                return
+
+    def _rows_for_keys(self, most: int) -> int:
+        """Estimate how many keys fit into SCAN_BYTES, since SQLite can limit rows but not bytes."""
+        return max(1, min(most, SCAN_BYTES // self._key_bytes))
+
+    def _record_key_sizes(self, keys: Collection[bytes]) -> None:
+        if keys:
+            self._key_bytes = sum(map(len, keys)) // len(keys)
+
+    async def scan(
+        self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
+    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+        limit = SCAN_ROWS_MAX if limit is None else min(limit, SCAN_ROWS_MAX)
+        rows = self._rows_for_keys(min(limit, SCAN_ROWS))
+        found, size, has_more = await self._page(start or b"\0", end, rows, record_min, heads)
+        self._record_key_sizes(found)
+        if has_more and len(found) < limit and size < SCAN_BYTES // 2:
+            limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
+            more, _, has_more = await self._page(
+                next(reversed(found)) + b"\0", end, limit - len(found), record_min, heads
+            )
+            found.update(more)
+        if long := [key for key, record in found.items() if record is None]:
+            loaded = await self.load(long)
+            if len(loaded) < len(long):
+                # The records have outgrown one load since they were listed. Halve the page; one record always fits.
+                return await self.scan(start, end, record_min, len(found) // 2, heads)
+            found.update(loaded)
+            if None in found.values():
+                await self._check_removed(start, len(found))
+        # Filter after verification: in SQL, a corrupt record could fall below `record_min` unnoticed.
+        records = [(key, record) for key, record in found.items() if record is not None and record >= record_min]
+        return records, next(reversed(found)) if has_more else None
+
+    async def _page(
+        self, start: bytes, end: bytes | None, rows: int, record_min: bytes, heads: bool
+    ) -> tuple[dict[bytes, bytes | None], int, bool]:
+        """Read up to `rows` rows or SCAN_BYTES. Return the records, their total size, and whether more may follow.
+
+        A long record is returned as its head where that suffices, and otherwise as None for the caller to load.
+        """
+        listed = await self._listing.rows(start, rows)
+        keys, _, lengths, parts = listed
+        self._verify_page(listed)
+        has_more = len(keys) == rows
+        count = len(keys) if end is None else bisect_left(keys, end)
+        records: list[bytes | None] = list(parts)
+        if keys and max(lengths) > SHORT_BYTES_MAX:
+            lengths = list(lengths)
+            for index, part in enumerate(parts):
+                if lengths[index] > SHORT_BYTES_MAX:
+                    if heads or part[:HEAD_BYTES] < record_min[:HEAD_BYTES]:
+                        records[index], lengths[index] = part[:HEAD_BYTES], len(part)
+                    else:
+                        records[index] = None
+        sizes = list(accumulate(map(operator.add, map(len, keys), lengths), initial=0))
+        if (fitting := bisect_left(sizes, SCAN_BYTES)) < count:
+            count, has_more = fitting, True
+        elif count < len(keys):
+            has_more = False
+        return dict(zip(keys[:count], records, strict=False)), sizes[count], has_more
+
+    def _verify_page(self, listed: Rows) -> None:
+        """Raise StorageError unless the keys ascend and each record or head has its checksum."""
+        keys, crcs, _, parts = listed
+        computed = list(map(str, checksum.of_records(checksum.of_keys(keys), parts)))
+        if computed == crcs and all(map(operator.lt, keys, keys[1:])):
+            return
+        before = b""
+        for key, crc, length, part, expected in zip(*listed, computed, strict=False):
+            is_valid = crc == expected if length <= SHORT_BYTES_MAX else part == checksum.head_of(key, part)
+            if key <= before or not is_valid:
+                raise self._damaged(key)
+            before = key
+
+    async def _check_removed(self, start: bytes, rows: int) -> None:
+        """Distinguish a concurrent delete from corruption, after a listed key was not found.
+
+        Only a corrupt index can list a key and fail to find it within a single statement.
+        """
+        lost = await self._read(
+            """SELECT key FROM (SELECT key FROM records WHERE key >= ? ORDER BY key LIMIT ?) AS listed
+                WHERE NOT EXISTS (SELECT 1 FROM records WHERE records.key = listed.key)""",
+            (start or b"\0", rows),
+        )
+        if lost:
+            raise self._damaged(lost[0][0])
+
+    async def _read(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
+        try:
+            async with self.lock:
+                return await self.connection.run(sql, parameters)
+        except sqlite3.Error as error:
+            raise errors.refusal_of_error(self._path, error) from error

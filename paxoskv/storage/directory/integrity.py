@@ -1,0 +1,174 @@
+"""Read-only verification of a database at startup: header, format, schema, identity, WAL and checksums."""
+
+import contextlib
+import sqlite3
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from paxoskv.core.cluster.membership import Identity, Membership
+from paxoskv.storage import fsync
+from paxoskv.storage.database import checksum, schema
+from paxoskv.storage.database.schema import APPLICATION_ID, uri
+from paxoskv.storage.directory import formats, walfile
+from paxoskv.storage.errors import damaged_row, describe_key, refusal, refusal_of_error
+
+_MAGIC = b"SQLite format 3\x00"
+CHECKED_BYTES_MAX = 64 << 20
+"""A database up to this size is verified in full at startup, in about half a second. In a larger one, corruption is
+found when a request or the background sweep reads the row."""
+
+
+def read_header_format(path: Path) -> int:
+    """Check the file's header and return the format in it, without SQLite, which may write to a file it opens."""
+    try:
+        with path.open("rb") as file:
+            header = file.read(100)
+    except OSError as error:
+        raise refusal_of_error(path, error) from error
+    if header[:16] != _MAGIC:
+        raise refusal(path, "is not a SQLite file, or its header is damaged")
+    if len(header) < 100:
+        raise refusal(path, "is truncated: it ends within its header")
+    application = int.from_bytes(header[68:72], "big")
+    if application != APPLICATION_ID:
+        raise refusal(
+            path,
+            f"is the SQLite file of another program (application id {application:#x})",
+            "Use another data directory.",
+        )
+    version = int.from_bytes(header[60:64], "big")
+    _check_format(path, version)
+    return version
+
+
+def _check_format(path: Path, version: int) -> None:
+    if version > formats.current():
+        raise refusal(
+            path,
+            f"has format {version}, newer than format {formats.current()} that this version writes",
+            "Run the version of paxoskv that wrote it, or a newer one.",
+        )
+    if version < formats.OLDEST:
+        raise refusal(
+            path,
+            f"has format {version}, and the oldest supported format is {formats.OLDEST}",
+            "Run the version of paxoskv that wrote it, or create a new cluster in another data directory.",
+        )
+
+
+def check_content(path: Path, size: int, identity: Identity | None) -> dict[str, Any]:
+    """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError."""
+    wal = path.with_name(path.name + "-wal")
+    index = path.with_name(path.name + "-shm")
+    # Read-only, because closing a writable connection would checkpoint into a file that may be refused. Immutable if
+    # the WAL is empty, so that no -wal or -shm file is left behind.
+    pending = wal.exists() and wal.stat().st_size > 0
+    flags = "mode=ro" if pending else "mode=ro&immutable=1"
+    try:
+        # Read the index before SQLite rebuilds it.
+        before = walfile.read_index(index)
+        if pending:
+            # A killed process may not have synced its last commit, which the rebuilt index will include.
+            fsync.sync_path(wal)
+        with contextlib.closing(sqlite3.connect(f"{uri(path)}?{flags}", uri=True)) as connection:
+            # Corrupt text may not be valid UTF-8.
+            connection.text_factory = lambda data: data.decode(errors="replace")
+            # The header is out of date if a migration was committed but not checkpointed.
+            [(version,)] = connection.execute("PRAGMA user_version")
+            _check_format(path, version)
+            check_tables(path, connection)
+            if size <= CHECKED_BYTES_MAX:
+                verdict = connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
+                if verdict != "ok":
+                    # The last line is the finding; the first may be a heading.
+                    raise refusal(path, f"is damaged ({verdict.splitlines()[-1].strip()})")
+            meta = read_meta(path, connection)
+            if identity is not None:
+                _check_identity(path, meta, identity)
+            if meta["format"] != version:
+                raise refusal(path, f"is damaged (its header says format {version}, its metadata {meta['format']})")
+            if meta["incarnation"] != meta["closed"] and not pending:
+                raise refusal(
+                    path,
+                    f"was not shut down cleanly, and {wal.name} is missing, so recent commits are lost",
+                )
+            if pending:
+                _check_wal(path, wal, meta, before, walfile.read_index(index))
+            if size <= CHECKED_BYTES_MAX:
+                _check_records(path, connection)
+            return meta
+    except UnicodeDecodeError as error:
+        # SQLite's error message quotes corrupt bytes.
+        raise refusal(path, "is damaged (SQLite reported an error that is not valid UTF-8)") from error
+    except (OSError, sqlite3.Error) as error:
+        raise refusal_of_error(path, error) from error
+
+
+def check_tables(path: Path, connection: sqlite3.Connection) -> None:
+    """Raise StorageError unless the schema is exactly the expected one."""
+    found = {
+        name: (kind, table, sql)
+        for kind, name, table, sql in connection.execute("SELECT type, name, tbl_name, sql FROM sqlite_schema")
+    }
+    if missing := ", ".join(sorted(set(schema.TABLES) - set(found))):
+        raise refusal(path, f"lacks the tables {missing}")
+    for name, sql in schema.TABLES.items():
+        if found.pop(name) != ("table", name, sql):
+            raise refusal(path, f"is damaged (its table {name} has an unexpected definition)")
+    if found != {schema.KEY_INDEX: ("index", "records", None)}:
+        raise refusal(path, "is damaged (its schema has a missing index or unexpected objects)")
+
+
+def read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
+    """Return the `meta` rows after verifying their checksums and types."""
+    meta: dict[str, Any] = {}
+    for name, value, crc in connection.execute("SELECT name, value, crc FROM meta"):
+        if not checksum.is_meta(name, value, crc):
+            raise damaged_row(path, "meta", f"{name!r}")
+        meta[name] = value
+    for name, kind in schema.META_TYPES.items():
+        if type(meta.get(name)) is not kind:
+            raise refusal(path, f"lacks the metadata entry {name}")
+    return meta
+
+
+def _check_identity(path: Path, meta: Mapping[str, Any], identity: Identity) -> None:
+    for name, own in (("cluster", identity.cluster), ("node", identity.node), ("mode", identity.mode)):
+        if meta[name] != own:
+            raise refusal(
+                path,
+                f"belongs to {name} {meta[name]!r}, and this node was started with {name} {own!r}",
+                f"Start it with {name} {meta[name]!r}, or use another data directory; "
+                "a node cannot use another node's data.",
+            )
+    if objection := Membership.from_metadata(meta).check_change(identity):
+        raise refusal(path, *objection)
+
+
+def _check_wal(
+    path: Path, wal: Path, meta: Mapping[str, Any], before: walfile.Index | None, after: walfile.Index | None
+) -> None:
+    """Refuse a WAL that has lost commits. `before` and `after` are its index around SQLite's recovery."""
+    lost = f"{wal.name} has lost recent commits"
+    log = walfile.read_log(wal)
+    if log is None:
+        if meta["incarnation"] != meta["closed"]:
+            raise refusal(path, f"was not shut down cleanly, and the header of {wal.name} is damaged")
+        return
+    if meta["incarnation"] != meta["closed"] and (size := wal.stat().st_size) < meta["wal_bytes"]:
+        raise refusal(path, f"is incomplete: {lost} (it has {size} bytes, and had {meta['wal_bytes']} at least)")
+    frames = after.frames if after is not None and after.salt == log.salt else 0
+    if before is not None and before.frames > frames and before.salt == log.salt:
+        raise refusal(path, f"is incomplete: {lost} ({frames} of {before.frames} frames can be read)")
+    if before is not None and before.frames and before.is_newer_than(log.salt):
+        raise refusal(path, f"is incomplete: {lost} (it is older than its index)")
+    if log.commits_beyond(frames, 2) == 2:
+        raise refusal(path, f"is incomplete: {lost} (it is damaged after frame {frames})")
+
+
+def _check_records(path: Path, connection: sqlite3.Connection) -> None:
+    connection.text_factory = lambda _: None
+    for key, record, crc, head in connection.execute("SELECT key, record, crc, head FROM records"):
+        if not checksum.is_record(key, record, crc) or (head != b"" and head != checksum.head_of(key, record)):
+            raise damaged_row(path, "records", describe_key(key))
