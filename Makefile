@@ -144,7 +144,7 @@ fuzz: $(INSTALLED)
 	$(BIN)/python -m tests.fuzz
 
 agreement: $(INSTALLED)
-	cd tests && "$(abspath $(BIN))/python" -m check.test_agreement 0 200000
+	cd tests && "$(abspath $(BIN))/python" -m check.key_value.test_agreement 0 200000
 	cd tests && "$(abspath $(BIN))/python" -m check.transactions.test_agreement 0 200000
 
 bench: $(INSTALLED)
@@ -180,8 +180,8 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 # PYTHONSAFEPATH makes the tests import the installed build instead of the working directory.
 test-compiled: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
-	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL) tests/server tests/wire tests/redis \
-		tests/storage tests/cli/test_ttl_and_scan.py -m "not interpreted and not slow"
+	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL) tests/server tests/wire tests/server/redis \
+		tests/storage tests/cli/data/test_ttl_and_scan.py -m "not interpreted and not slow"
 
 clean:
 	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist site *.egg-info

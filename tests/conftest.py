@@ -16,7 +16,7 @@ pytest_plugins = ["harness.process_guard", "harness.shared", "harness.steady_clo
 # These need root, so they run only when they are named, as by `make test-hosts`.
 collect_ignore = ["hosts"]
 
-_SLOW_FOLDERS = ("bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify")
+_SLOW_FOLDERS = {"bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify"}
 
 # Many containers set PYTHONDONTWRITEBYTECODE. Every worker of every run would then spend 20 s rewriting assertions.
 sys.dont_write_bytecode = False
@@ -53,7 +53,7 @@ def pytest_xdist_auto_num_workers() -> int:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run slow files first, so that workers finish at about the same time."""
-    items.sort(key=lambda item: item.path.parent.name not in _SLOW_FOLDERS)
+    items.sort(key=lambda item: _SLOW_FOLDERS.isdisjoint(item.path.parts[-3:-1]))
 
 
 def pytest_collection_finish() -> None:

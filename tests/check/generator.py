@@ -3,7 +3,7 @@
 import random
 from dataclasses import dataclass, replace
 
-from check.model import number
+from check.oracle import number
 from paxoskv.check.history import History, Operation, Value
 
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from check import model
+from check import oracle as model
 from paxoskv.check.checker import check
 from paxoskv.check.formats.reading import read
 from paxoskv.check.verdict import Verdict, Way

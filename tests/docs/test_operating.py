@@ -13,7 +13,7 @@ from harness.examples import assert_shown, invoke, transcript, without_disk_warn
 from harness.manual import code_blocks, example, read_page
 from harness.monitoring import require_program
 from harness.processes import running_cluster
-from server.test_clocks import set_clock  # noqa: F401
+from server.peers.test_clocks import set_clock  # noqa: F401
 
 import paxoskv.sync
 from paxoskv.server.modes import MODES

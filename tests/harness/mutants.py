@@ -490,7 +490,7 @@ REPLAY_KEEPS_COPY = Mutant(
     "if record.accepted <= version and promised <= ballots.ballot_of(version):",
 )
 
-# The four mutants above are caught by the schedules of tests/paxos/test_replacement.py.
+# The four mutants above are caught by the schedules of tests/paxos/move/test_replacement.py.
 PAXOS_JOINING = (
     COPIES_UNCHOSEN,
     Mutant(
@@ -545,7 +545,7 @@ PAXOS_STEPS = (
     ),
 )
 
-# Found by the simulator, and by tests/paxos/test_pending_loads.py and test_key_list.py.
+# Found by the simulator, and by tests/paxos/admission/test_pending_loads.py and test_key_list.py.
 PAXOS_MEMORY = (
     Mutant(
         "evicted key treated as absent",

@@ -1,4 +1,4 @@
-"""Both simulators catch the mutants of the saved key filter, in both modes. tests/core/test_bloom.py catches K2's."""
+"""Both simulators catch the mutants of the saved key filter, in both modes. `test_bloom.py` catches those of K2."""
 
 import itertools
 

@@ -1,0 +1,191 @@
+"""The alert rules. alerts_test.yml checks each one alone, and the scenarios here check which of them fire together."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+from harness.monitoring import require_program
+
+from paxoskv.server.monitoring.findings import CERTIFICATE_WARNING_DAYS, CRITICAL, DAY_S, KINDS, list_findings
+from paxoskv.server.monitoring.view import READY, Report, View
+from paxoskv.wire.vitals import Condition
+
+PROMETHEUS = Path(__file__).parents[3] / "deploy/prometheus"
+RULES = PROMETHEUS / "alerts.yml"
+RULE_TESTS = Path(__file__).with_name("alerts_test.yml")
+GIB = 1 << 30
+MINUTES = 35
+EXPIRY = "certificate_expiry_timestamp_seconds"
+
+# The series of a healthy node under load. A value is a constant, or a function of the minute.
+HEALTHY = {
+    "members": 3,
+    "tolerated_failures": 1,
+    'peer_up{peer="3"}': 1,
+    'disk_state{state="ok"}': 1,
+    'disk_state{state="full"}': 0,
+    "disk_size_bytes": 100 * GIB,
+    "disk_available_bytes": 50 * GIB,
+    'commit_duration_seconds_bucket{le="0.01"}': lambda minute: 100 * minute,
+    'commit_duration_seconds_bucket{le="+Inf"}': lambda minute: 100 * minute,
+    'request_duration_seconds_bucket{operation="put",le="0.01"}': lambda minute: 1000 * minute,
+    'request_duration_seconds_bucket{operation="put",le="+Inf"}': lambda minute: 1000 * minute,
+    'requests_total{operation="put",result="ok"}': lambda minute: 1000 * minute,
+    'requests_total{operation="put",result="unavailable"}': 0,
+    "move_progress_ratio": 1,
+    "clock_offset_seconds": 0.01,
+    "time_known": 1,
+    "raft_term": 1,
+    "restore_unfinished": 0,
+    EXPIRY: 365 * DAY_S,
+}
+
+# The critical findings that have a rule of their own, with the series that accompany them.
+OWN_RULES = {
+    "no-quorum": ("NoQuorum", {"tolerated_failures": -1}),
+    "restore-unfinished": ("RestoreUnfinished", {"restore_unfinished": 1}),
+    "disk-full": ("DiskFailing", {'disk_state{state="full"}': 1, "disk_available_bytes": 0}),
+    "disk-hangs": ("DiskFailing", {'disk_state{state="hangs"}': 1}),
+    "certificate-expired": ("CertificateExpired", {EXPIRY: 0}),
+    "time-unknown": ("TimeUnknown", {"time_known": 0}),
+}
+
+pytestmark = pytest.mark.extended
+
+
+def promtool(*arguments):
+    program = require_program("promtool", "prometheus")
+    done = subprocess.run([program, *arguments], text=True, capture_output=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def finding(kind, member=""):
+    return f'finding{{kind="{kind}",severity="{KINDS[kind].severity}",member="{member}"}}'
+
+
+def during(minutes, value, otherwise=None):
+    return lambda minute: value if minute in minutes else otherwise
+
+
+def target(node, changes=None, down=(), undiscovered=()):
+    """Return a node's input series. Its scrapes fail in the minutes of `down`, and stop in those of `undiscovered`."""
+
+    def series(selector, value, gaps):
+        name, _, labels = selector.rstrip("}").partition("{")
+        samples = [None if at in gaps else value(at) if callable(value) else value for at in range(MINUTES + 1)]
+        return {
+            "series": f'{name}{{job="paxoskv",instance="n{node}",{labels}}}',
+            "values": " ".join("stale" if each is None else str(each) for each in samples),
+        }
+
+    metrics = (HEALTHY | (changes or {})).items()
+    return [
+        series("up", during(down, 0, 1), undiscovered),
+        *[series(f"paxoskv_{selector}", value, {*down, *undiscovered}) for selector, value in metrics],
+    ]
+
+
+@pytest.fixture
+def expect(tmp_path):
+    """Return a function that checks which alerts fire at any time, and how many of each."""
+
+    def check(targets, **alerts):
+        fired = {
+            "expr": 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[1d]))',
+            "eval_time": f"{MINUTES}m",
+            "exp_samples": [{"labels": f'{{alertname="Paxoskv{name}"}}', "value": n} for name, n in alerts.items()],
+        }
+        series = [each for one in targets for each in one]
+        test = {"interval": "1m", "input_series": series, "promql_expr_test": [fired]}
+        path = tmp_path / "scenario.yml"
+        path.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}))
+        promtool("test", "rules", path)
+
+    return check
+
+
+def test_every_alert_rule_fires_in_its_test():
+    tests = [each for group in yaml.safe_load(RULE_TESTS.read_text())["tests"] for each in group["alert_rule_test"]]
+    fired = {each["alertname"] for each in tests if each["exp_alerts"]}
+    assert fired == set(re.findall(r"alert: (\w+)", RULES.read_text()))
+    promtool("check", "config", PROMETHEUS / "prometheus.yml")
+    promtool("test", "rules", RULE_TESTS)
+
+
+def test_a_healthy_cluster_fires_nothing(expect):
+    used = set(re.findall(r"paxoskv_(\w+)", RULES.read_text()))
+    assert used - {selector.partition("{")[0] for selector in HEALTHY} == {"finding"}
+    expect([target(node) for node in (1, 2, 3)])
+
+
+@pytest.mark.parametrize("absence", [{"down": [10]}, {"undiscovered": [10, 11, 12]}])
+def test_a_short_restart_fires_nothing(expect, absence):
+    [minutes] = absence.values()
+    peers = {
+        'peer_up{peer="3"}': during(minutes, 0, 1),
+        "tolerated_failures": during(minutes, 0, 1),
+        "raft_term": during(range(10), 1, 2),
+        finding("node-down", 3): during(minutes, 1),
+        finding("no-leader"): during([10], 1),
+    }
+    expect([target(1, peers), target(2, peers), target(3, {"time_known": during([minutes[-1] + 1], 0, 1)}, **absence)])
+
+
+def test_a_short_gap_in_service_discovery_fires_nothing(expect):
+    expect([target(node, undiscovered=[10]) for node in (1, 2, 3)])
+
+
+def test_a_member_that_was_removed_on_purpose_fires_nothing(expect):
+    changes = {
+        "members": during(range(20), 4, 3),
+        "move_progress_ratio": lambda minute: minute / 20 if minute < 20 else 1,
+        'peer_up{peer="4"}': during(range(20), 1),
+    }
+    removed = target(4, {"members": 4}, down=[20], undiscovered=range(21, MINUTES + 1))
+    expect([*[target(node, changes) for node in (1, 2, 3)], removed])
+
+
+@pytest.mark.parametrize(("gone", "alert"), [(1, "TargetsMissing"), (2, "TargetsMissing"), (3, "AllTargetsMissing")])
+def test_targets_that_vanish_fire_one_alert(expect, gone, alert):
+    targets = [target(node, undiscovered=range(10, MINUTES + 1) if node <= gone else ()) for node in (1, 2, 3)]
+    expect(targets, **{alert: 1})
+
+
+def test_a_target_that_is_down_does_not_also_count_as_missing(expect):
+    expect([target(1), target(2), target(3, down=range(10, MINUTES + 1))], NodeDown=1)
+
+
+@pytest.mark.parametrize("kind", [name for name, each in KINDS.items() if each.severity == CRITICAL])
+def test_a_critical_finding_that_every_node_reports_fires_one_alert(expect, kind):
+    alert, changes = OWN_RULES.get(kind, ("CriticalFinding", {}))
+    reported = {finding(kind, 3): 1}
+    expect([target(1, reported), target(2, reported), target(3, reported | changes)], **{alert: 1})
+
+
+def finds(kind, **condition):
+    view = View([Report(1, None, READY, condition=Condition(**condition))], [1], [[1]], 60 * MINUTES)
+    return any(each.kind == kind for each in list_findings(view, [1], lacks_quorum=False))
+
+
+@pytest.mark.parametrize(
+    ("size", "free", "is_low"),
+    [
+        (100 * GIB, 10 * GIB - 1, True),
+        (100 * GIB, 10 * GIB, False),
+        (GIB << 10, 20 * GIB - 1, True),
+        (GIB << 10, 20 * GIB, False),
+    ],
+)
+def test_the_low_disk_alert_agrees_with_the_finding(expect, size, free, is_low):
+    disk = {"disk_size_bytes": size, "disk_available_bytes": free}
+    assert finds("disk-low", **disk) == is_low
+    expect([target(1, disk), target(2), target(3)], **({"DiskAlmostFull": 1} if is_low else {}))
+
+
+@pytest.mark.parametrize(("margin_s", "is_expiring"), [(0, True), (60 * MINUTES, False)])
+def test_the_expiry_alert_agrees_with_the_finding(expect, margin_s, is_expiring):
+    end = CERTIFICATE_WARNING_DAYS * DAY_S + margin_s
+    assert finds("certificate-expiring", certificate_expires_at=end) == is_expiring
+    expect([target(1, {EXPIRY: end}), target(2), target(3)], **({"CertificateExpiring": 1} if is_expiring else {}))
