@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock
 import pytest
 from harness.backups import read_backup, run, write_backup
 from harness.manual import example
-from harness.native import wait_until
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.backup import abandon, export, loader, restore, retrying
@@ -200,11 +200,11 @@ def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(c
 
     with connect(cluster) as kv:
         token = max(kv.put(f"key {number}", bytes(200_000)) for number in range(20))
-    wait_until(followers_have_applied)
+    eventually(followers_have_applied)
     run(cluster, "compact")
     full = database_bytes()
     clear(cluster)
-    wait_until(followers_have_applied)
+    eventually(followers_have_applied)
     compacted = json.loads(run(cluster, "compact", "--json").stdout)["nodes"]
     assert [each["node"] for each in compacted] == list(cluster.config.nodes)
     assert database_bytes() < full / 2

@@ -7,9 +7,9 @@ import sys
 
 import pytest
 from harness.backups import read_backup, read_header, run, write_backup
-from harness.native import wait_until
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
+from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.release import FIRST, MODES, SECOND, THIRD, unpack_data
@@ -210,7 +210,7 @@ def test_a_backup_is_the_only_way_back_once_transactions_are_on(release, tmp_pat
         run(cluster, "put", "before", "value")
         stop_cleanly(cluster)
         upgrade(cluster)
-        wait_until(lambda: "transactions users" in run(cluster, "status").stdout)
+        eventually(lambda: "transactions users" in run(cluster, "status").stdout)
         assert_refused()
         with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
             kv.atomic().put("a", "1").put("b", "2").delete("before").commit()

@@ -12,9 +12,10 @@ import zlib
 import pytest
 from harness import power_cut
 from harness.backups import run
-from harness.native import node_in_thread, wait_until
+from harness.native import node_in_thread
 from harness.processes import compiled_shim
 from harness.storage_life import NeverSynced
+from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.release import FIRST, MODES, SCENARIOS, SECOND, THIRD, command, unpack_data
@@ -178,7 +179,7 @@ def test_a_released_change_of_members_completes_with_all_data(tmp_path, commit, 
         with paxoskv.sync.connect(cluster.endpoints[0], timeout=60, discover=False) as kv:
             assert_contents(kv, expected)
         with paxoskv.sync.connect(cluster.endpoints[-1], timeout=60, discover=False) as kv:
-            wait_until(is_settled)
+            eventually(is_settled)
             cluster.stop(1)  # Some quorums now need the new member.
             assert_contents(kv, expected)
             assert_writes_continue(kv, expected)

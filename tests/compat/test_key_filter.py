@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 from harness import backups
-from harness.native import wait_until
+from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.release import MODES, SECOND, command
@@ -34,7 +34,7 @@ def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release,
         """Start the node, increment the stored and the new counters (by prefix), take a checkpoint and kill it."""
         start()
         cluster.wait_ready(1)
-        wait_until(lambda: listings() >= expected_listings)
+        eventually(lambda: listings() >= expected_listings)
         with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
             assert all(kv.incr(f"{prefix}{number}").value > 1 for prefix in stored for number in range(KEYS))
             assert all(kv.incr(f"{new}{number}").value == 1 for number in range(KEYS))

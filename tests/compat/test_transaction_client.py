@@ -1,7 +1,7 @@
 """A current client refuses transactions on a released node, and uses them once that is upgraded."""
 
 import pytest
-from harness.native import wait_until
+from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.release import SECOND
@@ -22,6 +22,6 @@ def test_transactions_begin_to_work_when_the_node_is_upgraded(release, tmp_path)
             builder.commit()
         assert (kv.get("a").value, link.connection) == (b"1", connection)
         cluster.stop(1)
-        wait_until(lambda: link.connection is None)
+        eventually(lambda: link.connection is None)
         cluster.start(1)
         assert [result.value for result in builder.commit()] == [2, 1]

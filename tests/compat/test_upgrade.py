@@ -7,8 +7,8 @@ import sys
 
 import pytest
 from harness.backups import read_backup, run
-from harness.native import wait_until
 from harness.processes import running_cluster, started
+from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.release import FIRST, MODES, SECOND, THIRD, command
@@ -88,15 +88,14 @@ def test_a_rolling_upgrade_from_the_first_release_is_linearizable(release, mode,
 def wait_until_connected(cluster):
     """Wait until every node has a link to every other. Return their status."""
 
-    def is_connected():
-        nodes[:] = kv.status()
+    def connected_nodes():
+        nodes = kv.status()
         links = [link["state"] for node in nodes for link in node.get("peers", {}).values()]
-        return links == ["up"] * len(cluster.nodes) * (len(cluster.nodes) - 1)
+        assert links == ["up"] * len(cluster.nodes) * (len(cluster.nodes) - 1)
+        return nodes
 
-    nodes = []
     with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-        wait_until(is_connected)
-    return nodes
+        return eventually(connected_nodes)
 
 
 def assert_expiry_works(endpoint):
@@ -104,7 +103,7 @@ def assert_expiry_works(endpoint):
     with paxoskv.sync.connect(endpoint, timeout=30, discover=False) as kv:
         assert 3000 < kv.ttl("lasting") <= 3601
         kv.put("brief", "v", ttl=0.02)
-        wait_until(lambda: kv.get("brief").value is None)
+        eventually(lambda: kv.get("brief").value is None)
 
 
 def assert_large_value_arrives(writer, reader):
@@ -154,7 +153,7 @@ def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit,
             monkeypatch.setenv("PAXOSKV_USER", "root")
             monkeypatch.setenv("PAXOSKV_PASSWORD", "pw")
             for endpoint in cluster.endpoints:  # A released node can refuse logins until it has polled the first user.
-                wait_until(lambda endpoint=endpoint: accepts_login(endpoint))
+                eventually(lambda endpoint=endpoint: accepts_login(endpoint))
         with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
             kv.put("lasting", "v", ttl=3600)
         with (
@@ -171,7 +170,7 @@ def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit,
                 wait_until_connected(cluster)
                 wait_for_progress()
                 use_nodes(cluster.endpoints)
-            wait_until(lambda: all({*features.ALL} <= {*each["features"]} for each in wait_until_connected(cluster)))
+            eventually(lambda: all({*features.ALL} <= {*each["features"]} for each in wait_until_connected(cluster)))
             wait_for_progress()
             assert holder("(lock.wait_lost(timeout=0), lock.release())") == [False, True]
         assert {node["cluster_id"] for node in wait_until_connected(cluster)} == {cluster_id}

@@ -1,7 +1,7 @@
 """A current watch works on released nodes, and through their upgrade."""
 
 import pytest
-from harness.native import wait_until
+from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.release import SECOND
@@ -26,5 +26,5 @@ def test_a_watch_outlasts_the_upgrade_of_its_node(release, tmp_path):
                 cluster.wait_ready(1)
             kv.delete(key)
             assert watch.next(30) == (key, None, 0)
-            wait_until(lambda: watch.is_current)
+            eventually(lambda: watch.is_current)
             assert link.has_plain_watches == is_released

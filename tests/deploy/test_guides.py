@@ -15,7 +15,8 @@ import pytest
 from harness import members
 from harness.deployment import DEPLOY, FOUNDERS, IMAGE_VARIABLES, Kubernetes, Systemd, image_command, run_compose
 from harness.guides import COMMANDS
-from harness.monitoring import fetch, require_program, wait_until
+from harness.monitoring import fetch, require_program
+from harness.waiting import eventually
 
 import paxoskv
 
@@ -85,7 +86,7 @@ def settle(hosts, *ids):
 
 def wait_for_success(hosts, line, variables=None):
     """Repeat a command that only checks the cluster. One slow commit or heartbeat can make it fail."""
-    wait_until(lambda: hosts.spawn(0, line, variables).wait() == 0)
+    eventually(lambda: hosts.spawn(0, line, variables).wait() == 0)
 
 
 def write_keys(hosts):
@@ -148,7 +149,7 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     on_machine(hosts, 2, steps.put_aside)
     # As on a new machine, the service first runs with an empty directory under the old id.
     on_machine(hosts, 2, steps.restart[:1])
-    wait_until(hosts.path(2, "/var/lib/paxoskv/data/node.json").exists)
+    eventually(hosts.path(2, "/var/lib/paxoskv/data/node.json").exists)
     on_machine(hosts, 2, steps.replace + steps.restart[:1])
     settle(hosts, 1, 2, 4, 5)
 
@@ -301,7 +302,7 @@ def test_a_local_cluster_restarts_and_replaces_a_node(steps, hosts):
     settle(hosts, 1, 2, 4)
     hosts.stop(0)
     start_local_cluster(hosts, with_http)
-    wait_until(lambda: fetch(hosts.address(0, 7603), "/readyz")[0] == 200)
+    eventually(lambda: fetch(hosts.address(0, 7603), "/readyz")[0] == 200)
     assert read_keys(hosts) == expected
     hosts.stop(0)
 

@@ -1,7 +1,6 @@
 """The output that the operations guides show is what real nodes and commands print."""
 
 import re
-import time
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from harness.examples import assert_shown, invoke, transcript, without_disk_warn
 from harness.manual import code_blocks, example, read_page
 from harness.monitoring import require_program
 from harness.processes import running_cluster
+from harness.waiting import eventually
 from server.peers.test_clocks import set_clock  # noqa: F401
 
 import paxoskv.sync
@@ -26,14 +26,12 @@ MIB = 1 << 20
 def wait_until_shown(block, run):
     """Repeat a command that only reads until it succeeds and prints what is shown. A slow node counts as down."""
     [(command, shown)] = transcript(block)
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            return assert_shown(shown, run(command))
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.1)
+
+    def prints_what_is_shown():
+        assert_shown(shown, run(command))
+        return True
+
+    eventually(prints_what_is_shown, interval_s=0.1)
 
 
 @pytest.mark.extended

@@ -10,8 +10,9 @@ from harness.commands import paused
 from harness.deployment import Hosts
 from harness.examples import transcript
 from harness.manual import example
-from harness.monitoring import require_program, wait_until
+from harness.monitoring import require_program
 from harness.processes import started
+from harness.waiting import eventually
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -74,7 +75,7 @@ def test_haproxy_leaves_a_paused_node(shared_cluster, tmp_path):
     configuration = tmp_path / "haproxy.cfg"
     configuration.write_text(localize(example(GUIDE, "listen paxoskv"), cluster).replace(":6379", f":{port}"))
     with started([haproxy, "-db", "-n", "100", "-f", configuration]) as proxy:
-        wait_until(every_connection_is_served)
+        eventually(every_connection_is_served)
         with paused(cluster, 1):
-            wait_until(every_connection_is_served)
+            eventually(every_connection_is_served)
         proxy.terminate()

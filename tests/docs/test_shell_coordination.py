@@ -6,7 +6,7 @@ import pytest
 from harness.deployment import BIN, Hosts
 from harness.examples import commands
 from harness.manual import example
-from harness.monitoring import wait_until
+from harness.waiting import eventually
 
 import paxoskv.sync
 
@@ -52,4 +52,4 @@ def test_commands_run_on_each_change(hosts, endpoints):
     with paxoskv.sync.connect(endpoints, timeout=60) as kv:
         kv.put("config/nginx", "gzip on;")
         kv.put("services/web", "here")
-    wait_until(lambda: sorted(log.read_text().splitlines()) == ["nginx -s reload gzip on;", "services/web here"])
+    eventually(lambda: sorted(log.read_text().splitlines()) == ["nginx -s reload gzip on;", "services/web here"])

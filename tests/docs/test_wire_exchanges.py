@@ -13,7 +13,7 @@ import zlib
 import msgpack
 import pytest
 from harness.manual import code_blocks
-from harness.native import wait_until
+from harness.waiting import eventually
 from harness.wire_page import (
     CAPABILITIES,
     FRAME_TYPES,
@@ -42,7 +42,7 @@ HOUR_MS = 3_600_000
 def cluster(request, shared_cluster):
     cluster = shared_cluster(request.param)
     for endpoint in cluster.endpoints:
-        wait_until(lambda endpoint=endpoint: has_all_features_and_the_time(endpoint))
+        eventually(lambda endpoint=endpoint: has_all_features_and_the_time(endpoint))
     return cluster
 
 
@@ -479,7 +479,8 @@ def next_batch(kv, *arguments, **fields):
         status, result = kv.call("watch", poll(*arguments, **fields))
         if status != 18:
             break
-    assert status == 0, result
+    if status:
+        pytest.fail(f"the watch failed with status {status}: {result}")
     return parse("Batch", result)
 
 
@@ -487,8 +488,8 @@ def test_a_key_is_watched_confirmed_cancelled_and_closed(kv, other, key):
     watch_id = os.urandom(16)
     assert [(item.key, item.value, item.version) for item in next_batch(kv, watch_id, key).items] == [(key, None, 0)]
     version = other.run("put", key, b"v").version
-    wait_until(lambda: [item.version for item in next_batch(kv, watch_id, key).items] == [version])
-    wait_until(lambda: (batch := next_batch(kv, watch_id, key, "confirm")).is_current and not batch.items)
+    eventually(lambda: [item.version for item in next_batch(kv, watch_id, key).items] == [version])
+    eventually(lambda: (batch := next_batch(kv, watch_id, key, "confirm")).is_current and not batch.items)
 
     waiting = kv.start_call("watch", poll(watch_id, key))
     kv.send("CANCEL", id=waiting)
@@ -563,7 +564,7 @@ def test_a_raft_node_names_the_leader_which_accepts_a_transfer(shared_cluster):
             assert leader.shake_hands().node == node
             return leader.ask("COMMAND", "COMMAND reply", name="raft-transfer", argument=node).error == ""
 
-    wait_until(hint_leads_to_the_leader)
+    eventually(hint_leads_to_the_leader)
 
 
 def test_a_node_reports_its_status_and_takes_known_faults_and_commands(kv):

@@ -14,10 +14,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import yaml
 
 from harness.manual import REPOSITORY
-from harness.monitoring import fetch, wait_until
+from harness.monitoring import fetch
+from harness.waiting import eventually
 from paxoskv.tools.local.launcher import free_base_port
 
 DEPLOY = REPOSITORY / "deploy"
@@ -119,10 +121,11 @@ class Hosts(contextlib.ExitStack):
 
     def wait_ready(self, *hosts, port=7601, path="/readyz"):
         def is_ready(host):
-            assert self.processes[host].poll() is None
+            if self.processes[host].poll() is not None:
+                pytest.fail(f"the node on host {host} exited")
             return fetch(self.address(host, port), path)[0] == 200
 
-        wait_until(lambda: all(map(is_ready, hosts or self.processes)))
+        eventually(lambda: all(map(is_ready, hosts or self.processes)))
 
 
 class Systemd:

@@ -8,6 +8,7 @@ import sys
 
 import paxoskv
 from harness.processes import wait_until_all_vote
+from harness.waiting import eventually_async
 from paxoskv.client.admin.members import list_members
 from paxoskv.server import config
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -59,31 +60,27 @@ async def close_server(server):
     server.close()
 
 
-async def until(condition):
-    async with asyncio.timeout(TIMEOUT_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
-
-
 async def until_logged(cluster, number, text):
     node = cluster.nodes[number]
-    await until(lambda: text.encode() in node.log_path.read_bytes()[node.log_begin :])
+    await eventually_async(lambda: text.encode() in node.log_path.read_bytes()[node.log_begin :])
 
 
 async def exit_code(cluster, number):
     process = cluster.nodes[number].process
-    await until(lambda: process.poll() is not None)
+    await eventually_async(lambda: process.poll() is not None)
     cluster.kill(number)
     return process.returncode
 
 
 async def until_members(kv, condition):
-    async with asyncio.timeout(TIMEOUT_S):
-        while True:
-            with contextlib.suppress(paxoskv.Unavailable, paxoskv.NotReached, paxoskv.OutcomeUnknown):
-                if condition(found := await list_members(kv)):
-                    return found
-            await asyncio.sleep(0.02)
+    async def matching_members():
+        with contextlib.suppress(paxoskv.Unavailable, paxoskv.NotReached, paxoskv.OutcomeUnknown):
+            found = await list_members(kv)
+            assert condition(found), found
+            return found
+        return None
+
+    return await eventually_async(matching_members)
 
 
 async def settled(kv, *ids):

@@ -4,7 +4,6 @@ import contextlib
 import http.client
 import os
 import shutil
-import time
 
 import pytest
 
@@ -23,15 +22,6 @@ def fetch(address, path, method="GET"):
             return response.status, response.read().decode()
         except ConnectionError as error:
             return 0, str(error)
-
-
-def wait_until(condition, timeout_s=60):
-    """Return the condition's first true value."""
-    deadline = time.monotonic() + timeout_s
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.1)
-    return value
 
 
 def require_program(name, package):

@@ -4,10 +4,10 @@ import asyncio
 import contextlib
 import socket
 import threading
-import time
 
 import msgspec
 
+from harness.waiting import eventually
 from paxoskv.core import errors
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.server import config
@@ -18,13 +18,6 @@ from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
-
-
-def wait_until(condition, seconds=60):
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(0.02)
 
 
 class NativeConnection(contextlib.ExitStack):
@@ -97,7 +90,7 @@ def node_in_thread(folder, limits=""):
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     try:
-        wait_until(lambda: node.cluster.has_stored_id)
+        eventually(lambda: node.cluster.has_stored_id)
         yield node, server.sockets[0].getsockname()
     finally:
         loop.call_soon_threadsafe(loop.stop)

@@ -9,7 +9,7 @@ from typing import Any
 
 import redis
 
-from harness.monitoring import wait_until
+from harness.waiting import eventually
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
@@ -190,7 +190,7 @@ def start_script_worker(port, **options):
             return client.eval("return 1", 0)
 
     with redis.Redis(port=port, **options) as client:
-        wait_until(has_worker)
+        eventually(has_worker)
 
 
 class Server:
@@ -234,10 +234,3 @@ class Server:
         assert self._server is not None
         self._server.close()
         await self._server.wait_closed()
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait up to a minute for the condition."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 import paxoskv
-from harness.monitoring import wait_until
 from harness.processes import running_cluster
+from harness.waiting import eventually
 from paxoskv.cli.cluster.health import health
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -25,7 +25,7 @@ def shared_cluster(request: pytest.FixtureRequest) -> SharedCluster:
 
     def get(kind: str) -> LocalCluster:
         cluster: LocalCluster = request.getfixturevalue(f"_{kind}_cluster")
-        wait_until(lambda: all(map(_reports_healthy, cluster.endpoints)))
+        eventually(lambda: all(map(_reports_healthy, cluster.endpoints)))
         delete_all_keys(cluster)
         return cluster
 

@@ -55,5 +55,16 @@ async def eventually_async(check, *, timeout_s=TIMEOUT_S, interval_s=INTERVAL_S)
     raise _timed_out(timeout_s, failure) from failure
 
 
+async def until_status(kv, condition):
+    """Wait until the list that an asynchronous client's `status` returns satisfies the condition."""
+
+    async def holds():
+        nodes = await kv.status()
+        assert condition(nodes), nodes
+        return True
+
+    await eventually_async(holds)
+
+
 def _timed_out(timeout_s, failure):
     return AssertionError(f"the check did not hold within {timeout_s} s: {failure}")

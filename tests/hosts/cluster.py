@@ -3,9 +3,9 @@
 import json
 import subprocess
 import sys
-import time
 from pathlib import Path
 
+from harness.waiting import eventually
 from hosts.network import COMMAND_S_MAX
 
 PAXOSKV = (sys.executable, "-m", "paxoskv")
@@ -38,8 +38,8 @@ class Cluster:
             flags += ["--tls-dir", certificates / f"node-{number}"] if tls else []
             with (host.directory / "node.log").open("w") as log:
                 host.start(*PAXOSKV, "serve", *flags, stdout=log, stderr=log)
-        wait_until(lambda: all("event=ready" in self.log(number) for number in self.hosts))
-        wait_until(lambda: self.run("health").returncode == 0)
+        eventually(lambda: all("event=ready" in self.log(number) for number in self.hosts))
+        eventually(lambda: self.run("health").returncode == 0)
 
     def endpoint(self, number):
         return f"{self.hosts[number].name}:7401"
@@ -71,11 +71,3 @@ class Cluster:
                 output += line
         output += process.communicate("\n", COMMAND_S_MAX)[0]
         assert process.returncode == 0, output
-
-
-def wait_until(condition, seconds=60):
-    """Poll until the condition holds."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"the condition did not hold within {seconds} s"
-        time.sleep(0.25)

@@ -3,7 +3,8 @@
 import time
 
 import pytest
-from hosts.cluster import Cluster, wait_until
+from harness.waiting import eventually
+from hosts.cluster import Cluster
 
 pytestmark = pytest.mark.extended
 
@@ -22,13 +23,13 @@ def test_a_node_is_not_safe_to_stop_while_another_is_behind_an_mtu_black_hole(ne
     cluster = Cluster(network, mode)
     cluster.check("health", "--without", 1)
     network.cut(cluster.hosts[3], cluster.hosts[1], cluster.hosts[2], larger_than=1400)
-    wait_until(is_reported, seconds=40)
+    eventually(is_reported, timeout_s=40)
 
 
 def test_an_ordinary_partition_logs_no_mtu_advice(network):
     cluster = Cluster(network)
     network.cut(cluster.hosts[3], cluster.hosts[1], cluster.hosts[2])
     cluster.check("put", "key", "v" * 4000)
-    wait_until(lambda: all('event="peer lost"' in cluster.log(node) for node in cluster.hosts))
+    eventually(lambda: all('event="peer lost"' in cluster.log(node) for node in cluster.hosts))
     time.sleep(10)  # Lets several attempts to reconnect fail.
     assert [line for node in cluster.hosts for line in cluster.log(node).splitlines() if "MTU" in line] == []

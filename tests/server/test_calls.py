@@ -3,7 +3,8 @@
 import asyncio
 
 import pytest
-from harness.native import NativeConnection, node_in_thread, wait_until
+from harness.native import NativeConnection, node_in_thread
+from harness.waiting import eventually
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
@@ -51,10 +52,10 @@ def test_calls_are_bounded_and_end_on_cancel_or_disconnect(served, monkeypatch):
         connection.send(wire.CALL, number, "wait", framing.encode(number))
     assert connection.try_call("map").status == errors.Overloaded.status
     connection.send(wire.CANCEL, 7)
-    wait_until(lambda: waiting == {8})
+    eventually(lambda: waiting == {8})
     assert connection.call("invert", 1) == 1
     connection.close()
-    wait_until(lambda: not waiting)
+    eventually(lambda: not waiting)
 
 
 def test_shutdown_ends_calls_and_reports_admin_calls_as_in_doubt(served):
@@ -62,7 +63,7 @@ def test_shutdown_ends_calls_and_reports_admin_calls_as_in_doubt(served):
     connection.ask(wire.HELLO, wire.WIRE_VERSION)
     for number, name in enumerate(("wait", "admin-wait")):
         connection.send(wire.CALL, number, name, framing.encode(number))
-    wait_until(lambda: len(waiting) == 2)
+    eventually(lambda: len(waiting) == 2)
     node.context.loop.call_soon_threadsafe(node.clients.announce_shutdown)
     assert connection.receive() == (wire.LEAVING,)
     assert [connection.receive()[2] for _ in range(2)] == [errors.ShuttingDown.status, errors.OutcomeUnknown.status]

@@ -7,6 +7,7 @@ import socket
 import msgpack
 import pytest
 from harness.shared import SharedCluster
+from harness.waiting import eventually_async
 from msgspec.structs import replace
 
 import paxoskv
@@ -179,9 +180,7 @@ async def test_a_truncated_frame_is_logged(cluster: LocalCluster, port: str) -> 
     writer.write_eof()
     await reader.read()
     writer.close()
-    async with asyncio.timeout(30):
-        while b"ended in the middle of a frame" not in log.read_bytes()[before:]:  # noqa: ASYNC110 (another process)
-            await asyncio.sleep(0.01)
+    await eventually_async(lambda: b"ended in the middle of a frame" in log.read_bytes()[before:])
 
 
 def test_a_msgpack_error_without_a_message_is_still_explained() -> None:

@@ -5,7 +5,8 @@ import weakref
 from dataclasses import replace
 
 import pytest
-from harness.native import node_in_thread, wait_until
+from harness.native import node_in_thread
+from harness.waiting import eventually
 
 from paxoskv.core import errors
 from paxoskv.core.operations import GET, Operation
@@ -25,4 +26,4 @@ def test_an_error_is_raised_and_then_freed_without_the_garbage_collector(tmp_pat
 
     with node_in_thread(tmp_path) as (node, _):
         error = asyncio.run_coroutine_threadsafe(read_while_overloaded(), node.context.loop).result()
-        wait_until(lambda: error() is None)
+        eventually(lambda: error() is None)

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from harness.waiting import eventually_async
 from msgspec.structs import replace
 
 from paxoskv.core import operations
@@ -90,8 +91,7 @@ async def test_a_process_pause_is_not_reported_as_a_hung_disk(node: Node, monkey
     for _ in range(3):
         await asyncio.sleep(0)
     assert not logged
-    while not logged:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await eventually_async(lambda: logged, interval_s=0.001)
     assert logged == [HANGS], "a real hang is still reported"
 
 
@@ -106,9 +106,7 @@ async def test_operation_numbers_increase_across_a_restart_after_long_uptime(
     node.context.spawn(node.monitor.run())
     for count, share in enumerate((0.6, 1.0), 1):
         engine.context._operation_number += int(share * NUMBERS)
-        async with asyncio.timeout(60):
-            while node.monitor._reserved < count:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+        await eventually_async(lambda count=count: node.monitor._reserved >= count, interval_s=0.001)
     await node.stop()
     await node._storage.close()
     storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, "paxos", (1, 2, 3)))
@@ -156,8 +154,7 @@ async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
 async def test_a_commit_that_completes_before_start_is_processed(node: Node) -> None:
     """The client port is already open while the peer address is being resolved."""
     node.driver.receive(2, [a_write(1)])
-    while not node._storage.boundary():  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await eventually_async(lambda: node._storage.boundary(), interval_s=0.001)
     await turns()
     assert node.peers.links[2].dropped_frames == 1, "the acknowledgement was sent to the unconnected link"
 
@@ -169,8 +166,7 @@ async def test_a_partial_checkpoint_does_not_trim_the_journal(
 ) -> None:
     monkeypatch.setattr(PaxosEngine, "may_trim", may_trim)
     node.driver.receive(2, [a_write(1)])
-    while not node.driver._committed:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await eventually_async(lambda: node.driver._committed, interval_s=0.001)
     await node.driver.checkpointer._checkpoint()
     assert node.status()["storage"]["journal_rows"] == (0 if may_trim else 1)
 

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import shutil
-from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
 from harness.shared import SharedCluster
+from harness.waiting import eventually_async
 from sim.system.scripted import run
 
 import paxoskv
@@ -41,20 +41,15 @@ async def raft_of(cluster: LocalCluster, number: int) -> dict[str, Any]:
 
 async def leader_of(cluster: LocalCluster, among: tuple[int, ...] = (1, 2, 3)) -> int:
     """Wait until these nodes agree on a leader, and return it."""
-    async with asyncio.timeout(60):
-        while True:
-            statuses = [await raft_of(cluster, number) for number in among]
-            leaders = {status["raft"]["leader"] if status else 0 for status in statuses}
-            if len(leaders) == 1 and leaders < set(among):
-                return int(leaders.pop())
-            await asyncio.sleep(0.02)
 
+    async def agreed_leader() -> int:
+        statuses = [await raft_of(cluster, number) for number in among]
+        leaders = {status["raft"]["leader"] if status else 0 for status in statuses}
+        assert len(leaders) == 1
+        assert leaders < set(among)
+        return int(leaders.pop())
 
-async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(60):
-        # Poll, because the condition depends on other processes.
-        while not await holds():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+    return await eventually_async(agreed_leader)
 
 
 async def command(cluster: LocalCluster, number: int, name: str, argument: object) -> None:
@@ -117,7 +112,7 @@ async def test_leadership_transfers_under_load(cluster: LocalCluster) -> None:
         return False
 
     with pytest.raises(BadRequest, match="does not lead"):
-        await until(ask_former_leader)
+        await eventually_async(ask_former_leader)
 
 
 async def test_clients_are_notified_of_leader_changes(cluster: LocalCluster) -> None:
@@ -132,9 +127,9 @@ async def test_clients_are_notified_of_leader_changes(cluster: LocalCluster) -> 
         return {connection.leader_hint for connection in connections} == {number}
 
     try:
-        await until(partial(all_say, 1))
+        await eventually_async(partial(all_say, 1))
         changed.clear()
-        await until(partial(all_say, 2))
+        await eventually_async(partial(all_say, 2))
         assert changed.is_set()
     finally:
         for connection in connections:
@@ -152,7 +147,7 @@ async def test_a_leader_whose_disk_hangs_hands_over_and_writes_go_on(cluster: Lo
             async def handed_over() -> bool:
                 return (await raft_of(cluster, other))["raft"]["leader"] not in (0, leader)
 
-            await until(handed_over)
+            await eventually_async(handed_over)
             await writes
             assert (await kv.get("hangs")).value == b"20"
     finally:
@@ -233,7 +228,7 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
             reasons = [status["peers"]["3"]["reason"] for status in [await raft_of(cluster, n) for n in (1, 2)]]
             return all("has a different disk from the one this cluster knows" in reason for reason in reasons)
 
-        await until(refused)
+        await eventually_async(refused)
         status = await raft_of(cluster, 3)
         assert (status["raft"]["leader"], status["raft"]["last_index"]) == (0, 0)
         assert await leader_of(cluster, (1, 2)) in (1, 2)
@@ -273,7 +268,7 @@ async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> N
                     return False
                 return leads == away or ours["raft"]["followers"].get(str(away), {}).get("state") == "replicate"
 
-            await until(caught_up)
+            await eventually_async(caught_up)
             stopping = True
             await writing
             assert (await raft_of(cluster, away))["engine"]["snapshots_taken"] >= 1
@@ -295,10 +290,11 @@ async def test_lease_reads_need_no_quorum_round(tmp_path: Path) -> None:
 
         async def leased() -> bool:
             async with only(cluster, await leader_of(cluster)) as kv:
-                assert (await kv.get("k")).value == b"v"
+                if (value := (await kv.get("k")).value) != b"v":
+                    pytest.fail(f"the leader read {value!r}")
                 return int((await kv.status())[0]["engine"]["leases_used"]) > 0
 
-        await until(leased)
+        await eventually_async(leased)
 
 
 @pytest.mark.slow
@@ -312,7 +308,7 @@ async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back_when_there_
             await transfer(cluster, 2)
             return await leader_of(cluster) == 2
 
-        await until(leads)
+        await eventually_async(leads)
         fill(disk / "filler")
         async with only(cluster, 2) as full, only(cluster, 1) as healthy:
             number = 0
@@ -328,7 +324,7 @@ async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back_when_there_
             async def has_room() -> bool:
                 return not (await full.status())[0]["storage"]["disk_full"]
 
-            await until(has_room)
+            await eventually_async(has_room)
             cluster.kill(3)  # Now node 2's disk is needed.
             await healthy.put("needed", "2")
             assert (await full.get("needed")).value == b"2"

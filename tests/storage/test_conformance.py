@@ -6,6 +6,7 @@ import random
 from typing import Any
 
 import pytest
+from harness.waiting import eventually_async
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
@@ -16,9 +17,7 @@ BIG = bytes(range(256)) * 64  # Needs new pages, so that writing it fails on a f
 
 
 async def until_full(storage: Storage) -> None:
-    async with asyncio.timeout(20):
-        while not storage.disk_full:  # noqa: ASYNC110 (a plain attribute, by contract)
-            await asyncio.sleep(0)
+    await eventually_async(lambda: storage.disk_full, interval_s=0)
 
 
 # Identity

@@ -15,6 +15,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from harness.waiting import eventually_async
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
@@ -347,8 +348,7 @@ async def test_a_checkpoint_overtakes_writes_that_wait_for_space(sqlite_kit: Any
     storage.queue._is_blocked = True
     writing = asyncio.create_task(storage.write_records([(b"k", b"record")]))
     async with asyncio.timeout(60):
-        while not storage.queue._jobs:  # noqa: ASYNC110 (no event signals this)
-            await asyncio.sleep(0)
+        await eventually_async(lambda: storage.queue._jobs, interval_s=0)
         await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     assert not writing.done()
     storage.queue._retry()
@@ -443,9 +443,7 @@ async def test_rows_wait_for_a_trim_when_the_journal_cannot_grow(
     while not storage.writer.is_blocked:
         sequence += 1
         storage.append(sequence, bytes(journal.PART_BYTES // 2))
-        async with asyncio.timeout(20):
-            while storage.writer._busy and not storage.writer.is_blocked:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await eventually_async(lambda: not storage.writer._busy or storage.writer.is_blocked, interval_s=0)
     await storage.trim(storage.boundary())
     await callbacks.until_committed(sequence)
 
@@ -523,9 +521,7 @@ async def test_a_foreign_lock_is_waited_for(
         shell.execute("BEGIN IMMEDIATE")
         seen = await watch(storage)
         remembering = asyncio.create_task(storage.remember_peer(2, "uuid"))
-        async with asyncio.timeout(20):
-            while seen.count("INSERT OR REPLACE") < 3:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await eventually_async(lambda: seen.count("INSERT OR REPLACE") >= 3, interval_s=0)
         assert not remembering.done()
         assert storage.disk_full is False
         # Journal commits are unaffected.
@@ -705,14 +701,10 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
     assert reported < sequence
     write = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(100_000)) for n in range(100)]))
     trim = asyncio.create_task(storage.trim(10))
-    async with asyncio.timeout(20):
-        while not storage.queue.is_full:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+    await eventually_async(lambda: storage.queue.is_full, interval_s=0)
     # Allow several retries, with checkpoints between them.
     seen = await watch(storage)
-    async with asyncio.timeout(20):
-        while seen.count("INSERT INTO records") < 3:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await eventually_async(lambda: seen.count("INSERT INTO records") >= 3, interval_s=0.001)
     assert storage.disk_full
     assert callbacks.failures == []
     assert not write.done()
@@ -776,9 +768,7 @@ async def test_a_wal_index_that_cannot_grow_counts_as_a_full_disk(
     # A checkpoint would restart the WAL, so that the index would not need to grow.
     monkeypatch.setattr(storage.queue, "_request_checkpoint", lambda: None)
     write = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(400_000)) for n in range(50)]))
-    async with asyncio.timeout(60):
-        while not errors:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await eventually_async(lambda: errors, interval_s=0.001)
     assert errors[0] == sqlite3.SQLITE_IOERR_SHMSIZE
     assert storage.disk_full
     ballast.unlink()

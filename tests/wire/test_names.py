@@ -4,7 +4,7 @@ import socket
 import weakref
 
 import pytest
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 from paxoskv.wire.net.names import Name
 
@@ -21,4 +21,4 @@ async def test_a_failed_lookup_raises_its_error_and_is_freed_without_the_garbage
     assert caught.value.errno == socket.EAI_NONAME
     reference = weakref.ref(name)
     del name, caught
-    await eventually(lambda: reference() is None)
+    await eventually_async(lambda: reference() is None)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from harness.monitoring import wait_until
+from harness.waiting import eventually
 
 _READ = "SELECT elements, value FROM data WHERE key = %s"
 _APPEND = """INSERT INTO data (key, elements) VALUES (%s, ARRAY[%s::int])
@@ -45,13 +45,14 @@ def temporary_cluster():
         with subprocess.Popen(serve, user=user, cwd=folder) as server:
 
             def is_ready():
-                assert server.poll() is None, "PostgreSQL exited"
+                if server.poll() is not None:
+                    pytest.fail("PostgreSQL exited")
                 with contextlib.suppress(psycopg.OperationalError), psycopg.connect(address):
                     return True
                 return False
 
             try:
-                wait_until(is_ready)
+                eventually(is_ready)
                 yield address
             finally:
                 server.send_signal(signal.SIGINT)

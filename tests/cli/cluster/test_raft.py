@@ -12,9 +12,9 @@ from cli.cluster.test_status import rows
 from cli.conftest import Call
 from cli.lab.test_bench import measure
 from click.testing import CliRunner, Result
-from harness.monitoring import wait_until
 from harness.processes import running_cluster
 from harness.shared import SharedCluster
+from harness.waiting import eventually
 
 from paxoskv.cli import main
 from paxoskv.tools.local.launcher import LocalCluster
@@ -28,9 +28,9 @@ def cluster(shared_cluster: SharedCluster) -> LocalCluster:
 def transfer(paxoskv: Call, number: int) -> int:
     """Make this node the leader, and return its term."""
     result = paxoskv("raft", "transfer", "--to", str(number), "--timeout", "30", "--json")
-    assert result.exit_code == 0, result.stderr
-    found = json.loads(result.stdout)
-    assert found["leader"] == number
+    # Not an assertion, which `under_leader` would retry.
+    if result.exit_code or (found := json.loads(result.stdout))["leader"] != number:
+        pytest.fail(f"the transfer to node {number} failed: {result.output}")
     return found["term"]
 
 
@@ -52,14 +52,15 @@ def under_leader(paxoskv: Call, number: int, observe: Callable[[], Any] = lambda
 
         def holds() -> bool:
             """Wait until the nodes agree, and return whether that is still in this term."""
-            [view] = wait_until(lambda: len(seen := views()) == 1 and min(seen)[0] and seen)
-            assert view == (number, term) or view[1] > term
+            [view] = eventually(lambda: len(seen := views()) == 1 and min(seen)[0] and seen)
+            if view != (number, term) and view[1] <= term:
+                pytest.fail(f"the transfer reported {number, term}, but the nodes agree on {view}")
             return view == (number, term)
 
         found = [observe()] if holds() else []
         return found if holds() else []
 
-    return wait_until(attempt, 120)[0]
+    return eventually(attempt)[0]
 
 
 def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
@@ -126,7 +127,7 @@ def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
         is_following = rows(result.stdout)["leader"] == ["2", "2", "2"]
         return (result, last) if indexes == matches == {last} and is_following else None
 
-    result, last = wait_until(status_at_rest)
+    result, last = eventually(status_at_rest)
     assert result.exit_code == 0
     found = rows(result.stdout)
     assert found["role"] == ["follower", "leader", "follower"]

@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from cli.conftest import PROGRAM, Call, program
 from click.testing import Result
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
+from harness.waiting import eventually
 
 from paxoskv import BadRequest
 
@@ -171,8 +171,7 @@ def test_a_signal_to_the_process_group_stops_it_cleanly(environment: dict[str, s
         ) as process,
     ):
         try:
-            while len(_workers(process)) < 2:
-                time.sleep(0.01)
+            eventually(lambda: len(_workers(process)) >= 2, interval_s=0.01)
             if begun:
                 nodes.until(lambda node: len(node.seen) > 500)
             os.killpg(process.pid, number)
@@ -195,10 +194,7 @@ def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
         process.kill()
         process.wait()
         assert len(workers) == 2
-        until = time.monotonic() + 60
-        while any(map(_is_running, workers)):
-            assert time.monotonic() < until
-            time.sleep(0.01)
+        eventually(lambda: not any(map(_is_running, workers)))
 
 
 @pytest.mark.extended

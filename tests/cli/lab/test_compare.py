@@ -5,13 +5,13 @@ import json
 import os
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 from cli.conftest import PROGRAM
 from click.testing import CliRunner
 from harness.processes import started
+from harness.waiting import eventually
 
 from paxoskv.cli import main
 from paxoskv.tools.compare import scenarios
@@ -51,8 +51,7 @@ def test_nodes_end_with_the_command_and_ctrl_c_still_reports(tmp_path, ending):
         assert has_nodes_in(tmp_path)
         process.send_signal(ending)
         output, errors = process.communicate()
-    while has_nodes_in(tmp_path):
-        time.sleep(0.01)
+    eventually(lambda: not has_nodes_in(tmp_path))
     if ending != signal.SIGKILL:
         assert (process.returncode, os.listdir(tmp_path)) == (130, ["out.html"])
         assert "Writes per second" in output

@@ -6,13 +6,13 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 from client.fake_node import FakeNode, ThreadedNodes, threaded_nodes
 from harness.processes import started
+from harness.waiting import eventually
 
 import paxoskv
 import paxoskv.sync
@@ -152,8 +152,8 @@ def test_close_fails_calls_of_other_threads_with_the_right_outcome(
     with concurrent.futures.ThreadPoolExecutor(len(calls)) as pool:
         futures = [pool.submit(call) for call in calls]
         # Wait until all calls are in flight. A later call would correctly fail because the client is closed.
-        while sum(len(node.seen) + node.statuses_seen for node in threaded.nodes) < 10 + 5 * len(threaded.nodes):
-            time.sleep(0.001)
+        expected = 10 + 5 * len(threaded.nodes)
+        eventually(lambda: sum(len(node.seen) + node.statuses_seen for node in threaded.nodes) >= expected)
         kv.close()
         raised = [future.exception(30) for future in futures]
     assert {type(error) for error in raised[0::3]} == {paxoskv.OutcomeUnknown}

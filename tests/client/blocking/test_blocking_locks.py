@@ -4,7 +4,7 @@ import gc
 import threading
 
 import pytest
-from harness.native import wait_until
+from harness.waiting import eventually
 
 import paxoskv.sync
 
@@ -65,9 +65,9 @@ def test_another_thread_can_close_an_observer(kv):
     leaders, seen = kv.election("observed").observe(), []
     thread = threading.Thread(target=lambda: [seen.append(leader) for leader in leaders], daemon=True)
     thread.start()
-    wait_until(lambda: seen)
+    eventually(lambda: seen)
     kv.election("observed").campaign("me")
-    wait_until(lambda: seen == [None, b"me"])
+    eventually(lambda: seen == [None, b"me"])
     leaders.close()
     thread.join(30)
     assert not thread.is_alive()
@@ -93,4 +93,4 @@ def test_an_interrupt_just_before_or_after_a_call_runs_leaves_the_lock_free(kv, 
         getattr(lock if call in ("acquire", "release") else election, call)()
     assert not lock.held
     assert not election.is_leader
-    wait_until(lambda: kv.get(name).value is None)
+    eventually(lambda: kv.get(name).value is None)

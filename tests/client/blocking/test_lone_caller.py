@@ -19,8 +19,8 @@ from click.testing import CliRunner
 from compat.release import COMMITS, FIRST, Release
 from harness.members import growable_cluster
 from harness.mutants import Mutant, planted
-from harness.native import wait_until
 from harness.processes import running_cluster, started
+from harness.waiting import eventually
 
 import paxoskv
 import paxoskv.sync
@@ -160,7 +160,7 @@ def at_step(number, handler):
 
 def test_a_lone_caller_needs_neither_the_clients_thread_nor_more_connections(access, key, steady):
     with access.connect() as kv:
-        wait_until(lambda: all(link.usable for link in kv._client._router.links))
+        eventually(lambda: all(link.usable for link in kv._client._router.links))
         connections = [link.connection for link in kv._client._router.links]
         current = borrow(kv, key)
         with loop_blocked(kv):
@@ -229,7 +229,7 @@ def test_a_paused_node_costs_one_hedge_and_the_write_counts_once(cluster, plain,
             assert [kv.incr(key).value for _ in range(30)] == list(range(1, 31))
             assert current.has_ended
             assert not current.has_expired
-        wait_until(lambda: kv._client._router.links[0].usable)
+        eventually(lambda: kv._client._router.links[0].usable)
         assert kv.incr(key).value == 31
 
 
@@ -243,7 +243,7 @@ def test_a_late_reply_still_counts_when_there_is_no_other_node(cluster, key, mon
         current = borrow(kv, key)
         with paused(cluster, 1):
             swap = pool.submit(kv.swap, key, "new")
-            wait_until(lambda: current.has_ended)
+            eventually(lambda: current.has_ended)
         assert swap.result(WAIT_S).old == bytes(1000)
 
 
@@ -254,7 +254,7 @@ def test_close_from_another_thread_ends_a_waiting_call(cluster, plain, key, stea
     lent = borrow(kv, key)._lent[kv._client._router.links[0]]
     with paused(cluster, 1), concurrent.futures.ThreadPoolExecutor(1) as pool:
         call = pool.submit(kv.get if is_read else kv.incr, key)
-        wait_until(lambda unanswered=lent._unanswered: unanswered)
+        eventually(lambda unanswered=lent._unanswered: unanswered)
         kv.close()
         assert type(call.exception(WAIT_S)) is (paxoskv.ClientClosed if is_read else paxoskv.OutcomeUnknown)
     del call, lent
@@ -451,11 +451,11 @@ def test_revoked_rights_and_a_changed_password_apply_to_a_lone_caller(variables,
         kv.put("shop/k", "v")
         administer("user revoke shop --write shop/")
         with pytest.raises(paxoskv.PermissionDenied):
-            wait_until(lambda: not kv.put("shop/k", "v"))
+            eventually(lambda: not kv.put("shop/k", "v"))
         borrow(kv, b"shop/k")
         administer("user passwd shop", "second\n")
         with pytest.raises(paxoskv.AuthenticationFailed):
-            wait_until(lambda: not kv.get("shop/k"))
+            eventually(lambda: not kv.get("shop/k"))
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -503,7 +503,7 @@ def test_released_nodes_serve_a_lone_caller(tmp_path, commit, steady):
     nodes = launcher.LocalCluster(launcher.prepare(tmp_path / "nodes", 3, launcher.free_base_port(3), "paxos"))
     with release.running(nodes), paxoskv.sync.connect(nodes.endpoints, timeout=WAIT_S) as kv:
         if commit != FIRST:
-            wait_until(lambda: all(link.usable and link.connection.takes_ids for link in kv._client._router.links))
+            eventually(lambda: all(link.usable and link.connection.takes_ids for link in kv._client._router.links))
         assert [kv.incr("n").value for _ in range(30)] == list(range(1, 31))
         if commit == FIRST:
             assert not kv._thread.loan._lent, "that release has no operation ids"

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from click.testing import CliRunner
-from harness.monitoring import wait_until
 from harness.processes import running_cluster
+from harness.waiting import eventually
 from sim.system import scripted
 
 import paxoskv.sync
@@ -49,7 +49,7 @@ def test_threads_share_a_blocking_lease_which_deletes_only_its_own_values(kv):
 def test_a_blocking_lease_renews_and_reports_another_writer(kv):
     with kv.lease(ttl=1.5) as lease:
         version = lease.put("renewed", "mine")
-        wait_until(lambda: kv.get("renewed").version > version)
+        eventually(lambda: kv.get("renewed").version > version)
         kv.put("renewed", "theirs")
         while not (loss := lease.wait_lost(WAIT_S)).is_final:  # A busy machine may miss a renewal.
             pass

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from harness.processes import started
+from harness.waiting import eventually_async
 from sim.system import scripted
 
 import paxoskv.sync
@@ -36,12 +37,6 @@ def cluster(request, shared_cluster):
 async def kv(cluster):
     async with paxoskv.connect(cluster.endpoints, timeout=WAIT_S) as client:
         yield client
-
-
-async def until(condition):
-    async with asyncio.timeout(WAIT_S):
-        for _ in iter(lambda: bool(condition()), True):
-            await asyncio.sleep(0.005)
 
 
 async def take(events):
@@ -103,7 +98,7 @@ async def test_a_slow_prefix_watcher_reaches_the_final_state(kv):
 async def test_a_watch_outlives_its_node_and_the_only_endpoint(cluster, kv, fault):
     await kv.put("f", "before")
     async with paxoskv.connect(cluster.endpoints[0], prefer=0) as watcher:
-        await until(lambda: sum(link.usable for link in watcher._router.links) == len(cluster.endpoints))
+        await eventually_async(lambda: sum(link.usable for link in watcher._router.links) == len(cluster.endpoints))
         events = watcher.watch("f")
         assert (await take(events)).value == b"before"
         with failed(cluster, 1, fault):
@@ -113,12 +108,12 @@ async def test_a_watch_outlives_its_node_and_the_only_endpoint(cluster, kv, faul
 
 @one_mode
 async def test_clients_route_to_a_keys_home_node_unless_discovery_is_off(cluster, kv):
-    await until(lambda: kv._router.is_sharded and all(link.usable for link in kv._router.links))
+    await eventually_async(lambda: kv._router.is_sharded and all(link.usable for link in kv._router.links))
     topology = kv._router._topology
     for key in (b"%d" % number for number in range(50)):
         assert topology.order(key)[0].node == topology._placement.home(key)
     async with paxoskv.connect(cluster.endpoints[0], discover=False) as alone:
-        await until(lambda: alone._router.is_sharded)
+        await eventually_async(lambda: alone._router.is_sharded)
         assert all(type(version) is int for version in await alone.put_many((str(n), "x") for n in range(50)))
         assert len(alone._router.links) == 1
 
@@ -184,7 +179,7 @@ async def test_locks_exclude_and_tokens_increase_while_nodes_fail(cluster, kv):
     for node, fault in ((1, "pause"), (2, "kill"), (3, "pause")):
         goal = len(tokens) + 20
         with failed(cluster, node, fault):
-            await until(lambda goal=goal: len(tokens) > goal or contenders.done())
+            await eventually_async(lambda goal=goal: len(tokens) > goal or contenders.done())
     stop.set()
     await contenders
     assert_linearizable(history)
@@ -268,13 +263,13 @@ async def test_a_lock_recovers_from_writes_with_unknown_outcomes(kv, monkeypatch
 async def test_the_configuration_and_discovery_examples(kv):
     settings, addresses = [], {}
     async with background(EXAMPLES["follow_settings"](kv, settings.append)):
-        await until(lambda: settings == [{}])
+        await eventually_async(lambda: settings == [{}])
         await kv.put("config/app", '{"pool": 4}')
-        await until(lambda: settings == [{}, {"pool": 4}])
+        await eventually_async(lambda: settings == [{}, {"pool": 4}])
     async with background(EXAMPLES["track"](kv, addresses)):
         async with background(EXAMPLES["announce"](kv, "web", "here:80", ttl=0.3)):
-            await until(lambda: addresses == {b"services/web": b"here:80"})
-        await until(lambda: not addresses)
+            await eventually_async(lambda: addresses == {b"services/web": b"here:80"})
+        await eventually_async(lambda: not addresses)
 
 
 async def test_the_lock_and_leader_examples(kv):
@@ -289,10 +284,10 @@ async def test_the_lock_and_leader_examples(kv):
     assert await take(leaders) is None
     async with background(EXAMPLES["lead"](kv, "a", job)) as first:
         assert await take(leaders) == b"a"
-        await until(lambda: runs)
+        await eventually_async(lambda: runs)
         async with background(EXAMPLES["lead"](kv, "b b", job)):
             first.cancel()
-            await until(lambda: len(runs) == 2)
+            await eventually_async(lambda: len(runs) == 2)
             # The observer may see the vacancy between the two terms.
             assert (await take(leaders) or await take(leaders)) == b"b b"
     assert runs[0] < runs[1]

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 from client.tls_node import TlsNode
+from harness.waiting import until_status
 
 import paxoskv
 import paxoskv.sync
@@ -52,11 +53,7 @@ async def reconnect(node, ca):
 
 
 async def wait_for_cause(kv, cause):
-    async with asyncio.timeout(30):
-        while True:
-            if (await kv.status())[0].get("cause") == cause:
-                return
-            await asyncio.sleep(0.01)
+    await until_status(kv, lambda nodes: nodes[0].get("cause") == cause)
 
 
 @pytest.mark.parametrize("given", ["argument", "variable"])

@@ -7,6 +7,7 @@ import pytest
 from client.fake_node import FakeNode
 from client.tls_node import TlsNode
 from harness.native import NativeConnection, node_in_thread
+from harness.waiting import until_status
 
 import paxoskv
 from paxoskv.core import errors
@@ -97,11 +98,7 @@ async def test_a_node_of_another_cluster_is_refused_until_it_stops(pair):
         await kv.put("k", "v")
         for action, cause in ((pair[1].start, "refused"), (pair[1].stop, "unreachable")):
             await action()
-            async with asyncio.timeout(30):
-                while True:
-                    if (await kv.status())[1]["cause"] == cause:
-                        break
-                    await asyncio.sleep(0.01)
+            await until_status(kv, lambda nodes, cause=cause: nodes[1]["cause"] == cause)
 
 
 async def test_a_refused_login_raises_unless_another_node_is_connected(real_node):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from client.fake_node import FakeNode, ThreadedNodes
-from harness.native import wait_until
+from harness.waiting import eventually_async, until_status
 
 import paxoskv
 import paxoskv.sync
@@ -23,11 +23,7 @@ Pair = tuple[FakeNode, FakeNode]
 
 async def all_up(kv: Client) -> None:
     """Wait until every node answers."""
-    async with asyncio.timeout(10):
-        while True:
-            if all(node["up"] for node in await kv.status()):
-                return
-            await asyncio.sleep(0.01)
+    await until_status(kv, lambda nodes: all(node["up"] for node in nodes))
 
 
 async def connected(pair: Pair) -> Client:
@@ -247,7 +243,7 @@ async def test_a_hung_dns_lookup_uses_none_of_the_applications_threads(
         async with paxoskv.connect([f"slow.example:{first.port}", second.address]) as kv:
             for _ in range(5):
                 assert "slow.example" in (await kv.status(timeout=0.2))[0]["error"]
-            await asyncio.to_thread(wait_until, lambda: lookups)
+            await eventually_async(lambda: lookups)
             assert len(lookups) == 1
             assert lookups[0].daemon
             answers.set()

@@ -6,8 +6,8 @@ import warnings
 import pytest
 from client.fake_node import FakeNode
 from client.tls_node import TlsNode
-from harness.native import wait_until
 from harness.processes import running_cluster
+from harness.waiting import eventually
 
 import paxoskv
 import paxoskv.sync
@@ -79,7 +79,7 @@ def test_a_blocking_client_and_its_forked_child_follow_every_node(tmp_path):
             file.write_text(file.read_text().replace(f'"{cluster.config.node(number).client}"', f'"{address}"'))
             cluster.config = config.load(file)
             cluster.start(number)
-            wait_until(lambda: (status := kv.status()[number - 1])["up"] and status["address"] == address)  # noqa: B023
+            eventually(lambda: (status := kv.status()[number - 1])["up"] and status["address"] == address)  # noqa: B023
         assert kv.incr("n").value == 4
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             child = os.fork()

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from harness.native import wait_until
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.client.blocking.watch import BlockingWatch
@@ -184,12 +184,12 @@ def test_the_blocking_watch_has_the_same_features(blocking, key):
     first = blocking.put(key + b"1", "v", ttl=900)
     with blocking.watch(prefix=key, skip_renewals=True) as watch:
         assert isinstance(watch, Generator)
-        wait_until(lambda: watch.is_connected)
+        eventually(lambda: watch.is_connected)
         assert (watch.is_complete, watch.is_current) == (False, False)
         assert (watch.first_state(WAIT_S), watch.is_complete) == ([(key + b"1", b"v", first)], True)
         blocking.expire(key + b"1", 800)
         assert watch.next(0.02) is None
-        wait_until(lambda: watch.is_current)
+        eventually(lambda: watch.is_current)
         blocking.put(key + b"2", "w")
         assert watch.send(None).value == b"w"
     assert watch.first_state() is None
@@ -203,7 +203,7 @@ def test_another_thread_can_close_a_blocking_watch(blocking, key):
     watch = blocking.watch(key)
     with ThreadPoolExecutor() as pool, contextlib.closing(watch):
         events = pool.submit(list, watch)
-        wait_until(lambda: watch.is_current)
+        eventually(lambda: watch.is_current)
     assert events.result() == [(key, None, 0)]
 
 
@@ -212,7 +212,7 @@ def test_a_dropped_blocking_watch_leaves_nothing_behind(blocking, key):
     for _ in blocking.watch(key):
         assert blocking._client._background._tasks
         break
-    wait_until(lambda: not blocking._client._background._tasks)
+    eventually(lambda: not blocking._client._background._tasks)
 
 
 @one_mode

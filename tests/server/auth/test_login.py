@@ -6,7 +6,7 @@ import threading
 import pytest
 import redis
 from harness.native import NativeConnection, node_in_thread
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 from paxoskv.core.errors import AuthenticationFailed, Overloaded
 from paxoskv.server.auth import login
@@ -71,10 +71,10 @@ async def test_a_connection_pool_costs_one_hash_off_the_event_loop(logins):
 async def test_a_finished_login_is_freed_without_the_garbage_collector(logins):
     logins.may_hash.clear()
     attempt = await logins.start(b"pw")
-    await eventually(lambda: logins.hashed_on)
+    await eventually_async(lambda: logins.hashed_on)
     logins.may_hash.set()
     await attempt
-    await eventually(lambda: not logins.authenticator._queues)
+    await eventually_async(lambda: not logins.authenticator._queues)
 
 
 async def test_an_unknown_user_looks_like_a_wrong_password(logins):

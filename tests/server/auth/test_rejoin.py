@@ -12,6 +12,7 @@ import redis.asyncio
 from harness.members import close_server, read_keys, settled, until_logged, write_keys
 from harness.mutants import MethodMutant, Mutant, planted
 from harness.native import NativeConnection
+from harness.waiting import until_status
 
 import paxoskv
 from paxoskv.client.admin import members as client_members
@@ -271,9 +272,7 @@ async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp
             lose_volume(cluster, 3)
             await settled(kv, 1, 2, new)
         # Nodes 2 and 5 are no quorum for the move, so they must have learned that it is over.
-        async with asyncio.timeout(60):
-            while any(node.get("membership", {}).get("moving", True) for node in await kv.status()):  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
+        await until_status(kv, lambda nodes: not any(node.get("membership", {}).get("moving", True) for node in nodes))
         cluster.stop_all()
         cluster.start(2)
         cluster.start(3)

@@ -10,7 +10,8 @@ import time
 
 import pytest
 import redis
-from harness.native import NativeConnection, node_in_thread, wait_until
+from harness.native import NativeConnection, node_in_thread
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.core import errors, features, retry
@@ -71,7 +72,7 @@ def served(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(user_store, "POLL_S", 0.02)
         with node_in_thread(tmp_path_factory.mktemp("node")) as (node, address):
-            wait_until(lambda: features.TRANSACTIONS in node.cluster.features)
+            eventually(lambda: features.TRANSACTIONS in node.cluster.features)
             with NativeConnection(address) as connection:
                 for name, rights in USERS.items():
                     connection.call(users.ADD, UserChange(name, "pw", rights))
@@ -152,7 +153,7 @@ def test_a_watch_that_loses_its_access_during_a_poll_names_the_cause(connect, se
     endpoint = "{}:{}".format(*served[1])
     with paxoskv.sync.connect(endpoint, user=name, password="pw") as kv, kv.watch(f"a/{name}") as watch:
         watch.first_state(30)
-        wait_until(lambda: served[0].watches._polling)
+        eventually(lambda: served[0].watches._polling)
         root.call(change, UserChange(name, "new", rights))
         root.run(op.PUT, f"a/{name}".encode(), b"secret")
         with pytest.raises(error):
@@ -219,10 +220,10 @@ def test_an_unconfirmed_user_table_allows_status_but_no_data(connect, served):
     root, access = connect("root"), served[0].dispatcher.access
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(user_store, "VALID_S", -math.inf)
-        wait_until(lambda: access.valid_until < 0)
+        eventually(lambda: access.valid_until < 0)
         statuses = {root.run(op.GET, b"k").status, root.try_call(users.LIST).status}
         kind = root.ask(wire.STATUS, 1)[0]
-    wait_until(lambda: access.valid_until > 0)
+    eventually(lambda: access.valid_until > 0)
     assert (statuses, kind) == ({errors.Unavailable.status}, wire.STATUS)
 
 

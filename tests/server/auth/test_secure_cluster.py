@@ -9,9 +9,9 @@ import sys
 import pytest
 import redis
 from click.testing import CliRunner
-from harness.monitoring import wait_until
 from harness.native import NativeConnection, node_in_thread
 from harness.processes import running_cluster, started
+from harness.waiting import eventually
 
 import paxoskv
 import paxoskv.sync
@@ -39,7 +39,7 @@ def run(line, stdin=None, **environment):
 def wait_until_login_is_required(node):
     """Each node learns of the first user by its own poll."""
     with NativeConnection(node.client, client_context(node.tls_dir / "ca.crt")) as anonymous:
-        wait_until(lambda: anonymous.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
+        eventually(lambda: anonymous.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
 
 
 @pytest.fixture(scope="module")
@@ -82,15 +82,15 @@ async def test_all_clients_connect_with_client_env(folder, variables):
 def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
     shop = {"PAXOSKV_USER": "shop", "PAXOSKV_PASSWORD": "first-secret"}
     assert run("user add shop --read shop/", "first-secret\n").output == "added user shop\n"
-    refusal = wait_until(lambda: "wrong user name" not in (output := run("put shop/k v", **shop).output) and output)
+    refusal = eventually(lambda: "wrong user name" not in (output := run("put shop/k v", **shop).output) and output)
     assert "lacks the write right" in refusal
     assert run("user grant shop --write shop/").exit_code == 0
-    wait_until(lambda: run("put shop/k v", **shop).exit_code == 0)
+    eventually(lambda: run("put shop/k v", **shop).exit_code == 0)
     assert run("user list").output == "admin  admin\nshop   read 'shop/', write 'shop/'\n"
     assert run("user revoke shop --read shop/").exit_code == 0
     assert json.loads(run("user list --json").stdout)["users"][1]["read"] == []
     assert run("user passwd shop", "second-secret\n", **shop).exit_code == 0
-    wait_until(lambda: "wrong user name or password" in run("put shop/k v", **shop).output)
+    eventually(lambda: "wrong user name or password" in run("put shop/k v", **shop).output)
     assert run("user remove shop").exit_code == 0
     assert "last admin" in run("user remove admin").output
     published = run("status --json").output + "".join(log.read_text() for log in folder.glob("*.log"))
@@ -104,9 +104,9 @@ def test_connection_errors_name_their_cause(folder, variables, tmp_path):
     anonymous = {"PAXOSKV_USER": None, "PAXOSKV_PASSWORD": None}
     assert "authentication required" in run("get k", **anonymous).output
     assert "authentication required" in run("status", **anonymous).output
-    wait_until(lambda: "requires TLS" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=None, **anonymous).output)
+    eventually(lambda: "requires TLS" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=None, **anonymous).output)
     other_ca = json.loads(run(f"certs --config {folder}/cluster.toml --dir {tmp_path} --json").stdout)["ca"]
-    wait_until(lambda: "not signed by the trusted CA" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=other_ca).output)
+    eventually(lambda: "not signed by the trusted CA" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=other_ca).output)
     with NativeConnection(config.load(folder / "cluster.toml").node(1).client) as plain:
         plain.socket.sendall(b"PING\r\n")
         assert plain.input.readline().startswith(b"-ERR this port requires TLS")
@@ -123,7 +123,7 @@ def test_a_joining_node_needs_its_own_certificate_and_inherits_the_users(folder,
     [issued] = json.loads(run(f"certs --config {folder}/cluster.toml --peer {peer} --json").stdout)["issued"]
     context = client_context(variables["PAXOSKV_TLS_CA"])
     with started([*command, issued]) as node:
-        wait_until(lambda: run(f"put joined 1 --endpoints {client}").exit_code == 0)
+        eventually(lambda: run(f"put joined 1 --endpoints {client}").exit_code == 0)
         with NativeConnection(client, context) as anonymous:
             assert anonymous.run(operations.GET, b"joined").status == errors.AuthenticationFailed.status
         with NativeConnection(client, context) as busy:
@@ -146,16 +146,16 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
 
     with running_cluster(tmp_path, mode=mode) as cluster, connect(1) as first, connect(2) as open_before:
         cluster.kill(3)
-        wait_until(lambda: b"node 3 is down" in first.try_call(users.ADD, ROOT).payload)
+        eventually(lambda: b"node 3 is down" in first.try_call(users.ADD, ROOT).payload)
         restart(3)
         # An election can leave the outcome unknown. If the user was added, the next attempt needs a login.
-        wait_until(
+        eventually(
             lambda: first.try_call(users.ADD, ROOT).status in (operations.OK, errors.AuthenticationFailed.status)
         )
         assert first.run(operations.GET, b"k").status == errors.AuthenticationFailed.status
         with connect(3) as other:
             assert other.try_call(users.LOGIN, ("root", "pw")).status in (operations.OK, errors.Unavailable.status)
-        wait_until(lambda: open_before.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
+        eventually(lambda: open_before.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
         cluster.stop_all()
         restart(2)
         with connect(2) as alone:
@@ -164,7 +164,7 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
             assert alone.ask(wire.STATUS, 1)[0] == wire.STATUS
             assert b"confirm users and rights" in alone.run(operations.GET, b"k").value
             restart(3)
-            wait_until(lambda: alone.run(operations.PUT, b"k", b"v").status == operations.OK)
+            eventually(lambda: alone.run(operations.PUT, b"k", b"v").status == operations.OK)
 
 
 def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monkeypatch):
@@ -208,7 +208,7 @@ def test_other_shards_serve_while_the_replica_set_of_the_users_is_down(tmp_path)
     with running_cluster(tmp_path, 2, replicas=1) as cluster:
         with NativeConnection(cluster.config.node(1).client) as first:
             layout = ClusterMap.decode(first.call("map"))
-            wait_until(lambda: first.try_call(users.ADD, ROOT).status != errors.Unavailable.status)
+            eventually(lambda: first.try_call(users.ADD, ROOT).status != errors.Unavailable.status)
         [holder] = layout.range_of(key_slot(USERS_KEY)).new
         [survivor] = set(layout.ids) - {holder}
         key = next(key for key in "abcdefgh" if survivor in layout.range_of(key_slot(key.encode())).new)
@@ -239,7 +239,7 @@ def test_traces_contain_no_password_hash(tmp_path, mode):
 def test_a_lock_needs_rights_and_names_a_changed_password_as_the_cause_of_its_loss(variables):
     assert run("user add locker --read mine/ --write mine/ --read seen/", "first-secret\n").exit_code == 0
     endpoints = variables["PAXOSKV_ENDPOINTS"]
-    wait_until(lambda: run("put mine/k v", PAXOSKV_USER="locker", PAXOSKV_PASSWORD="first-secret").exit_code == 0)
+    eventually(lambda: run("put mine/k v", PAXOSKV_USER="locker", PAXOSKV_PASSWORD="first-secret").exit_code == 0)
     with (
         paxoskv.sync.connect(endpoints, timeout=30) as admin,
         paxoskv.sync.connect(endpoints, user="locker", password="first-secret", timeout=30) as kv,

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 from click.testing import CliRunner
-from harness.native import wait_until
 from harness.processes import running_cluster
+from harness.waiting import eventually
 
 import paxoskv
 import paxoskv.sync
@@ -35,7 +35,7 @@ def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
     def convert(number, *options):
         assert cluster.stop(number) == 0
         cluster.start(number, [*file, "--node", str(number), "--tls-dir", str(certs / f"node-{number}"), *options])
-        wait_until(lambda: "event=ready" in log(number).rpartition("event=stopped")[2])
+        eventually(lambda: "event=ready" in log(number).rpartition("event=stopped")[2])
 
     def log(number):
         return (tmp_path / f"node-{number}.log").read_text()
@@ -71,7 +71,7 @@ def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
         assert fetch(secure, "/livez") == (400, "this port requires TLS; use https://\n")
 
         shutil.copytree(certs / "node-2", certs / "node-1", dirs_exist_ok=True)
-        wait_until(lambda: "tls.crt belongs to another cluster or node" in log(1))
+        eventually(lambda: "tls.crt belongs to another cluster or node" in log(1))
         assert "certificates reloaded" not in log(1)
 
 

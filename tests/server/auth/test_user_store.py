@@ -5,7 +5,8 @@ import math
 import threading
 
 import pytest
-from harness.native import NativeConnection, node_in_thread, wait_until
+from harness.native import NativeConnection, node_in_thread
+from harness.waiting import eventually
 
 from paxoskv.core import errors, features, operations
 from paxoskv.core.operations import Operation
@@ -36,7 +37,7 @@ def run_on(node, coroutine):
 
 def enable_login(node):
     node.context.loop.call_soon_threadsafe(node.cluster.enable, features.LOGIN)
-    wait_until(lambda: features.LOGIN in node.cluster.features)
+    eventually(lambda: features.LOGIN in node.cluster.features)
 
 
 def add_root_elsewhere(node):
@@ -126,7 +127,7 @@ def test_an_anonymous_client_cannot_abort_through_a_node_whose_empty_table_is_un
     node, _ = served
     access, policy = node.dispatcher.access, node.dispatcher.policy
     anonymous = access.open_session("127.0.0.1")
-    wait_until(lambda: access.valid_until == math.inf)
+    eventually(lambda: access.valid_until == math.inf)
     assert policy.check_access(anonymous, Access.RECOVERY) is None
     monkeypatch.setattr(UserStore, "_poll", hang)
     enable_login(node)

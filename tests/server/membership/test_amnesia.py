@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from harness.members import until_logged
-from harness.monitoring import wait_until
 from harness.processes import running_cluster
+from harness.waiting import eventually
 
 import paxoskv
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -107,7 +107,7 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
         shutil.rmtree(data)
         (tmp_path / "disk").rename(data)
         start_and_wait_for("event=ready")
-        wait_until(lambda: "refused" not in status().stdout)  # A peer may not have reconnected yet.
+        eventually(lambda: "refused" not in status().stdout)  # A peer may not have reconnected yet.
 
 
 @pytest.mark.extended

@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.members import close_server, edit_members, until
+from harness.members import close_server, edit_members
 from harness.mutants import MethodMutant, planted
+from harness.waiting import eventually_async
 from msgspec.structs import replace
 
 from paxoskv.core import errors, features, operations
@@ -84,7 +85,7 @@ async def read_frame(reader: asyncio.StreamReader, kind: int) -> tuple[Any, ...]
 
 async def test_a_new_cluster_gets_one_durable_id(cluster: Cluster) -> None:
     nodes = await asyncio.gather(*map(cluster.start, (1, 2, 3)))
-    await until(lambda: all(node.cluster.has_stored_id for node in nodes))
+    await eventually_async(lambda: all(node.cluster.has_stored_id for node in nodes))
     [cluster_id] = {node.status()["cluster_id"] for node in nodes}
     await cluster.stop(1, 2, 3)
     assert (await cluster.start(2)).status()["cluster_id"] == cluster_id
@@ -95,11 +96,10 @@ async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster:
     for number in (1, 2, 3):
         await cluster.create_voter(number)
     two, three = await cluster.start(2), await cluster.start(3)
-    await until(lambda: two.cluster.id and three.cluster.id)
+    await eventually_async(lambda: two.cluster.id and three.cluster.id)
     await cluster.stop(3)
     one = await cluster.start(1)
-    await until(lambda: one.cluster.id)
-    assert one.cluster.id == two.cluster.id == three.cluster.id
+    await eventually_async(lambda: one.cluster.id == two.cluster.id == three.cluster.id)
 
 
 @pytest.mark.slow
@@ -107,10 +107,12 @@ async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_acc
     await cluster.create_voter(1, cluster_id_vote='[257, 257, "chosen"]')
     await cluster.create_voter(2)
     two, new = await cluster.start(2), await cluster.start(3)
-    await until(lambda: two.cluster.id or two.cluster.vote.promised > 2 * 256)  # The first ballot has timed out.
+    await eventually_async(
+        lambda: two.cluster.id or two.cluster.vote.promised > 2 * 256
+    )  # The first ballot has timed out.
     assert (two.cluster.id, new.cluster.vote.promised) == ("", 0)
     await cluster.start(1)
-    await until(lambda: not new.status()["joining"])
+    await eventually_async(lambda: not new.status()["joining"])
     assert new.cluster.has_stored_id
     assert new.cluster.id == "chosen"
 
@@ -120,8 +122,8 @@ async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -
     for number, cluster_id in ((1, "ours"), (2, "ours"), (3, "theirs")):
         await cluster.create_voter(number, cluster_id=cluster_id)
     nodes = [await cluster.start(number) for number in (1, 2, 3)]
-    await until(lambda: nodes[0].peers.links[3].refusal)
-    await until(lambda: [node.status()["state"] for node in nodes] == ["ready", "ready", "refused"])
+    await eventually_async(lambda: nodes[0].peers.links[3].refusal)
+    await eventually_async(lambda: [node.status()["state"] for node in nodes] == ["ready", "ready", "refused"])
     assert "node 3 has cluster id theirs" in nodes[2].status()["refusal"]
 
 
@@ -153,11 +155,11 @@ async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cl
 @pytest.mark.extended
 async def test_a_feature_needs_all_members_and_then_stays_on(cluster: Cluster) -> None:
     nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
-    await until(lambda: all(node.cluster.features for node in nodes))
+    await eventually_async(lambda: all(node.cluster.features for node in nodes))
     assert [node.status()["features"] for node in nodes] == [["a"]] * 3
     await cluster.stop(3)
     nodes[2] = await cluster.start(3, "a", "b")
-    await until(lambda: all(node.cluster.features == ("a", "b") for node in nodes))
+    await eventually_async(lambda: all(node.cluster.features == ("a", "b") for node in nodes))
     await cluster.stop(1, 2, 3)
     assert (await cluster.start(1, "a", "b")).cluster.features == ("a", "b")
     with pytest.raises(errors.StorageError, match=r"does not support \(b\); upgrade"):
@@ -168,7 +170,7 @@ async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) ->
     await cluster.create_voter(1, cluster_id="ours", features="a")
     await cluster.start(1, "a")
     old = await cluster.start(2)
-    await until(old.peers.refusal)
+    await eventually_async(old.peers.refusal)
     assert "upgrade paxoskv on node 2" in old.peers.refusal()
 
 
@@ -180,11 +182,11 @@ async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypat
     # Nodes 2 and 3 stand for a released version whose disk has not stored the pin yet.
     monkeypatch.setattr(MapExchange, "pin", lambda self: pin(self) if self._context.id == 1 else None)
     nodes = [await cluster.start(number, "cluster-map") for number in (1, 2, 3)]
-    await until(lambda: all(not node.peers.missing_voters() for node in nodes))
+    await eventually_async(lambda: all(not node.peers.missing_voters() for node in nodes))
     has_majority = nodes[0].members._has_pinned_majority
     monkeypatch.setattr(nodes[0].members, "_has_pinned_majority", lambda: requests.append(1) or has_majority())
     raising = asyncio.create_task(nodes[0].members.raise_version_floor(1 << 45))
-    await until(lambda: len(requests) >= 30)
+    await eventually_async(lambda: len(requests) >= 30)
     assert [node.context.cluster_map.epoch for node in nodes] == [0, 0, 0]
     # The mutant without the rule proposes at once, so nothing else was holding the map back.
     monkeypatch.setattr(nodes[0].members, "_has_pinned_majority", lambda: True)
@@ -218,7 +220,7 @@ async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutan
     edit_members(cluster, replacing=[3])
     with planted(CHANGES_BY_RESTART) if is_mutated else contextlib.nullcontext():
         one, _ = await cluster.start(1), await cluster.start(2)
-        await until(lambda: one.peers.has_quorum() or one.peers.refusal())
+        await eventually_async(lambda: one.peers.has_quorum() or one.peers.refusal())
     assert one.peers.has_quorum() != is_mutated
 
 
@@ -244,7 +246,7 @@ async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours")
     one, two = await cluster.start(1), await cluster.start(2)
-    await until(lambda: 2 in one.peers.heartbeats)
+    await eventually_async(lambda: 2 in one.peers.heartbeats)
     first = one.context.cluster_map
     forked = first.begin_move(first.members[1:], 0).finish_move()
     with pytest.raises(errors.ProtocolError, match="restored from a copy"):
@@ -259,7 +261,7 @@ async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
     one = await cluster.start(1, "cluster-map")
     edit_members(cluster, adding=1)
     await cluster.start(2, "cluster-map")
-    await until(one.peers.has_quorum)
+    await eventually_async(one.peers.has_quorum)
     joint = one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
     assert move_plan.from_file(one.context.cluster_map, cluster.config, {4: "disk"}, (1, 2, 3))
     assert move_plan.from_file(joint.finish_move(), cluster.config, {4: "disk"}, (1, 2, 3)) is None
@@ -269,7 +271,7 @@ async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(clust
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours", features="cluster-map")
     one, _ = [await cluster.start(number, "cluster-map") for number in (1, 2)]
-    await until(one.peers.has_quorum)
+    await eventually_async(one.peers.has_quorum)
     with pytest.raises(move_plan.Busy, match="node 3 has not joined"):
         one.members.preview(lambda current: move_plan.with_version_floor(current, 1))
     assert one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
@@ -285,7 +287,7 @@ async def test_a_founder_stores_the_common_features_before_it_votes(cluster, mon
 
     monkeypatch.setattr(SqliteStorage, "remember", record)
     await asyncio.gather(cluster.start(1, "a", "b"), cluster.start(2, "a", "b"), cluster.start(3, "a"))
-    await until(lambda: len(stored) == 3)
+    await eventually_async(lambda: len(stored) == 3)
     assert stored == ["a"] * 3
 
 
@@ -301,17 +303,19 @@ async def test_an_empty_directory_assumes_only_the_features_of_the_oldest_peer(c
 @pytest.mark.extended
 async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_removed(cluster):
     nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
-    await until(lambda: all(node.cluster.has_stored_id and not node.peers.missing_voters() for node in nodes))
+    await eventually_async(
+        lambda: all(node.cluster.has_stored_id and not node.peers.missing_voters() for node in nodes)
+    )
     await cluster.stop(3)
-    await until(lambda: not nodes[0].peers.links[3].up)
+    await eventually_async(lambda: not nodes[0].peers.links[3].up)
     seen = nodes[0].peers.heartbeats.get(2)
-    await until(lambda: nodes[0].peers.heartbeats.get(2) is not seen)
+    await eventually_async(lambda: nodes[0].peers.heartbeats.get(2) is not seen)
     await nodes[0].cluster.store()
     assert nodes[0].cluster.features == ("a",)
     await nodes[0].members.begin(lambda current: move_plan.without_nodes(current, [3]))
-    await until(lambda: all(node.cluster.features == ("a", "b") for node in nodes[:2]))
+    await eventually_async(lambda: all(node.cluster.features == ("a", "b") for node in nodes[:2]))
     removed = await cluster.start(3, "a")
-    await until(removed.peers.refusal)
+    await eventually_async(removed.peers.refusal)
     assert "it was removed from the cluster, so stop node 3" in removed.peers.refusal()
 
 
@@ -320,7 +324,7 @@ async def test_a_peer_without_transactions_is_sent_no_notes(cluster, monkeypatch
     one, *_ = await asyncio.gather(
         cluster.start(1, *features.ALL), cluster.start(2, *features.ALL), cluster.start(3, *features.BASELINE)
     )
-    await until(lambda: len(one.peers.reachable()) == 3)
+    await eventually_async(lambda: len(one.peers.reachable()) == 3)
     sent = []
     with monkeypatch.context() as patch:
         patch.setattr(PeerLink, "send_if_writable", lambda link, frame: sent.append(link.target.id))

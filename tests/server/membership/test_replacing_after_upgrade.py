@@ -10,6 +10,7 @@ import pytest
 from compat.conftest import export_release  # noqa: F401
 from compat.release import FIRST, SECOND, command
 from harness.members import edit_members, exit_code, read_keys, restart, settled, until_logged, write_keys
+from harness.waiting import until_status
 
 import paxoskv
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -141,9 +142,8 @@ async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluste
 async def test_a_node_that_was_copying_finishes_before_the_next_edit_is_applied(release, cluster, expected):
     edit_members(cluster, replacing=[3])
     start_released(release, cluster, 1, 4)  # One voter is no quorum to copy from.
-    async with paxoskv.connect(cluster.endpoints[2], discover=False) as kv, asyncio.timeout(120):
-        while not (await kv.status())[0]["peers"]["1"]["votes"]:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    async with paxoskv.connect(cluster.endpoints[2], discover=False) as kv:
+        await until_status(kv, lambda nodes: nodes[0]["peers"]["1"]["votes"])
     cluster.stop_all()
     edit_members(cluster, adding=1)
     cluster.start_all()

@@ -12,8 +12,9 @@ import pytest
 import redis
 from click.testing import CliRunner
 from harness.browser import page_or_skip
-from harness.monitoring import fetch, http_address, wait_until
+from harness.monitoring import fetch, http_address
 from harness.processes import running_cluster, started
+from harness.waiting import eventually
 from msgspec.structs import asdict
 
 import paxoskv.sync
@@ -51,7 +52,7 @@ def column(page, label):
 
 
 def wait_for_banner(page, word):
-    wait_until(lambda: "".join(texts(page, "#health")).startswith(word))
+    eventually(lambda: "".join(texts(page, "#health")).startswith(word))
 
 
 def open_dashboard(page, address):
@@ -68,18 +69,18 @@ def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
         open_dashboard(page, http_address(cluster, 1))
         assert sum(int(share.rstrip("%")) for share in texts(page, "#slots .muted")[1:]) == 300
         with paxoskv.sync.connect(cluster.endpoints, prefer=1, timeout=60) as kv:
-            wait_until(lambda: kv.put("secret", "secret") and column(page, "Requests/s")[1].strip("0").isdigit())
-            p99 = wait_until(lambda: kv.put("secret", "secret") and texts(page, "#p99")[0].strip(MISSING))
+            eventually(lambda: kv.put("secret", "secret") and column(page, "Requests/s")[1].strip("0").isdigit())
+            p99 = eventually(lambda: kv.put("secret", "secret") and texts(page, "#p99")[0].strip(MISSING))
         assert float(p99.replace(",", "")) > 0
         assert "secret" not in texts(page, "body")[0]
 
         cluster.kill(2)
         wait_for_banner(page, "degraded: node 2 is down")
-        wait_until(lambda: texts(page, "#nodes span") == ["up", "down", "up", "up"])
-        wait_until(lambda: texts(page, "#slots .fewer-copies") and not texts(page, "#slots .unavailable"))
+        eventually(lambda: texts(page, "#nodes span") == ["up", "down", "up", "up"])
+        eventually(lambda: texts(page, "#slots .fewer-copies") and not texts(page, "#slots .unavailable"))
         cluster.kill(3)
         wait_for_banner(page, "no quorum")
-        wait_until(lambda: texts(page, "#slots .unavailable"))
+        eventually(lambda: texts(page, "#slots .unavailable"))
         with redis.Redis(*cluster.config.node(1).client) as client:
             keys = map(str, itertools.count())
 
@@ -88,7 +89,7 @@ def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
                     client.get(next(keys))
                 return texts(page, "#error-note")[0].endswith("of requests fail")
 
-            wait_until(shows_errors)
+            eventually(shows_errors)
         assert page.complaints == []
         assert all(url.startswith((f"http://{http_address(cluster, 1)}/", "data:")) for url in page.fetched)
 
@@ -109,11 +110,11 @@ def test_dashboard_probes_and_health_work_on_a_secured_cluster(page, tmp_path):
             shlex.split(line)[1].split("=", 1) for line in (tmp_path / "client.env").read_text().splitlines()
         )
         open_dashboard(page, address)
-        wait_until(lambda: texts(page, "#nodes span") == ["up"] * 3)
-        wait_until(lambda: [each[:2] for each in column(page, "Certificate expiry")] == ["20"] * 3)
-        wait_until(lambda: fetch(address, "/readyz")[0] == 200)
+        eventually(lambda: texts(page, "#nodes span") == ["up"] * 3)
+        eventually(lambda: [each[:2] for each in column(page, "Certificate expiry")] == ["20"] * 3)
+        eventually(lambda: fetch(address, "/readyz")[0] == 200)
         health = ["health", "--endpoints", f"127.0.0.1:{base + 1}", "--timeout", "30"]
-        wait_until(lambda: "3 of 3 nodes available" in CliRunner().invoke(main, health, env=variables).output)
+        eventually(lambda: "3 of 3 nodes available" in CliRunner().invoke(main, health, env=variables).output)
         served = fetch(address, "/metrics")[1] + fetch(address, "/overview.json")[1]
         assert all(variables[name] not in served for name in ("PAXOSKV_USER", "PAXOSKV_PASSWORD"))
         process.terminate()
@@ -181,7 +182,7 @@ def show(page, lone_node):
         name = f"{overview['cluster']} {next(numbers)}"
         text = msgspec.json.encode(overview | {"cluster": name}).decode()
         page.run(f"window.fetch = async () => Response.json({text})")
-        wait_until(lambda: page.run("window.pollNow?.()") or texts(page, "#cluster") == [name])
+        eventually(lambda: page.run("window.pollNow?.()") or texts(page, "#cluster") == [name])
 
     page.size(1280, 800)
     open_dashboard(page, lone_node)

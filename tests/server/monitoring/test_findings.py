@@ -6,8 +6,9 @@ from datetime import timedelta
 
 import pytest
 from click.testing import CliRunner
-from harness.monitoring import fetch, http_address, wait_until
+from harness.monitoring import fetch, http_address
 from harness.processes import running_cluster
+from harness.waiting import eventually
 
 import paxoskv
 from paxoskv.cli import main
@@ -30,7 +31,7 @@ def health(cluster, *arguments):
 
 def health_when(state, cluster, *arguments):
     """Wait for a state, because a slow commit is reported as a hung disk for a moment."""
-    return wait_until(lambda: (found := health(cluster, *arguments))[1]["state"] == state and found)
+    return eventually(lambda: (found := health(cluster, *arguments))[1]["state"] == state and found)
 
 
 def kinds(verdict):
@@ -53,20 +54,20 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
     cluster = LocalCluster(config, http=True)
     cluster.start_all()
     try:
-        wait_until(lambda: get(cluster, "/readyz")[0] == 200)
+        eventually(lambda: get(cluster, "/readyz")[0] == 200)
         code, verdict = health_when("healthy", cluster, "--strict")
         assert (code, kinds(verdict)) == (1, ["certificate-expiring"])
         assert verdict["members"][0]["release"] == paxoskv.__version__
         assert verdict["members"][0]["disk_available_bytes"] > 0
         assert "\npaxoskv_certificate_expiry_timestamp_seconds " in get(cluster, "/metrics")[1]
-        wait_until(lambda: "certificate expiring" in log.read_text())
+        eventually(lambda: "certificate expiring" in log.read_text())
 
         issue(seconds=3)
-        if wait_until(lambda: re.search("certificates reloaded|has expired", log.read_text()))[0] == "has expired":
+        if eventually(lambda: re.search("certificates reloaded|has expired", log.read_text()))[0] == "has expired":
             issue(seconds=20)  # The node was too slow to load the first one.
-        wait_until(lambda: "certificate expired" in log.read_text())
+        eventually(lambda: "certificate expired" in log.read_text())
         for path in ("/readyz", "/readyz/node"):
-            assert get(cluster, path)[0] == 503
+            eventually(lambda path=path: get(cluster, path)[0] == 503)
         assert (
             'paxoskv_finding{kind="certificate-expired",member="1",severity="critical"} 1'
             in get(cluster, "/metrics")[1]
@@ -75,8 +76,8 @@ def test_a_certificate_is_reported_before_and_after_it_expires(tmp_path):
         assert (code, kinds(verdict)) == (3, ["tls-failed"])
 
         issue(days=31)
-        wait_until(lambda: not kinds(health(cluster)[1]))
-        wait_until(lambda: get(cluster, "/readyz") == (200, "ok\n"))
+        eventually(lambda: not kinds(health(cluster)[1]))
+        eventually(lambda: get(cluster, "/readyz") == (200, "ok\n"))
         assert log.read_text().count('event="certificate expired"') == 1
     finally:
         cluster.stop_all()
@@ -88,8 +89,8 @@ async def test_an_unfinished_restore_is_reported_by_every_node(tmp_path, mode):
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
             await call(kv, backup.BEGIN_RESTORE, backup.BeginRestore(bytes(32), 1, 1, 1), int)
         for node in (1, 2, 3):
-            wait_until(lambda node=node: "restore is unfinished" in get(cluster, "/readyz", node)[1])
-            wait_until(lambda node=node: get(cluster, "/readyz/node", node)[0] == 200)
+            eventually(lambda node=node: "restore is unfinished" in get(cluster, "/readyz", node)[1])
+            eventually(lambda node=node: get(cluster, "/readyz/node", node)[0] == 200)
         # The probe may know of the restore from a peer's heartbeat, but the metric is the node's own knowledge.
-        wait_until(lambda: "\npaxoskv_restore_unfinished 1" in get(cluster, "/metrics")[1])
-        assert "restore-unfinished" in kinds(json.loads(get(cluster, "/overview.json")[1])["health"])
+        eventually(lambda: "\npaxoskv_restore_unfinished 1" in get(cluster, "/metrics")[1])
+        eventually(lambda: "restore-unfinished" in kinds(json.loads(get(cluster, "/overview.json")[1])["health"]))

@@ -13,8 +13,9 @@ import pytest
 import redis
 import yaml
 from click.testing import CliRunner
-from harness.monitoring import fetch, http_address, require_program, wait_until
+from harness.monitoring import fetch, http_address, require_program
 from harness.processes import running_cluster, started
+from harness.waiting import eventually
 from prometheus_client.parser import text_string_to_metric_families
 
 import paxoskv.sync
@@ -41,8 +42,8 @@ def http_cluster(request, tmp_path_factory):
 
 @pytest.fixture
 def cluster(http_cluster):
-    wait_until(lambda: all(get(http_cluster, "/readyz", node) == (200, "ok\n") for node in (1, 2, 3)))
-    wait_until(lambda: metric(http_cluster, "tolerated_failures") == 1)
+    eventually(lambda: all(get(http_cluster, "/readyz", node) == (200, "ok\n") for node in (1, 2, 3)))
+    eventually(lambda: metric(http_cluster, "tolerated_failures") == 1)
     return http_cluster
 
 
@@ -68,7 +69,7 @@ def run_until(texts, command, cluster, *arguments):
         print(result.output)  # Shown if the wait times out.
         return all(text in result.stdout for text in texts) and result
 
-    return wait_until(attempt)
+    return eventually(attempt)
 
 
 async def stall_disk(cluster, node, stalled):
@@ -102,7 +103,7 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     assert total("requests_total", operation="scan") >= 1
     assert total("requests_total", operation="get") == 0, "readiness probes are not client requests"
     assert total("request_duration_seconds_bucket", operation="append", le="10.0") >= 2
-    wait_until(lambda: total("commit_duration_seconds_count") >= 4)
+    eventually(lambda: total("commit_duration_seconds_count") >= 4)
     assert "secret" not in get(cluster, "/metrics")[1] + get(cluster, "/overview.json")[1]
 
 
@@ -113,7 +114,7 @@ def test_a_native_transaction_is_one_request_and_one_commit(cluster):
         names += [("request_duration_seconds_count", {"operation": "transaction"}), ("transaction_commits_total", {})]
         return [sum(metric(cluster, name, node, **labels) for node in (1, 2, 3)) for name, labels in names]
 
-    wait_until(lambda: all(metric(cluster, "feature_enabled", node, feature="transactions") == 1 for node in (1, 2, 3)))
+    eventually(lambda: all(metric(cluster, "feature_enabled", node, feature="transactions") == 1 for node in (1, 2, 3)))
     before = totals()
     with paxoskv.sync.connect(cluster.endpoints, timeout=60, retry_writes=False) as kv:
         kv.atomic().put("first", "1").put("second", "2").commit()
@@ -125,8 +126,8 @@ def test_a_native_transaction_is_one_request_and_one_commit(cluster):
 @pytest.mark.extended
 def test_metrics_report_every_members_clock(cluster):
     offset = re.compile(r"^paxoskv_(?:peer_)?clock_offset_seconds", re.MULTILINE)
-    wait_until(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)
-    wait_until(lambda: metric(cluster, "time_known", 1) == 1)
+    eventually(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)
+    eventually(lambda: metric(cluster, "time_known", 1) == 1)
 
 
 @pytest.mark.extended
@@ -171,7 +172,7 @@ def test_one_endpoint_finds_all_members(cluster):
         assert result.exit_code == 0
         assert result.stdout.splitlines()[-1].startswith("healthy: 3 of 3 nodes available; tolerates 1 more failure")
     assert all(endpoint in result.stdout for endpoint in cluster.endpoints)
-    reports = wait_until(healthy_reports)
+    reports = eventually(healthy_reports)
     # Every heartbeat measures the clocks again, so the two reports may differ in the offsets.
     offsets = [member.pop("clock_offset_s") for report in reports for member in report["members"]]
     assert all(offset is None or abs(offset) < 2 for offset in offsets)
@@ -186,10 +187,10 @@ async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
     try:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
             await kv.put("k", "v")
-        wait_until(lambda: get(cluster, "/readyz", 3) == (503, "disk hangs\n"))
-        wait_until(lambda: get(cluster, "/readyz/node", 3) == (503, "disk hangs\n"))
-        wait_until(lambda: metric(cluster, "finding", kind="disk-hangs", severity="critical", member="3") == 1)
-        wait_until(lambda: metric(cluster, "tolerated_failures") == 0)
+        eventually(lambda: get(cluster, "/readyz", 3) == (503, "disk hangs\n"))
+        eventually(lambda: get(cluster, "/readyz/node", 3) == (503, "disk hangs\n"))
+        eventually(lambda: metric(cluster, "finding", kind="disk-hangs", severity="critical", member="3") == 1)
+        eventually(lambda: metric(cluster, "tolerated_failures") == 0)
         texts = [
             "node 3: disk hangs\ncritical: the disk of node 3 hangs\n",
             "\ndegraded: 2 of 3 nodes available; tolerates no more failures",
@@ -212,7 +213,7 @@ def test_with_two_nodes_paused_the_third_is_live_but_not_ready(cluster):
         assert result.stdout.endswith("no quorum: 1 of 3 nodes available\n")
         assert get(cluster, "/readyz/node")[0] == 503
         assert run_until(["no quorum: 1 of 3"], status, cluster, "--timeout", "1").exit_code == 0
-        wait_until(lambda: metric(cluster, "tolerated_failures") == -1)
+        eventually(lambda: metric(cluster, "tolerated_failures") == -1)
     finally:
         for node in (2, 3):
             cluster.signal(node, signal.SIGCONT)
@@ -239,5 +240,5 @@ def test_prometheus_scrapes_a_node(tmp_path):
 
         options = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
         with started([program, *options], cwd=tmp_path) as process:
-            assert wait_until(query)[0]["value"][1] == "1"
+            assert eventually(query)[0]["value"][1] == "1"
             process.terminate()

@@ -7,8 +7,8 @@ import time
 
 import pytest
 import redis
-from harness.native import wait_until
 from harness.processes import running_cluster
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.core.cluster.map import ClusterMap
@@ -144,7 +144,7 @@ def test_one_wrong_clock_changes_no_ttl(tmp_path, set_clock, mode, nodes, replic
             with connect(cluster, wrong) as kv, connect_redis(cluster, wrong) as resp:
                 keys += [f"native/{len(keys)}", f"redis/{len(keys)}"]
                 kv.put(keys[-2], "x", ttl=HOUR_S)
-                wait_until(lambda: offset_s(kv) == error_s)  # noqa: B023
+                eventually(lambda: offset_s(kv) == error_s)  # noqa: B023
                 resp.set(keys[-1], "x", ex=HOUR_S)
                 assert resp.time()[0] == pytest.approx(time.time(), abs=600)
                 assert [kv.ttl(key) for key in keys] == pytest.approx([HOUR_S] * len(keys), abs=600)
@@ -155,7 +155,7 @@ def test_one_wrong_clock_changes_no_ttl(tmp_path, set_clock, mode, nodes, replic
                 if wrong == 3:
                     break
                 set_clock(wrong, 0)
-                wait_until(lambda: offset_s(kv) == 0)
+                eventually(lambda: offset_s(kv) == 0)
         command = [sys.executable, "-m", "paxoskv", "health", "--endpoints", ",".join(cluster.endpoints)]
 
         def reports_the_clock():
@@ -163,7 +163,7 @@ def test_one_wrong_clock_changes_no_ttl(tmp_path, set_clock, mode, nodes, replic
             lines = done.stdout.splitlines()
             return not done.returncode and lines[2].startswith("node 3: clock 28,") and lines[-1].startswith("degraded")
 
-        wait_until(reports_the_clock, 60)  # An election or a stalled node causes other findings for a moment.
+        eventually(reports_the_clock)  # An election or a stalled node causes other findings for a moment.
 
 
 @pytest.mark.slow

@@ -10,9 +10,9 @@ from typing import NoReturn
 
 import pytest
 import redis
-from harness.monitoring import wait_until
 from harness.redis_server import Host, InProcessWorker, Server, start_script_worker
 from harness.shared import SharedCluster
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.core import features
@@ -34,7 +34,7 @@ def ports(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> list
     """The client ports of three nodes that are ready for transactions and scripts."""
     cluster = shared_cluster(request.param)
     with paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
-        wait_until(lambda: all(features.TRANSACTIONS in node.get("features", ()) for node in kv.status()))
+        eventually(lambda: all(features.TRANSACTIONS in node.get("features", ()) for node in kv.status()))
     ports = [node.client.port for node in cluster.config.nodes.values()]
     with ThreadPoolExecutor(len(ports)) as pool:
         list(pool.map(start_script_worker, ports))
@@ -72,12 +72,13 @@ def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         with redis.Redis(port=port) as client:
 
             def is_ready() -> bool:
-                assert process.poll() is None, "redis-server exited"
+                if process.poll() is not None:
+                    pytest.fail("redis-server exited")
                 with contextlib.suppress(redis.ConnectionError):
                     return client.ping()
                 return False
 
-            wait_until(is_ready)
+            eventually(is_ready)
         yield port
     finally:
         process.terminate()

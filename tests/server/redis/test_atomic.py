@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 import redis.asyncio
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 from paxoskv.core import errors
 from paxoskv.core.operations import PUT
@@ -54,7 +54,7 @@ async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
 @pytest.mark.extended
 async def test_a_script_stuck_in_pattern_matching_fails_alone_while_the_node_serves(server, client):
     stuck = asyncio.create_task(client.eval(WRITE + "return ('a'):rep(99):find(('.-'):rep(30) .. 'b')", 1, "k"))
-    await eventually(lambda: server.host.submitted == 1)
+    await eventually_async(lambda: server.host.submitted == 1)
     assert await client.set("plain", 1)
     assert not stuck.done()
     assert await asyncio.gather(client.eval(INCREMENT, 1, "k"), client.eval(INCREMENT, 1, "n")) == [1, 1]
@@ -114,7 +114,7 @@ async def test_only_a_script_that_deletes_waits_for_earlier_commands(server, cli
     pipeline = client.pipeline(transaction=False).set("data", 1)
     pipeline.eval("return redis.call('del', KEYS[1])", 1, "lock").eval(INCREMENT, 1, "n")
     replies = asyncio.create_task(pipeline.execute())
-    await eventually(lambda: b"n" in host.values)
+    await eventually_async(lambda: b"n" in host.values)
     assert host.values[b"lock"][0] == b"1"
     host.release()
     assert await replies == [True, 1, 1]
@@ -134,7 +134,7 @@ async def test_an_oversized_transaction_is_refused_and_freed(server):
     refused, aborted = (await reader.read()).splitlines()[-5:-3]
     assert b"limited to 16384 commands" in refused
     assert aborted.startswith(b"-EXECABORT")
-    await eventually(lambda: server.sessions.transaction_bytes == 0)
+    await eventually_async(lambda: server.sessions.transaction_bytes == 0)
     assert not server.host.submitted
 
 

@@ -2,13 +2,13 @@
 
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 import redis
 from harness.processes import running_cluster
 from harness.redis_server import start_script_worker
+from harness.waiting import eventually
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.slots import SLOTS
@@ -23,11 +23,8 @@ def sharded(shared_cluster):
 
 
 def wait_for_primaries(port, count):
-    deadline = time.monotonic() + 60
     with redis.Redis(port=port) as client:
-        while len(client.cluster("NODES")) != count:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        eventually(lambda: len(client.cluster("NODES")) == count)
 
 
 @pytest.fixture

@@ -10,7 +10,8 @@ from collections.abc import Callable
 
 import pytest
 import redis.asyncio
-from harness.redis_server import Judge, Server, eventually
+from harness.redis_server import Judge, Server
+from harness.waiting import eventually_async
 
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
@@ -43,9 +44,9 @@ async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(se
         (slow, bytes(50_000), 750_000),
     ]:
         writer.write(data)
-        await eventually(lambda total=total: unfinished.bytes > total)
+        await eventually_async(lambda total=total: unfinished.bytes > total)
     last.write(SET_BEGUN + bytes(400_000))
-    await eventually(lambda: server.connections[1]._parser._discards)
+    await eventually_async(lambda: server.connections[1]._parser._discards)
     stale.write(b"\r\nSET within value\r\n".ljust(50_000) + b"\r\nINCR k\r\nQUIT\r\n")
     slow.write(bytes(100_000) + b"\r\n")
     assert await slow_reader.readline() == b"+OK\r\n"
@@ -63,12 +64,12 @@ async def test_a_partial_request_is_accounted_for_until_its_connection_ends(serv
     unfinished = server.host.partial_requests = PartialRequests(lambda reason: None, 1024 * 1024)
     _, writer = await server.connect()
     writer.write(b"*50000\r\n$3\r\nDEL\r\n" + b"$2\r\nab\r\n" * 40_000)
-    await eventually(lambda: unfinished.bytes > 2_000_000)
+    await eventually_async(lambda: unfinished.bytes > 2_000_000)
     if end:
         writer.write(end)
     else:
         writer.close()
-    await eventually(lambda: unfinished.bytes == 0)
+    await eventually_async(lambda: unfinished.bytes == 0)
 
 
 async def blocked_client(server: Server, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -76,7 +77,7 @@ async def blocked_client(server: Server, command: bytes) -> tuple[asyncio.Stream
     server.host.held_keys.add(b"k")
     reader, writer = await server.connect()
     writer.write(command)
-    await eventually(lambda: bool(server.host.held))
+    await eventually_async(lambda: bool(server.host.held))
     return reader, writer
 
 
@@ -93,7 +94,7 @@ async def test_later_commands_on_a_busy_key_wait(server: Server, first: bytes, s
     [session] = server.sessions.open.values()
     assert session.pending() == 1
     writer.write(second)
-    await eventually(lambda: server.sessions.commands_processed == 2)
+    await eventually_async(lambda: server.sessions.commands_processed == 2)
     assert (server.host.submitted, session.pending()) == (1, 2)
     server.host.release()
     assert await reader.readexactly(len(answers)) == answers
@@ -102,7 +103,7 @@ async def test_later_commands_on_a_busy_key_wait(server: Server, first: bytes, s
 async def test_a_single_command_is_answered_after_a_half_close(server: Server) -> None:
     reader, writer = await blocked_client(server, SET_K)
     writer.write_eof()
-    await eventually(lambda: server.connections[0]._half_closed)
+    await eventually_async(lambda: server.connections[0]._half_closed)
     server.host.release()
     assert await reader.read() == b"+OK\r\n"
 
@@ -135,7 +136,7 @@ async def test_replies_stop_at_a_blocked_command_and_resume_in_order(server: Ser
     [session] = server.sessions.open.values()
     assert session.pending() == 2
     writer.write(plain(b"GET", b"k", b"c"))
-    await eventually(lambda: server.sessions.commands_processed == 5)
+    await eventually_async(lambda: server.sessions.commands_processed == 5)
     assert (server.host.submitted, session.pending()) == (4, 4)
     server.host.release()
     writer.write_eof()
@@ -154,7 +155,7 @@ async def test_a_failure_that_waits_in_a_pipeline_is_counted_once(server: Server
     server.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"b" else None
     reader, writer = await blocked_client(server, plain(b"GET", b"k", b"b"))
     writer.write(b"QUIT\r\n")
-    await eventually(lambda: server.sessions.commands_processed == 3)
+    await eventually_async(lambda: server.sessions.commands_processed == 3)
     server.host.release()
     assert await reader.read() == b"$-1\r\n-UNKNOWN in doubt\r\n+OK\r\n"
     assert server.sessions.error_replies == 1
@@ -173,7 +174,7 @@ async def test_a_pipeline_in_the_fair_queue_survives_more_input_and_eof(
     server: Server, then: bytes, ends: bool
 ) -> None:
     reader, _ = await server.connect()
-    await eventually(lambda: bool(server.sessions.open))
+    await eventually_async(lambda: bool(server.sessions.open))
     [connection] = server.connections
     server.sessions.fair_queue.charge(COMMANDS_PER_ITERATION)
     connection.data_received(plain(b"SET", b"a", b"b"))
@@ -209,7 +210,7 @@ async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(server
     host.held_keys |= {b"a", b"b", b"c"}
     reader, writer = await server.connect()
     writer.write(b"SET a 1\r\nGET a\r\nSET a 2\r\nINCR a\r\nGET a\r\nSET b 5\r\nGET b\r\nSET c 7\r\nMGET a c\r\n")
-    await eventually(lambda: len(host.held) == 3)
+    await eventually_async(lambda: len(host.held) == 3)
     assert [operation.key for operation in host.held] == [b"a", b"b", b"c"]
     while host.held:
         host.release()
@@ -227,10 +228,10 @@ async def test_a_repeated_key_is_released_once(server: Server, command: bytes) -
     host.held_keys.add(b"a")
     reader, writer = await server.connect()
     writer.write(command + b"\r\nSETNX a x\r\nGET a\r\nPING\r\n")
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     while host.held[0].condition is None:
         host.answer([host.held.pop(0)])
-        await eventually(lambda: bool(host.held))
+        await eventually_async(lambda: bool(host.held))
     # Once another client has a reply, the whole batch has been submitted.
     others, another = await server.connect()
     another.write(b"PING\r\n")
@@ -244,7 +245,7 @@ async def test_draining_delivers_all_replies_despite_unread_input(server: Server
     """Closing with unread input resets the connection, and the client can lose replies."""
     reader, writer = await server.connect()
     writer.write(b"INCR a\r\n")
-    await eventually(lambda: server.sessions.commands_processed == 1)
+    await eventually_async(lambda: server.sessions.commands_processed == 1)
     writer.write(b"INCR a\r\n" * 100)
     over = server.connections[0].leave()
     assert await reader.read() == b":1\r\n"
@@ -269,12 +270,12 @@ async def test_blocked_commands_do_not_start_after_a_disconnect(server: Server) 
     host.held_keys.add(b"a")
     _, writer = await server.connect()
     writer.write(b"SET a 1\r\nGET a\r\nSET a 2\r\n")
-    await eventually(lambda: len(host.held) == 1)
+    await eventually_async(lambda: len(host.held) == 1)
     # Reset the connection. After a half-close the commands would still run.
     line = writer.get_extra_info("socket")
     line.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     writer.transport.abort()
-    await eventually(lambda: not server.sessions.connections)
+    await eventually_async(lambda: not server.sessions.connections)
     host.release()
     assert host.submitted == 1
 
@@ -292,7 +293,7 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
     host.held_keys.add(b"00100")
     reader, writer = await server.connect()
     writer.write(command + b"\r\n" + behind)
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     [owner] = server.connections
     if is_reset:
         line = writer.get_extra_info("socket")
@@ -300,7 +301,7 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
         writer.transport.abort()
     else:
         writer.write_eof()
-    await eventually(lambda: owner._socket.transport is None or has_hung_up(owner._socket.transport))
+    await eventually_async(lambda: owner._socket.transport is None or has_hung_up(owner._socket.transport))
     if command == b"DBSIZE" and not is_reset:
         host.ahead_s = OPERATION_S_MAX
     host.release()
@@ -309,7 +310,7 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
         word = b"UNKNOWN" if command == b"FLUSHALL" else b"ERR"
         assert (await reader.readline()).startswith(b"-%b stopped before completion: " % word)
         assert await reader.read() == (b"+PONG\r\n" if behind else b"")
-    await eventually(lambda: not server.sessions.connections)
+    await eventually_async(lambda: not server.sessions.connections)
     assert len(host.limits) == 2
     assert sum(value is None for value, _, _ in host.values.values()) == (100 if command == b"FLUSHALL" else 0)
 
@@ -330,7 +331,7 @@ async def test_a_short_scan_completes_after_a_half_close(
     reader, writer = await server.connect()
     writer.write(command + b"\r\n")
     writer.write_eof()
-    await eventually(lambda: bool(host.held) and server.connections[0]._half_closed)
+    await eventually_async(lambda: bool(host.held) and server.connections[0]._half_closed)
     host.release()
     assert await reader.read() == answer
 
@@ -342,7 +343,7 @@ async def test_only_unconditional_writes_to_one_key_run_concurrently(
     host.held_keys.add(b"k")
     reader, writer = await server.connect()
     writer.write(b"SET k 1\r\nINCR k\r\nAPPEND k 0\r\nGET k\r\nINCR k\r\nSET k 5 NX\r\nMGET k other\r\n")
-    await eventually(lambda: len(host.held) == 3)
+    await eventually_async(lambda: len(host.held) == 3)
     assert host.submitted == 3
     host.release()
     expected = b"+OK\r\n:2\r\n:2\r\n$2\r\n20\r\n:21\r\n$-1\r\n*2\r\n$2\r\n21\r\n$-1\r\n"
@@ -358,18 +359,19 @@ async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
     monkeypatch.setattr(connections, bound, 1024 * 1024)
     _, writer = await server.connect(receive_bytes=4096)
     writer.write(b"ECHO %b\r\n" % (b"x" * 1000) * 20_000)
-    await eventually(lambda: bool(server.connections))
+    await eventually_async(lambda: bool(server.connections))
     [owner] = server.connections
     seen = 0
 
     def is_closed() -> bool:
         nonlocal seen
-        assert server.sessions.unparsed_bytes < 2 * 1024 * 1024
+        if server.sessions.unparsed_bytes >= 2 * 1024 * 1024:
+            pytest.fail(f"{server.sessions.unparsed_bytes} bytes of input are buffered")
         if owner._socket.transport is not None:
             seen = max(seen, owner._socket.transport.get_write_buffer_size())
         return not server.sessions.connections
 
-    await eventually(is_closed)
+    await eventually_async(is_closed)
     assert 1024 * 1024 < seen < 3 * 1024 * 1024
     assert server.sessions.commands_processed < 10_000
     assert server.sessions.unparsed_bytes == 0
@@ -405,7 +407,7 @@ async def test_unread_large_replies_stop_commands_and_close_the_connection(
     server.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(100)}
     _, writer = await server.connect(receive_bytes=4096)
     writer.write(b"".join(b"GET k%d\r\n" % number for number in range(100)) * 10)
-    await eventually(lambda: bool(server.connections) and not server.sessions.connections)
+    await eventually_async(lambda: bool(server.connections) and not server.sessions.connections)
     assert server.host.submitted <= 256
 
 
@@ -428,7 +430,7 @@ async def test_a_burst_of_large_replies_is_delivered(server: Server) -> None:
     host.held_keys |= host.values.keys()
     reader, writer = await server.connect()
     writer.write(b"".join(b"GET k%d\r\n" % number for number in range(100)))
-    await eventually(lambda: len(host.held) == 100)
+    await eventually_async(lambda: len(host.held) == 100)
     host.release()
     for value in answers:
         assert await reader.readexactly(len(value) + 12) == b"$1048576\r\n%b\r\n" % value
@@ -448,7 +450,7 @@ async def test_multi_key_commands_in_flight_are_limited(server: Server) -> None:
     host.held_keys |= set(keys)
     reader, writer = await server.connect()
     writer.write(b"".join(b"MGET %b %b\r\n" % (keys[n], keys[n + 1]) for n in range(0, 40, 2)) + b"PING\r\n")
-    await eventually(lambda: len(host.held) >= 32)
+    await eventually_async(lambda: len(host.held) >= 32)
     await sync_with_server(server)
     assert len(host.held) == 32
     host.release()
@@ -468,7 +470,7 @@ async def test_large_replies_lower_the_in_flight_limit(server: Server) -> None:
         await reader.readexactly(LARGE_ANSWER_BYTES if most == 16 else 5)
         host.held_keys |= set(keys)
         writer.write(b"".join(b"GET %b\r\n" % key for key in keys))
-        await eventually(lambda most=most: len(host.held) >= most)  # type: ignore[misc]
+        await eventually_async(lambda most=most: len(host.held) >= most)  # type: ignore[misc]
         await sync_with_server(server)
         assert len(host.held) == most
         host.release()
@@ -480,7 +482,7 @@ async def test_client_list_does_not_show_a_queued_command(server: Server) -> Non
     host.held_keys.add(b"k")
     reader, writer = await server.connect()
     writer.write(b"GET k\r\nMGET k\r\n")
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     await sync_with_server(server)
     session = server.connections[0]._session
     assert " cmd=get " in session.describe()
@@ -702,7 +704,7 @@ async def test_a_half_closed_connection_gets_all_replies_then_closes(server: Ser
     reader, writer = await server.connect()
     writer.write(b"SET k 1\r\nGET slow\r\nGET k\r\n" + b"PING\r\n" * 1000)
     writer.write_eof()
-    await eventually(lambda: len(server.host.held) == 1)
+    await eventually_async(lambda: len(server.host.held) == 1)
     server.host.release()
     assert await reader.read(-1) == b"+OK\r\n$-1\r\n$1\r\n1\r\n" + b"+PONG\r\n" * 1000
 
@@ -797,7 +799,7 @@ async def test_a_time_to_live_does_not_run_while_its_command_waits(
     monkeypatch.setattr(host, "wall_ms", lambda: wall_ms)
     reader, writer = await server.connect()
     writer.write(b"GET k\r\n%b\r\nPING\r\n" % command)
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     wall_ms = 7000
     host.release()
     await reader.readuntil(b"+PONG\r\n")
@@ -812,7 +814,7 @@ async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
     clients = [await server.connect() for _ in range(100)]
     for _, writer in clients:
         writer.write(b"".join([b"SET %b v\r\n" % key for key in keys]))
-    await eventually(lambda: sum([bool(session.pending()) for session in server.sessions.open.values()]) == 100)
+    await eventually_async(lambda: sum([bool(session.pending()) for session in server.sessions.open.values()]) == 100)
     assert len(host.held) <= 2 * CALLS_SHARED
     reader, writer = await server.connect()
     writer.write(b"SET other v\r\n" * 300)
@@ -828,10 +830,10 @@ async def test_deletions_run_concurrently_and_block_no_other_key(server: Server)
     host.held_keys |= {b"first", b"last", *[b"%d" % number for number in range(100)]}
     reader, writer = await server.connect()
     writer.write(b"SET first 1\r\n%bSET last 1\r\n" % b"".join(b"DEL %d\r\n" % number for number in range(100)))
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     assert [operation.key for operation in host.held] == [b"first", b"last"]
     host.answer([host.held.pop(0)])
-    await eventually(lambda: len(host.held) == 101)
+    await eventually_async(lambda: len(host.held) == 101)
     host.release()
     assert await reader.readexactly(410) == b"+OK\r\n" + b":0\r\n" * 100 + b"+OK\r\n"
 
@@ -841,7 +843,7 @@ async def test_a_deletion_followed_by_an_overwrite_does_not_wait(server: Server)
     host.held_keys |= {b"a", b"b"}
     reader, writer = await server.connect()
     writer.write(b"DEL a\r\nSET a 1\r\nDEL b\r\nINCR b\r\nDEL lock\r\n")
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     begun = host.submitted
     host.release()
     assert await reader.readexactly(21) == b":0\r\n+OK\r\n:0\r\n:1\r\n:0\r\n"
@@ -901,7 +903,7 @@ async def test_replies_match_serial_execution_for_any_completion_order(server: S
 async def send_pipelines(server: Server, clients: int) -> list[asyncio.StreamReader]:
     """Connect clients and deliver 100 commands from each in one event-loop iteration."""
     readers = [(await server.connect()) for _ in range(clients)]
-    await eventually(lambda: len(server.sessions.connections) == clients)
+    await eventually_async(lambda: len(server.sessions.connections) == clients)
     for number, connection in enumerate(server.connections):
         connection.data_received(b"".join(b"SET %d/%d v\r\n" % (number, each) for each in range(100)))
     return [reader for reader, _ in readers]
@@ -926,7 +928,7 @@ async def test_a_single_command_bypasses_the_fair_queue(
 async def test_the_fair_queue_advances_without_results(server: Server) -> None:
     server.host.held_keys |= {b"%d/%d" % (number, each) for number in range(20) for each in range(100)}
     await send_pipelines(server, 20)
-    await eventually(lambda: len(server.host.held) == 2000)
+    await eventually_async(lambda: len(server.host.held) == 2000)
     assert [int(operation.key.partition(b"/")[0]) for operation in server.host.held[::100]] == list(range(20))
 
 
@@ -985,7 +987,7 @@ async def test_the_fast_path_for_get_and_set_matches_the_general_path(server: Se
 
 async def test_the_in_flight_limit_applies_to_commands_that_arrive_separately(server: Server) -> None:
     await server.connect()
-    await eventually(lambda: bool(server.connections))
+    await eventually_async(lambda: bool(server.connections))
     for number in range(300):
         server.connections[0].data_received(resp(b"GET", b"%d" % number))
     assert server.host.submitted == 256
@@ -1008,4 +1010,4 @@ async def test_a_lock_release_by_a_past_expiry_waits_like_a_deletion(server: Ser
     assert server.host.submitted == 3
     server.host.release()
     assert await reader.readuntil(b"\r\n") == b"+OK\r\n"
-    await eventually(lambda: server.host.submitted == 4)
+    await eventually_async(lambda: server.host.submitted == 4)

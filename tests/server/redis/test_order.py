@@ -1,7 +1,7 @@
 """Order across keys in a pipeline: hash tags, deletions and CLIENT ORDER."""
 
 import pytest
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 
 @pytest.mark.parametrize(
@@ -33,7 +33,7 @@ async def test_a_command_waits_only_for_its_hash_tag_or_in_full_order(server, he
     host.held_keys.add(held.encode())
     reader, writer = await server.connect()
     writer.write(f"{commands};QUIT;".replace(";", "\r\n").encode())
-    await eventually(lambda: host.submitted > 0)
+    await eventually_async(lambda: host.submitted > 0)
     assert host.submitted == (1 if waits else 2)
     host.release()
     assert b"-ERR" not in await reader.read()
@@ -50,7 +50,7 @@ async def test_a_job_over_several_keys_waits_for_earlier_commands_only_to_delete
     host.held_keys.add(b"data")
     reader, writer = await server.connect()
     writer.write(f"SET data 1;{release};MSETNX a 1 b 1;SETNX lock next;DEL c;QUIT;".replace(";", "\r\n").encode())
-    await eventually(lambda: b"a" in host.values and server.connections[0]._pipeline._order.deferred)
+    await eventually_async(lambda: b"a" in host.values and server.connections[0]._pipeline._order.deferred)
     assert host.values[b"lock"][0] == b"token"
     assert b"free" not in host.values
     host.release()

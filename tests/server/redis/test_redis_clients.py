@@ -15,6 +15,7 @@ import pytest
 import redis
 import redis.asyncio
 from harness.processes import running_cluster
+from harness.waiting import until_status
 
 import paxoskv.sync
 
@@ -373,8 +374,7 @@ async def get_once_refused(endpoint: str) -> None:
     kv = paxoskv.connect(endpoint)
     async with contextlib.AsyncExitStack() as stack, asyncio.timeout(60):
         stack.push_async_callback(kv.close)
-        while (await kv.status())[0].get("cause") != "refused":  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until_status(kv, lambda nodes: nodes[0].get("cause") == "refused")
         await kv.get("k", timeout=0.01)
 
 

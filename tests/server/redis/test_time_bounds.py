@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 LOWER_MS, BETWEEN_MS, UPPER_MS = 7000, 7500, 8000
 
@@ -55,7 +55,7 @@ async def test_a_ttl_that_waits_for_its_key_is_not_shortened_when_the_time_becom
     host = server.host
     host.held_keys.add(b"lock")
     done = asyncio.create_task(execute(server, "GET lock", "SET lock holder PX 5000"))
-    await eventually(lambda: bool(host.held))
+    await eventually_async(lambda: bool(host.held))
     host.is_time_known, host.wall_ms = False, host.expiry_ms
     host.release()
     await done

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 
 import pytest
+from harness.waiting import eventually_async
 
 from paxoskv.storage.database import filter_file
 from paxoskv.storage.directory import datafile
@@ -109,8 +110,7 @@ async def test_closing_can_be_cancelled_while_a_save_hangs(sqlite_kit):
     storage = await sqlite_kit.open()
     storage.stall(True)
     saving = asyncio.create_task(save(storage, b"image", replaces=True))
-    while not storage.changing_s:  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    await eventually_async(lambda: storage.changing_s, interval_s=0)
     closing = asyncio.create_task(storage.close())
     await asyncio.sleep(0)
     for task in (closing, saving):

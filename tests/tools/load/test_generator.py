@@ -1,6 +1,7 @@
 """The load generator: it counts each operation once, by outcome, and measures latency from its scheduled time."""
 
 import asyncio
+import functools
 import json
 import signal
 from collections import Counter
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from client.fake_node import FakeNode, ThreadedNodes
+from harness.waiting import eventually_async
 
 import paxoskv
 from paxoskv.cli.lab.bench import bench
@@ -60,10 +62,8 @@ def seen(nodes: list[FakeNode]) -> int:
     return sum(len(node.seen) for node in nodes)
 
 
-async def until(happened: Callable[[], bool]) -> None:
-    async with asyncio.timeout(20):
-        while not happened():  # noqa: ASYNC110 (the generator has no event to wait on)
-            await asyncio.sleep(0)
+# Check after every turn of the loop, because the generator sends thousands of requests in a few milliseconds.
+until = functools.partial(eventually_async, interval_s=0)
 
 
 def counter_total(nodes: list[FakeNode]) -> int:

@@ -13,7 +13,7 @@ from collections import Counter
 
 import pytest
 from click.testing import CliRunner
-from harness.members import until
+from harness.waiting import eventually_async
 
 import paxoskv
 from paxoskv.cli import main
@@ -161,9 +161,9 @@ async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
         await clients.begin()
         async with asyncio.TaskGroup() as tasks:
             contending = tasks.create_task(clients.run(time.monotonic() + 600, cuts_off_holders=True))
-            await until(lambda: overfull(clients) if overstays else all(counted("lost")))
+            await eventually_async(lambda: overfull(clients) if overstays else all(counted("lost")))
             before = counted("during_faults")
-            await until(lambda: all(map(operator.gt, counted("during_faults"), before)))
+            await eventually_async(lambda: all(map(operator.gt, counted("during_faults"), before)))
             contending.cancel()
     assert judged(history, tmp_path).verdict.value == verdict
     assert all(0 < counts["during_faults"] <= counts["acquired"] - 3 for counts in history.counts.values())

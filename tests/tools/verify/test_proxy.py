@@ -5,6 +5,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
+from harness.waiting import eventually_async
 
 from paxoskv.tools.local.proxy import LinkProxy
 
@@ -135,9 +136,7 @@ async def test_data_sent_before_a_close_arrives_after_a_stall(link: LinkProxy, e
         await asyncio.sleep(0)
     assert echo.received == b""
     link.resume()
-    async with asyncio.timeout(20):
-        while echo.received != b"last words":  # noqa: ASYNC110
-            await asyncio.sleep(0)
+    await eventually_async(lambda: echo.received == b"last words", interval_s=0)
 
 
 async def test_a_stall_applies_backpressure_until_it_ends(link: LinkProxy, connect: Connect) -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from check import reading_reports
 from click.testing import CliRunner
-from harness.native import wait_until
 from harness.processes import running_cluster, started
+from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.cli import main
@@ -78,7 +78,7 @@ def _is_under_load(path: Path) -> bool:
 def test_sigterm_writes_and_checks_the_partial_history(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "paxoskv", "verify", "--duration", "600", "--out", str(tmp_path / "out"), "--json"]
     with started([*command, "--faults", "pause"], stdout=subprocess.PIPE) as process:
-        wait_until(lambda: _is_under_load(tmp_path / "out" / "cluster" / "cluster.toml"))
+        eventually(lambda: _is_under_load(tmp_path / "out" / "cluster" / "cluster.toml"))
         process.terminate()
         output, _ = process.communicate(timeout=60)
     assert process.returncode == 0

@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 from paxoskv.cli import main
 from paxoskv.core.errors import ConfigurationError
@@ -176,9 +176,9 @@ async def test_files_may_be_copied_one_at_a_time(tmp_path, monkeypatch):
     node, renewed = start(install(tmp_path, leaf())), leaf(end=day(200))
     reloading = asyncio.create_task(node.reload_on_change())
     (tmp_path / "tls.crt").write_bytes(renewed.pem)
-    await eventually(lambda: "not a matching pair" in node.reload_error)
+    await eventually_async(lambda: "not a matching pair" in node.reload_error)
     (tmp_path / "tls.key").write_bytes(renewed.key_pem)
-    await eventually(lambda: not node.reload_error)
+    await eventually_async(lambda: not node.reload_error)
     assert node.expires_at == day(200).timestamp()
     reloading.cancel()
 
@@ -188,7 +188,7 @@ async def test_a_certificate_is_accepted_once_it_becomes_valid(tmp_path):
     running, valid_from = start(install(tmp_path, leaf())), datetime.now(UTC) + timedelta(seconds=2)
     booted = start(install(tmp_path, leaf(start=valid_from, end=day(200))))
     await running.reload()
-    await eventually(lambda: time.time() > valid_from.timestamp() + 0.1)
+    await eventually_async(lambda: time.time() > valid_from.timestamp() + 0.1)
     for node in (running, booted):
         await node.reload()
         assert (node.reload_error, node.expires_at) == ("", day(200).timestamp())

@@ -9,7 +9,7 @@ from datetime import timedelta
 from unittest.mock import Mock
 
 import pytest
-from harness.redis_server import eventually
+from harness.waiting import eventually_async
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
@@ -89,7 +89,7 @@ async def test_both_peers_learn_why_a_handshake_failed(issue, flaw, cause):
     async with listening(lambda: server.accept_peer(factory)) as port:
         with pytest.raises((ProtocolError, OSError), match=cause):
             raise await (await dialer.dial(Recorder, HOST, port)).lost
-        await eventually(lambda: cause in str(log.warning.call_args))
+        await eventually_async(lambda: cause in str(log.warning.call_args))
     factory.assert_not_called()
 
 
@@ -100,7 +100,7 @@ async def test_the_peer_port_requires_a_certificate(issue):
         context = tls.client_context(directory / tls.CA_FILE)
         _, client = await asyncio.get_running_loop().create_connection(Recorder, HOST, port, ssl=context)
         await client.lost
-        await eventually(lambda: "presented no certificate" in str(log.warning.call_args))
+        await eventually_async(lambda: "presented no certificate" in str(log.warning.call_args))
     factory.assert_not_called()
 
 
@@ -113,7 +113,7 @@ async def test_a_closed_peer_connection_is_freed_without_the_garbage_collector(i
         connection.transport.close()
         await connection.lost
         del connection
-        await eventually(lambda: stream() is None)
+        await eventually_async(lambda: stream() is None)
 
 
 async def test_a_certificate_is_bound_to_its_cluster_and_node(issue):
@@ -146,7 +146,7 @@ async def test_pending_handshakes_are_limited_in_number_and_time(issue, monkeypa
         idle = [
             each for _, each in await asyncio.gather(*[loop.create_connection(Recorder, HOST, port) for _ in range(9)])
         ]
-        await eventually(lambda: sum(each.lost.done() for each in idle) == 7)
+        await eventually_async(lambda: sum(each.lost.done() for each in idle) == 7)
         monkeypatch.setattr(tls_stream, "HANDSHAKE_S_MAX", 0.01)
         await (await loop.create_connection(Recorder, HOST, port))[1].lost
         for each in idle:
