@@ -10,63 +10,51 @@
 """
 
 import importlib
+import os
 from typing import TYPE_CHECKING
-
-from paxoskv.client.client import Client, connect
-from paxoskv.client.leases.lease import Lease
-from paxoskv.client.leases.loss import LeaseLoss
-from paxoskv.client.locks.election import Election
-from paxoskv.client.locks.lock import Lock, Semaphore
-from paxoskv.client.results import ActionResult, Appended, Counter, Entry, Found, Swapped
-from paxoskv.client.store import Event
-from paxoskv.client.transactions.atomic import Atomic
-from paxoskv.client.transactions.workspace import Transaction
-from paxoskv.client.watches.watch import Watch
-from paxoskv.core.errors import (
-    AuthenticationFailed,
-    BadRequest,
-    ClientClosed,
-    ConditionFailed,
-    ConfigurationError,
-    IntegerOverflow,
-    LockLost,
-    LockNotHeld,
-    LockTimeout,
-    NotAnInteger,
-    NotANumber,
-    NotReached,
-    NumberOverflow,
-    OutcomeUnknown,
-    OutOfLimits,
-    Overloaded,
-    PartlyDeleted,
-    PaxosKVError,
-    PermissionDenied,
-    ProtocolError,
-    ShuttingDown,
-    StorageError,
-    TimestampRefused,
-    Unavailable,
-    ValueTooLarge,
-    ValueUnavailable,
-)
 
 if TYPE_CHECKING:
     from paxoskv import sync as sync
+    from paxoskv.client.client import Client, connect
+    from paxoskv.client.leases.lease import Lease
+    from paxoskv.client.leases.loss import LeaseLoss
+    from paxoskv.client.locks.election import Election
+    from paxoskv.client.locks.lock import Lock, Semaphore
+    from paxoskv.client.results import ActionResult, Appended, Counter, Entry, Found, Swapped
+    from paxoskv.client.store import Event
+    from paxoskv.client.transactions.atomic import Atomic
+    from paxoskv.client.transactions.workspace import Transaction
+    from paxoskv.client.watches.watch import Watch
+    from paxoskv.core.errors import (
+        AuthenticationFailed,
+        BadRequest,
+        ClientClosed,
+        ConditionFailed,
+        ConfigurationError,
+        IntegerOverflow,
+        LockLost,
+        LockNotHeld,
+        LockTimeout,
+        NotAnInteger,
+        NotANumber,
+        NotReached,
+        NumberOverflow,
+        OutcomeUnknown,
+        OutOfLimits,
+        Overloaded,
+        PartlyDeleted,
+        PaxosKVError,
+        PermissionDenied,
+        ProtocolError,
+        ShuttingDown,
+        StorageError,
+        TimestampRefused,
+        Unavailable,
+        ValueTooLarge,
+        ValueUnavailable,
+    )
 
     __version__: str
-else:
-
-    def __getattr__(name: str) -> object:
-        """Load `sync` and `__version__` lazily. Looking up the version takes a sixth of a short command's run time."""
-        if name == "sync":
-            return importlib.import_module("paxoskv.sync")
-        if name != "__version__":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from importlib.metadata import version
-
-        return version("paxoskv")
-
 
 __all__ = [
     "ActionResult",
@@ -114,3 +102,55 @@ __all__ = [
     "__version__",
     "connect",
 ]
+
+# The client is imported on first use, because nodes, `paxoskv --help` and the pytest plugin import this package too.
+_EXPORTS = {
+    "paxoskv.client.client": ("Client", "connect"),
+    "paxoskv.client.leases.lease": ("Lease",),
+    "paxoskv.client.leases.loss": ("LeaseLoss",),
+    "paxoskv.client.locks.election": ("Election",),
+    "paxoskv.client.locks.lock": ("Lock", "Semaphore"),
+    "paxoskv.client.results": ("ActionResult", "Appended", "Counter", "Entry", "Found", "Swapped"),
+    "paxoskv.client.store": ("Event",),
+    "paxoskv.client.transactions.atomic": ("Atomic",),
+    "paxoskv.client.transactions.workspace": ("Transaction",),
+    "paxoskv.client.watches.watch": ("Watch",),
+    "paxoskv.core.errors": (
+        *("AuthenticationFailed", "BadRequest", "ClientClosed", "ConditionFailed", "ConfigurationError"),
+        *("IntegerOverflow", "LockLost", "LockNotHeld", "LockTimeout", "NotAnInteger", "NotANumber", "NotReached"),
+        *("NumberOverflow", "OutcomeUnknown", "OutOfLimits", "Overloaded", "PartlyDeleted", "PaxosKVError"),
+        *("PermissionDenied", "ProtocolError", "ShuttingDown", "StorageError", "TimestampRefused", "Unavailable"),
+        *("ValueTooLarge", "ValueUnavailable"),
+    ),
+}
+
+
+def _import_exports() -> None:
+    """Bind all public names. The order is fixed, so that two threads cannot deadlock on the modules' locks."""
+    for path, names in _EXPORTS.items():
+        module = importlib.import_module(path)
+        for name in names:
+            globals().setdefault(name, getattr(module, name))
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__, "sync"})
+
+
+# A type checker that saw this function would accept any misspelled name.
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        if name == "sync":
+            return importlib.import_module("paxoskv.sync")
+        if name == "__version__":
+            # This import takes a sixth of a short command's run time.
+            from importlib.metadata import version
+
+            return version("paxoskv")
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        # A fork in another thread must wait for the imports, or the child would inherit their locks and hang.
+        os.register_at_fork(before=_import_exports)
+        _import_exports()
+        return globals()[name]

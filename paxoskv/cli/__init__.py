@@ -50,13 +50,54 @@ _MODULES = {
     **{name: f"lab.{name}" for name in ("demo", "bench", "compare", "verify", "simulate", "explore", "film")},
     "check": "check",
 }
+# Each command's `short_help`, repeated here so that `paxoskv --help` need not import the commands.
 _SECTIONS = {
-    "Run a cluster": ("cluster", "serve", "status", "health", "member", "raft"),
-    "Read and write keys": (*_DATA_COMMANDS, "txn", "watch", "lock"),
-    "Secure a cluster": ("certs", "user"),
-    "Back up and recover": _BACKUP_COMMANDS,
-    "Test and measure": ("demo", "bench", "compare", "verify", "check"),
-    "Study the protocols": ("simulate", "explore", "film"),
+    "Run a cluster": {
+        "cluster": "Run a whole cluster on this machine.",
+        "serve": "Run one node of a cluster.",
+        "status": "Show the state of each node.",
+        "health": "Check that all keys have a quorum, and list problems.",
+        "member": "List, remove and replace members, or set the replica count.",
+        "raft": "Administer a cluster in Raft mode.",
+    },
+    "Read and write keys": {
+        "get": "Print a key's value.",
+        "put": "Set a key.",
+        "delete": "Delete a key, or all keys with a prefix.",
+        "cas": "Compare and set a value.",
+        "incr": "Increment an integer.",
+        "append": "Append to a value.",
+        "swap": "Set a key and print its previous value.",
+        "expire": "Set a key's time to live.",
+        "persist": "Remove a key's time to live.",
+        "ttl": "Print a key's remaining time to live.",
+        "scan": "List keys in order.",
+        "txn": "Run a transaction over several keys.",
+        "watch": "Print a key's changes, or run a command on each.",
+        "lock": "Run a command while holding a lock.",
+    },
+    "Secure a cluster": {
+        "certs": "Create a CA and TLS certificates for nodes.",
+        "user": "Manage users and their rights.",
+    },
+    "Back up and recover": {
+        "backup": "Save every key to a file.",
+        "restore": "Load a backup into an empty cluster.",
+        "salvage": "Make a backup from surviving data directories.",
+        "compact": "Return free disk space to the file system.",
+    },
+    "Test and measure": {
+        "demo": "Pause and kill nodes under load, and count lost writes.",
+        "bench": "Measure throughput and latency.",
+        "compare": "Benchmark Paxos mode against Raft mode.",
+        "verify": "Check a live cluster for linearizability under faults.",
+        "check": "Check recorded histories for linearizability or isolation.",
+    },
+    "Study the protocols": {
+        "simulate": "Run deterministic simulations with injected faults.",
+        "explore": "Model-check every interleaving of a few operations.",
+        "film": "Render a trace as an HTML animation.",
+    },
 }
 _COMMANDS = {name: f"paxoskv.cli.{_MODULES[name]}" for names in _SECTIONS.values() for name in names}
 # Interrupting these commands cannot leave a write in doubt.
@@ -79,10 +120,9 @@ class _Group(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, _COMMANDS))
-        for title, names in _SECTIONS.items():
-            commands = {name: command for name in names if (command := self.get_command(ctx, name))}
+        for title, summaries in _SECTIONS.items():
             with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), each.get_short_help_str()) for name, each in commands.items()])
+                formatter.write_dl([(name.ljust(width), summary) for name, summary in summaries.items()])
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run a command and keep its exit code even if output fails. Scripts rely on 1 meaning no change."""

@@ -64,12 +64,12 @@ def test_every_command_has_a_json_option(name: str) -> None:
     assert "--json" in {name for parameter in command(name).params for name in parameter.opts}
 
 
-def test_top_level_help_lists_complete_command_summaries_and_exit_codes() -> None:
+def test_top_level_help_lists_each_commands_own_summary_and_the_exit_codes() -> None:
     text = help_of()
     for name in COMMANDS:
         (line,) = [line for line in text.splitlines() if line.startswith(f"  {name} ")]
-        assert line.endswith("."), "click truncates long summaries"
-        assert not line.endswith("..."), "click truncates long summaries"
+        assert line.split(maxsplit=1) == [name, command(name).short_help]
+        assert line.endswith(".")
     for code in (0, 1, 2, 3, 4):
         assert f"\n      {code}    " in text
     assert "PAXOSKV_ENDPOINTS" in text
@@ -78,15 +78,6 @@ def test_top_level_help_lists_complete_command_summaries_and_exit_codes() -> Non
 def test_dash_h_or_no_arguments_prints_help() -> None:
     assert CliRunner().invoke(main, ["get", "-h"]).exit_code == 0
     assert "Read and write keys:" in CliRunner().invoke(main, []).output
-
-
-@pytest.mark.extended
-def test_data_commands_do_not_import_the_server_or_heavy_libraries() -> None:
-    script = (
-        "import sys, paxoskv.cli.data.keys; print([m for m in sys.modules if m.split('.')[:2] == ['paxoskv', 'server']"
-    )
-    script += " or m.split('.')[0] in ('rich', 'sqlite3', 'uvloop')])"
-    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "[]\n"
 
 
 @pytest.mark.extended

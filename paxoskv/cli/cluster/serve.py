@@ -2,6 +2,7 @@
 
 import os
 import signal
+from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 from typing import NoReturn
@@ -265,7 +266,6 @@ def serve(
         signal.signal(each, _exit_now)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
-    from paxoskv.client.admin.members import ask_to_join
     from paxoskv.server.auth.tls import HTTP_NEEDS_CERTIFICATE
     from paxoskv.server.lifecycle import process, resources
     from paxoskv.server.lifecycle.startup import Startup
@@ -331,8 +331,15 @@ def serve(
         warn(warning)
     # Closing the loop also starts a thread, so this wraps the whole run.
     with resources.explain_thread_errors():
-        code = loops.run(lambda: process.serve(startup, options, ask_to_join))
+        code = loops.run(lambda: process.serve(startup, options, _ask_to_join))
     raise SystemExit(code)
+
+
+async def _ask_to_join(endpoints: Sequence[str], request: members.JoinRequest, ca: Path | None) -> members.JoinReply:
+    # Only a joining node needs the client, and it serves no requests while it asks.
+    from paxoskv.client.admin.members import ask_to_join
+
+    return await ask_to_join(endpoints, request, ca)
 
 
 def _exit_now(number: int, frame: FrameType | None) -> NoReturn:
