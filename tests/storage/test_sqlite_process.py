@@ -34,7 +34,7 @@ HEAD = """
 import asyncio, errno, os, sys
 from pathlib import Path
 import uvloop
-from paxoskv.storage import write_queue
+from paxoskv.storage.database import write_queue
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 FOLDER, NODE = Path(sys.argv[1]), Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -288,7 +288,7 @@ uvloop.run(main())
 
 
 # Selects the thread backend, as on systems without io_uring.
-THREADED = "from paxoskv.storage import durable; durable.IO_URING = False\n"
+THREADED = "from paxoskv.storage.journal import durable; durable.IO_URING = False\n"
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,8 @@ pytestmark = [
 WITHOUT_LINUX = (
     *(sys.executable, "-c"),
     """
-from paxoskv.cli import descendants, job, main
+from paxoskv.cli import main
+from paxoskv.cli.job import descendants, job
 descendants._IS_LINUX = False
 job._KEEPER = (*job._KEEPER[:-1], "import subprocess, sys; sys.platform = 'other'; " + job._KEEPER[-1])
 main()
@@ -461,7 +462,9 @@ def test_a_release_that_fails_gives_a_warning(cluster, name):
 
 
 def test_a_lock_that_is_lost_before_the_command_starts_gives_code_3(cluster, name):
-    late = "from paxoskv.cli import lock, main; lock._valid_until = lambda held: 0.0; main()"
+    late = (
+        "from paxoskv.cli import main; from paxoskv.cli.data import lock; lock._valid_until = lambda held: 0.0; main()"
+    )
     code, output, errors = finish(cluster, name, "--", "echo", "ran", program=[sys.executable, "-c", late])
     assert (code, output) == (3, "")
     assert "the command was not run" in errors

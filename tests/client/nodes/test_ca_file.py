@@ -161,7 +161,7 @@ def test_the_file_is_read_in_a_real_thread_under_green_threads(file, patch):
 from threading import get_native_id
 {patch}
 import asyncio, sys
-from paxoskv.client import trust
+from paxoskv.client.nodes import trust
 trust._CHECK_INTERVAL_S, trust._WAIT_S = 0, 30
 trusted, readers = trust.CaFile(sys.argv[1]), []
 trusted._read = lambda: readers.append(get_native_id()) or trusted._content
@@ -175,7 +175,7 @@ assert readers and get_native_id() not in readers
 async def test_a_read_that_hangs_holds_up_neither_a_forked_child_nor_the_exit(node, file):
     script = """
 import asyncio, os, sys, threading
-from paxoskv.client import trust
+from paxoskv.client.nodes import trust
 trust._CHECK_INTERVAL_S, trust._WAIT_S = 0, 0.01
 trusted = trust.CaFile(sys.argv[1])
 trusted._read = threading.Event().wait
