@@ -1,10 +1,10 @@
 """Packages have no import cycles, including cycles hidden in functions or under TYPE_CHECKING."""
 
-import ast
 import graphlib
 from pathlib import Path
 
 import pytest
+from harness.imports import imports_of, module_name
 
 ROOT = Path(__file__).parents[1]
 # Each is checked together with its subpackages.
@@ -16,24 +16,13 @@ ACYCLIC = (
 )
 
 
-def module_name(path: Path, root: Path) -> str:
-    return ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-
-
 def import_graph(root: Path, package: str) -> dict[str, set[str]]:
     """Map each module of `package` to the modules of that package that it imports."""
     paths = {module_name(path, root): path for path in root.joinpath(*package.split(".")).rglob("*.py")}
     graph: dict[str, set[str]] = {}
     for module, path in paths.items():
-        imported: set[str] = set()
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-            if isinstance(node, ast.Import):
-                imported.update(alias.name for alias in node.names)
-            elif isinstance(node, ast.ImportFrom):
-                assert node.level == 0, f"{path} has a relative import"
-                # `from a import b` names either the submodule a.b or an attribute of a.
-                names = [f"{node.module}.{alias.name}" for alias in node.names]
-                imported.update(name if name in paths else str(node.module) for name in names)
+        # `from a import b` names either the submodule a.b or an attribute of a.
+        imported = {each.full_name if each.full_name in paths else each.module for each in imports_of(path)}
         graph[module] = imported & paths.keys()
     return graph
 
@@ -61,6 +50,10 @@ def test_package_has_no_import_cycle(package: str) -> None:
         "from sample import first",
         "from sample.first import name",
         "def later():\n    from sample.first import name",
+        "try:\n    pass\nexcept OSError:\n    import sample.first",
+        "try:\n    pass\nfinally:\n    import sample.first",
+        "match 1:\n    case 1:\n        import sample.first",
+        "if ready:\n    pass\nelse:\n    import sample.first",
         "if TYPE_CHECKING:\n    from sample.first import Name",
     ],
 )

@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from harness.imports import imports_of, is_typing_block, module_name
 
 PACKAGE = Path(__file__).parents[1] / "paxoskv"
 
@@ -15,7 +16,9 @@ PACKAGE = Path(__file__).parents[1] / "paxoskv"
 # is the public API.
 CORE = {"core", "core.cluster", "core.records"}
 ENGINES = {*CORE, "paxos", "raft", "transactions"}
-WIRE = {"wire", "wire.net", "wire.security", "wire.trace"}
+# The messages between nodes. The rest of `wire` is shared with the client, and knows no engine.
+PEER_WIRE = {"wire.peer", "wire.tagged", "wire.paxos", "wire.raft"}
+WIRE = {*PEER_WIRE, "wire", "wire.net", "wire.security", "wire.trace"}
 SERVER = {"server", "server.auth.login", "server.auth.session", "server.redis"}
 ALLOWED = {
     "core": set(),
@@ -26,7 +29,11 @@ ALLOWED = {
     "raft": CORE,
     "transactions": {"core"},
     "check": set(),
-    "wire": {"core", "core.cluster", "paxos", "raft", "transactions", "wire.security"},
+    "wire": {"core", "core.cluster", "wire.security"},
+    "wire.peer": {"core", "transactions", "wire"},
+    "wire.tagged": {"core", "wire", "wire.peer"},
+    "wire.paxos": {"core", "core.cluster", "paxos", "wire.peer", "wire.tagged"},
+    "wire.raft": {"core", "core.cluster", "raft", "wire.peer", "wire.tagged"},
     "wire.net": set(),
     "wire.security": {"core", "wire.net"},
     "wire.trace": {"core"},
@@ -79,38 +86,31 @@ HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}, "hashlib": {"blake2b
 IMPURE_BUILTINS = {"open", "input", "print", "breakpoint", "exec", "eval", "compile", "__import__", "hash", "id"}
 
 
+@cache
 def layer_of(module: str) -> str:
     name = module.removeprefix("paxoskv.") + "."
     return max([layer for layer in ALLOWED if name.startswith(layer + ".")], key=len, default="")
 
 
-def module_of(path: Path) -> str:
-    return ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts)
+@cache
+def files_by_layer() -> dict[str, list[Path]]:
+    files: dict[str, list[Path]] = {}
+    for path in PACKAGE.rglob("*.py"):
+        files.setdefault(layer_of(module_name(path, PACKAGE.parent)), []).append(path)
+    return files
 
 
 def runtime_nodes(tree: ast.AST) -> list[ast.AST]:
     """Return the AST nodes outside TYPE_CHECKING blocks."""
-    typing_only = {
-        id(inner)
-        for node in ast.walk(tree)
-        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"
-        for inner in ast.walk(node)
-    }
-    return [node for node in ast.walk(tree) if id(node) not in typing_only]
+    nodes = [tree]
+    for node in nodes:
+        nodes.extend(node.orelse if is_typing_block(node) else ast.iter_child_nodes(node))
+    return nodes
 
 
-@cache
 def imports(path: Path) -> set[str]:
     """Modules that a file imports at run time, by their full names."""
-    found: set[str] = set()
-    for node in runtime_nodes(ast.parse(path.read_text(encoding="utf-8"))):
-        if isinstance(node, ast.Import):
-            found.update(alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{path}: imports spell the full name"
-            assert node.module is not None
-            found.update(f"{node.module}.{alias.name}" for alias in node.names)
-    return found
+    return {each.full_name for each in imports_of(path) if not each.is_for_typing}
 
 
 def impure_uses(source: str) -> set[str]:
@@ -148,12 +148,18 @@ def impure_uses(source: str) -> set[str]:
 
 @pytest.mark.parametrize("layer", ALLOWED)
 def test_a_layer_imports_only_the_layers_below_it(layer: str) -> None:
-    paths = [path for path in PACKAGE.rglob("*.py") if layer_of(module_of(path)) == layer]
-    assert paths
-    for path in paths:
+    for path in files_by_layer()[layer]:
         for name in imports(path):
             if name.split(".")[0] == "paxoskv":
                 assert layer_of(name) in {layer, *ALLOWED[layer]}, f"{path} imports {name}"
+
+
+def test_the_client_reaches_no_engine_through_any_layer() -> None:
+    reached = ["client"]
+    for layer in reached:
+        reached.extend(ALLOWED[layer].difference(reached))
+    assert "wire" in reached
+    assert not {"paxos", "raft", "transactions", "server"}.intersection(reached)
 
 
 @pytest.mark.parametrize("package", PURE)
@@ -271,6 +277,8 @@ def test_compiled_code_never_awaits_while_handling_an_exception(monkeypatch: pyt
 
 
 def awaits_in_except_or_finally(source: str) -> bool:
+    if "await" not in source:
+        return False
     tries = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Try)]
     parts = [part for node in tries for part in (*node.handlers, *node.finalbody)]
     return any(isinstance(node, ast.Await) for part in parts for node in ast.walk(part))

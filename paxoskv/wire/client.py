@@ -346,11 +346,6 @@ def parse_page(body: tuple[Any, ...]) -> tuple[int, int, bytes, tuple[Any, ...],
     return astuple(validate(body[1:], Page, "PAGE"))
 
 
-def pack_call(identifier: int, name: str, request: object) -> bytes:
-    """Encode a CALL frame."""
-    return framing.pack((CALL, identifier, name, framing.encode(request)))
-
-
 def parse_reply(body: tuple[Any, ...]) -> CallReply:
     """Decode a REPLY frame. Raises ProtocolError."""
     return validate(body[1:], CallReply, "REPLY")
