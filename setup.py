@@ -33,6 +33,7 @@ GROUPS = {
         "paxoskv/server/monitoring/tracing.py",
         "paxoskv/storage/journal/journal.py",
         "paxoskv/storage/journal/writer.py",
+        "paxoskv/transactions/iteration.py",
         "paxoskv/wire/framing.py",
         "paxoskv/wire/paxos.py",
         "paxoskv/wire/tagged.py",

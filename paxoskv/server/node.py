@@ -252,8 +252,8 @@ class Node:
             "membership": msgspec.to_builtins(self.members.describe()),
             "replica_sets": [list(nodes) for nodes in self.driver.engine.required_majorities()],
             "batches": {
-                "turns": driver.batches,
-                "operations_per_turn": round(driver.batched_operations / max(driver.batches, 1), 1),
+                "turns": driver.runner.batches,
+                "operations_per_turn": round(driver.runner.batched_operations / max(driver.runner.batches, 1), 1),
             },
         }
 

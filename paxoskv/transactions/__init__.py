@@ -14,7 +14,8 @@ the *anchor*. Any node may abort it before that write, or finish it afterwards.
 
 | Module | Job |
 | --- | --- |
-| `layer` | The interface to the driver |
+| `iteration` | The order in which a driver's input reaches the layer and the engine |
+| `layer` | The layer's interface |
 | `coordinator`, `attempt`, `committer` | Run a `transaction`. Read `attempt` first |
 | `program` | Evaluate a native client's transaction |
 | `reads`, `writes` | Complete ordinary operations that have met a lock |

@@ -166,7 +166,7 @@ async def test_a_partial_checkpoint_does_not_trim_the_journal(
 ) -> None:
     monkeypatch.setattr(PaxosEngine, "may_trim", may_trim)
     node.driver.receive(2, [a_write(1)])
-    await eventually_async(lambda: node.driver._committed, interval_s=0.001)
+    await eventually_async(lambda: node.driver.runner.committed, interval_s=0.001)
     await node.driver.checkpointer._checkpoint()
     assert node.status()["storage"]["journal_rows"] == (0 if may_trim else 1)
 

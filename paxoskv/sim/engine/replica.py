@@ -1,4 +1,4 @@
-"""Drives one engine and its transaction layer with simulated time, disk and network, as `server.driver` does."""
+"""Connects one engine and its `IterationRunner` to simulated time, disk and network."""
 
 import math
 import random
@@ -24,7 +24,8 @@ from paxoskv.sim.engine.network import Network, open_frame
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.transactions import program
-from paxoskv.transactions.layer import Answers, TransactionLayer
+from paxoskv.transactions.iteration import IterationRunner
+from paxoskv.transactions.layer import TransactionLayer
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
 
@@ -108,15 +109,17 @@ class Replica:
         self.transactions = TransactionLayer(
             self.number, self._layer_rng, self._capacity, VALUE_BYTES_MAX, self._schedule, is_same_stream
         )
+        self._runner = IterationRunner(
+            self.transactions,
+            now=self.clock,
+            wall_ms=self.wall_ms,
+            wake=self._schedule,
+            preload=self._preload,
+            send_notes=self._send_notes,
+            on_queued=self._on_queued,
+        )
         self._incarnations: dict[int, int] = {}
-        self._operations: list[Operation] = []
-        self._scans: list[ScanOperation] = []
-        self._messages: list[tuple[int, list[Any]]] = []
-        self._committed = 0
-        self._durable_sequence = 0
-        """The highest durable journal sequence number."""
         self._scheduled = False
-        self._tick_due = False
         self._timer_at = float("inf")
         self._checkpointing = False
         self._leading = False
@@ -283,7 +286,7 @@ class Replica:
         """Record a peer's incarnation and discard queued messages from its previous one."""
         if self._incarnations.get(sender) != incarnation:
             self._incarnations[sender] = incarnation
-            self._messages = [received for received in self._messages if received[0] != sender]
+            self._runner.discard_messages(sender)
             assert self.engine is not None
             self.engine.peer_up(sender, incarnation, self.clock())
 
@@ -306,7 +309,7 @@ class Replica:
             return False
         self._record_incarnation(source, header.incarnation)
         decode = self._decode
-        self._messages.append((source, [decode(message) for message in encoded]))
+        self._runner.messages.append((source, [decode(message) for message in encoded]))
         self._schedule()
         return True
 
@@ -324,18 +327,17 @@ class Replica:
         if self.engine is None:
             return False
         if isinstance(operation, ScanOperation):
-            self._scans.append(operation)
+            self._runner.scans.append(operation)
         elif operation.kind == TRANSACTION:
             assert isinstance(operation.argument, bytes)
             request = transaction.decode_request(operation.argument)
             self.transactions.begin(program.build(operation, request, self.wall_ms(), VALUE_BYTES_MAX))
         else:
-            self._queue(self.transactions.admit([operation]) if self.transactions.is_active else [operation])
+            self._runner.submit((operation,))
         self._schedule()
         return True
 
-    def _queue(self, operations: Sequence[Operation]) -> None:
-        self._operations += operations
+    def _on_queued(self, operations: Sequence[Operation]) -> None:
         if self._mode.specification is not None:
             for operation in operations:
                 self._mode.specification.submitted(self.number, operation)
@@ -353,7 +355,7 @@ class Replica:
             self._schedule()
 
     def _on_committed(self, sequence: int) -> None:
-        self._committed = self._durable_sequence = sequence
+        self._runner.committed = sequence
         self._watch.committed(self.number, sequence)
         if self._trace is not None:
             self._trace.committed(self.number, sequence)
@@ -375,32 +377,7 @@ class Replica:
         if self._paused:
             return
         engine = self.engine
-        now = self.clock()
-        # New transactions start first, so that their operations join this iteration.
-        answers = self._run_transactions([], ()) if self.transactions.is_active and self.transactions.has_work else []
-        engine.wall(self.wall_ms())
-        if self._committed:
-            sequence, self._committed = self._committed, 0
-            engine.committed(sequence, now)
-        if keys := engine.keys_to_load(self._messages, self._operations):
-            records = self.disk.load_now(keys)
-            self._coverage["preloads"] += len(records)
-            engine.loaded(records, now)
-        if self._messages:
-            received, self._messages = self._messages, []
-            for sender, messages in received:
-                engine.receive(sender, messages, now)
-        if self._operations:
-            operations, self._operations = self._operations, []
-            engine.submit(operations, now)
-        if self._scans:
-            scans, self._scans = self._scans, []
-            for scan in scans:
-                engine.scan(scan, now)
-        if self._tick_due:
-            self._tick_due = False
-            engine.tick(now)
-        effects = engine.take_effects()
+        effects = self._runner.feed(engine)
         self._watch.check_iteration(self.number, engine, effects)
         if self._configuration.moves and engine.cluster_map is not self.cluster_map:
             self.cluster_map = engine.cluster_map
@@ -411,33 +388,26 @@ class Replica:
             if self._leading:
                 self.on_elected()
         if self.die_after is not None and effects.journal:
-            self._crash_during_effects(effects, answers)
+            self._crash_during_effects(effects)
         else:
-            self._execute_effects(effects, answers)
+            self._execute_effects(effects)
 
-    def _run_transactions(self, answers: Answers, guarded: Sequence[bytes]) -> Answers:
-        """Pass the engine's answers through the transaction layer, and return those for clients."""
-        output = self.transactions.take_output(self.clock(), self.wall_ms(), answers, guarded)
-        self._queue(output.operations)
-        for target, notes in output.notes:
-            if target in self.peers:
-                self._network.send(self.number, target, framing.pack(notes))
-        return output.answers
+    def _preload(self, keys: list[bytes], now: float) -> None:
+        assert self.engine is not None
+        records = self.disk.load_now(keys)
+        self._coverage["preloads"] += len(records)
+        self.engine.loaded(records, now)
 
-    def _client_answers(self, effects: Effects[Any]) -> Answers:
-        if not effects.guarded and self.transactions.is_bypassed(effects.answers):
-            return effects.answers
-        answers = self._run_transactions(effects.answers, effects.guarded)
-        if self._operations:
-            self._schedule()
-        return answers
+    def _send_notes(self, target: int, notes: Notes) -> None:
+        if target in self.peers:
+            self._network.send(self.number, target, framing.pack(notes))
 
-    def _execute_effects(self, effects: Effects[Any], earlier: Answers) -> None:
+    def _execute_effects(self, effects: Effects[Any]) -> None:
         for target, messages in effects.sends.items():
             self._send(target, messages)
         if effects.journal:
             self._append(effects)
-        for operation, result in earlier + self._client_answers(effects):
+        for operation, result in self._runner.take_answers(effects):
             self.on_answer(operation.reply, result)
         assert self.engine is not None
         if effects.hints:
@@ -452,9 +422,9 @@ class Replica:
         if self.engine.wants_checkpoint:
             self.checkpoint()
 
-    def _crash_during_effects(self, effects: Effects[Any], earlier: Answers) -> None:
+    def _crash_during_effects(self, effects: Effects[Any]) -> None:
         """Execute a random subset of the effects, then crash."""
-        answers = earlier + self._client_answers(effects)
+        answers = self._runner.take_answers(effects)
         steps: list[Callable[[], object]] = [
             *[
                 lambda target=target, messages=messages: self._send(target, messages)
@@ -504,10 +474,7 @@ class Replica:
     def _set_timer(self) -> None:
         if self.engine is None:
             return
-        deadline = self.engine.deadline()
-        layer = self.transactions
-        if layer.is_active and (layer_deadline := layer.deadline()) < (math.inf if deadline is None else deadline):
-            deadline = layer_deadline
+        deadline = self._runner.deadline(self.engine)
         if deadline is None:
             return
         now = self._timeline.now
@@ -526,7 +493,7 @@ class Replica:
             return
         if self._timer_at == due:
             self._timer_at = float("inf")
-        self._tick_due = True
+        self._runner.is_tick_due = True
         self._schedule()
 
     # Checkpoints.
@@ -539,7 +506,7 @@ class Replica:
         boundary = self.disk.boundary()
         key_filter = self.engine.key_filter
         is_listing = key_filter.wants_list
-        self.engine.begin_checkpoint(self._durable_sequence)
+        self.engine.begin_checkpoint(self._runner.committed)
         if key_filter.wants_list and not is_listing:
             self._coverage["key_lists_renewed"] += 1
             self.disk.list_keys(key_filter.listed)
