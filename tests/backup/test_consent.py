@@ -14,14 +14,8 @@ from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 from paxoskv.cli.cluster import backup
 from paxoskv.client.admin import members
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cluster(private=True)]
 CTRL_C, CTRL_D = b"\x03", b"\x04"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("consent")) as running:
-        yield running
 
 
 def on_terminal(cluster, arguments, question=b"", answer=b""):

@@ -1,4 +1,4 @@
-"""One cluster of real processes, and the two ways to call the command line: in this process, and as a program."""
+"""The two ways to call the command line: in this process, and as a program."""
 
 import os
 import subprocess
@@ -7,7 +7,6 @@ from typing import Protocol
 
 import pytest
 from click.testing import CliRunner, Result
-from harness.shared import SharedCluster
 
 from paxoskv.cli import main
 from paxoskv.tools.local.launcher import LocalCluster
@@ -19,12 +18,6 @@ class Call(Protocol):
     """Calls `paxoskv` with arguments, in this process."""
 
     def __call__(self, *arguments: str, stdin: bytes | None = None, **environment: str) -> Result: ...
-
-
-@pytest.fixture(scope="module")
-def cluster(shared_cluster: SharedCluster) -> LocalCluster:
-    """Three Paxos nodes, empty at the start of each file."""
-    return shared_cluster("paxos")
 
 
 @pytest.fixture

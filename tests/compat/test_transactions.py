@@ -119,11 +119,6 @@ async def test_a_released_node_is_not_admitted_once_transactions_are_on(release,
             await settled(kv, 1, 2)
 
 
-@pytest.fixture
-def cluster(shared_cluster, mode):
-    return shared_cluster(mode)
-
-
 async def keep_locking(kv, stop):
     count = 0
     while not stop.is_set():
@@ -134,12 +129,13 @@ async def keep_locking(kv, stop):
 
 @pytest.mark.extended
 @pytest.mark.parametrize(
-    ("commit", "mode"),
+    ("commit", "cluster"),
     [
         pytest.param(commit, mode, marks=[] if (commit, mode) == (SECOND, "paxos") else pytest.mark.slow)
         for commit in COMMITS
         for mode in MODES
     ],
+    indirect=["cluster"],
 )
 async def test_a_released_client_gets_right_answers_on_keys_that_transactions_lock(release, cluster):
     stop, added = asyncio.Event(), 0

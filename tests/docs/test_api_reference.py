@@ -126,11 +126,6 @@ def test_the_generator_keeps_the_text_before_a_colon(monkeypatch, title):
     assert f"**{title}:** Two things: one, and another." in reference.render_description("Election.observe")
 
 
-@pytest.fixture(scope="module")
-def endpoints(shared_cluster):
-    return ",".join(shared_cluster("paxos").endpoints)
-
-
 @pytest.mark.extended
 @pytest.mark.parametrize("page", [ASYNCIO_PAGE, BLOCKING_PAGE, ERRORS_PAGE])
 def test_the_example_prints_what_its_comment_shows(page, endpoints):

@@ -8,16 +8,10 @@ from pathlib import Path
 
 import pytest
 from harness.manual import code_blocks
-from harness.shared import SharedCluster
 
 import paxoskv.sync
 
 DOCUMENTED_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
-
-
-@pytest.fixture(scope="module")
-def endpoints(shared_cluster: SharedCluster) -> str:
-    return ",".join(shared_cluster("paxos").endpoints)
 
 
 def run_python(*arguments: str, cwd: Path | None = None) -> str:

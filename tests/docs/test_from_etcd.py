@@ -21,6 +21,8 @@ import paxoskv.sync
 from paxoskv.cli import main
 from paxoskv.cli.data.txn import txn
 
+pytestmark = pytest.mark.cluster("paxos", "raft")
+
 PAGE = "docs/guides/from-etcd.md"
 # Written by `etcdctl get '' --prefix -w json` of etcd 3.4: a text value, a binary one, an empty one and a leased key.
 EXPORT = Path(__file__).with_name("etcd_export.json")
@@ -81,16 +83,11 @@ def test_the_tables_name_existing_commands_and_options():
         assert {word for word in words if word.startswith("--")} - {"--"} <= known, line
 
 
-@pytest.fixture(scope="module", params=["paxos", "raft"])
-def endpoints(request, shared_cluster):
-    return ",".join(shared_cluster(request.param).endpoints)
-
-
 @pytest.fixture
-def kv(endpoints):
-    with paxoskv.sync.connect(endpoints, timeout=30) as client:
-        yield client
-        client.delete_prefix("", all_keys=True)
+def kv(kv):
+    """Leave no keys for the next test."""
+    yield kv
+    kv.delete_prefix("", all_keys=True)
 
 
 def block_with(text, language="python"):

@@ -14,11 +14,6 @@ pytestmark = pytest.mark.extended
 GUIDE = "docs/guides/coordinate.md"
 
 
-@pytest.fixture(scope="module")
-def endpoints(shared_cluster):
-    return ",".join(shared_cluster("paxos").endpoints)
-
-
 @pytest.fixture
 def hosts(endpoints, tmp_path):
     with Hosts(tmp_path) as hosts:

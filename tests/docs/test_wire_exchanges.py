@@ -15,7 +15,6 @@ import pytest
 from harness.manual import code_blocks
 from harness.waiting import eventually
 from harness.wire_page import (
-    CAPABILITIES,
     FRAME_TYPES,
     KINDS,
     PAGE,
@@ -32,24 +31,10 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.tools.local.secure import SecureSetup
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos", "raft")]
 
 MODES = ["paxos", "raft"]
 HOUR_MS = 3_600_000
-
-
-@pytest.fixture(scope="module", params=MODES)
-def cluster(request, shared_cluster):
-    cluster = shared_cluster(request.param)
-    for endpoint in cluster.endpoints:
-        eventually(lambda endpoint=endpoint: has_all_features_and_the_time(endpoint))
-    return cluster
-
-
-def has_all_features_and_the_time(endpoint):
-    with PageClient(endpoint) as client:
-        is_enabled = set(client.shake_hands().capabilities) == set(CAPABILITIES)
-        return is_enabled and client.run("expire", b"absent", lifetime_ms=1).status == 1
 
 
 @pytest.fixture

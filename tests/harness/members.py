@@ -7,25 +7,17 @@ import subprocess
 import sys
 
 import paxoskv
-from harness.processes import wait_until_all_vote
+from harness.processes import running_cluster
 from harness.waiting import eventually_async
 from paxoskv.client.admin.members import list_members
 from paxoskv.server import config
-from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 TIMEOUT_S = 120
 
 
-@contextlib.contextmanager
 def growable_cluster(folder, nodes, mode="paxos", replicas=None, http=False):
     """Run a cluster that has free ports for nine nodes."""
-    cluster = LocalCluster(prepare(folder, nodes, free_base_port(9), mode, replicas), http=http)
-    cluster.start_all()
-    try:
-        wait_until_all_vote(cluster)
-        yield cluster
-    finally:
-        cluster.stop_all()
+    return running_cluster(folder, nodes, mode=mode, replicas=replicas, http=http, ports_for=9)
 
 
 def edit_members(cluster, replacing=(), adding=0, same_address=True):

@@ -73,7 +73,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
         report.outcome = "failed"
         report.longrepr = (
             f"this quick test started a process: {_started[0][:300]}\n"
-            "Add @pytest.mark.extended, or use the shared_cluster fixture and click's CliRunner (see CONTRIBUTING.md)."
+            "Add @pytest.mark.extended, or use the cluster fixture and click's CliRunner (see CONTRIBUTING.md)."
         )
     _started.clear()
     return report

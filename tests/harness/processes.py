@@ -4,8 +4,7 @@ import contextlib
 import shutil
 import subprocess
 import sys
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,8 @@ from typing import Any
 import pytest
 
 import paxoskv.sync
+from harness.waiting import eventually
+from paxoskv.core import features
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
@@ -24,22 +25,42 @@ def running_cluster(
     mode: str | None = None,
     replicas: int | None = None,
     http: bool = False,
+    ports_for: int | None = None,
 ) -> Iterator[LocalCluster]:
-    """Yield a ready cluster and stop it afterwards. The nodes' logs are in `folder`."""
-    cluster = LocalCluster(prepare(folder, nodes, free_base_port(nodes), mode, replicas), options, http=http)
+    """Yield a ready cluster and stop it afterwards. The nodes' logs are in `folder`.
+
+    `ports_for` is the number of nodes that need free ports, if the cluster will grow.
+    """
+    cluster = LocalCluster(
+        prepare(folder, nodes, free_base_port(ports_for or nodes), mode, replicas), options, http=http
+    )
     cluster.start_all()
     try:
-        wait_until_all_vote(cluster)
+        wait_for_nodes(cluster, _is_ready)
         yield cluster
     finally:
         cluster.stop_all()
 
 
-def wait_until_all_vote(cluster: LocalCluster) -> None:
-    """Wait until every node votes. One that is killed earlier cannot vote right after a restart if others are down."""
+def _is_ready(node: dict[str, Any]) -> bool:
+    """Whether a node votes and knows the cluster's id and features, which also tell it that there are no users.
+
+    A node that is killed before it votes cannot vote right after a restart if others are down.
+    """
+    return not node["joining"] and bool(node["cluster_id"]) and {*features.ALL} <= {*node["features"]}
+
+
+def wait_for_nodes(cluster: LocalCluster, condition: Callable[[dict[str, Any]], bool]) -> None:
+    """Wait until every node is up and its status satisfies the condition."""
+
+    def holds() -> bool:
+        for node in kv.status():
+            assert node["up"], node
+            assert condition(node), node
+        return True
+
     with paxoskv.sync.connect(cluster.endpoints) as kv:
-        while any(node.get("joining", True) or not node["cluster_id"] for node in kv.status()):
-            time.sleep(0.002)
+        eventually(holds)
 
 
 @contextmanager

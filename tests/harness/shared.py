@@ -1,31 +1,114 @@
-"""Fixtures for the clusters that all tests of a pytest worker share. Each starts when it is first needed."""
+"""The `cluster` and `kv` fixtures, and the clusters that all tests of a pytest worker share.
+
+By default, `cluster` is the shared Paxos cluster. A marker on the module chooses another:
+
+    pytestmark = pytest.mark.cluster("raft")
+    pytestmark = pytest.mark.cluster("sharded", "raft")  # Each test runs on both.
+    pytestmark = pytest.mark.cluster(private=True, nodes=1, http=True)  # The module starts its own, and shares none.
+
+One test chooses other kinds with `pytest.mark.parametrize("cluster", ["sharded"], indirect=True)`.
+"""
 
 import asyncio
-from collections.abc import Callable, Iterator
+import inspect
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
 import paxoskv
-from harness.processes import running_cluster
+import paxoskv.sync
+from harness.processes import running_cluster, wait_for_nodes
 from harness.waiting import eventually
 from paxoskv.cli.cluster.health import health
 from paxoskv.tools.local.launcher import LocalCluster
 
 SharedCluster = Callable[[str], LocalCluster]
 
+_KINDS: dict[str, dict[str, Any]] = {
+    "paxos": {"nodes": 3, "options": ["--fault-injection"]},
+    "raft": {"nodes": 3, "options": ["--fault-injection"], "mode": "raft"},
+    "sharded": {"nodes": 4, "options": [], "replicas": 3},
+}
+_CALL_TIMEOUT_S = 60
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "cluster(*kinds, private=False, **settings): configures the `cluster` fixture")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Run a test on each kind that its module names, unless it parametrizes `cluster` itself."""
+    test = metafunc.definition
+    if any(marker.name == "cluster" for marker in test.own_markers):
+        pytest.fail(f"{test.nodeid}: the cluster marker belongs on the module", pytrace=False)
+    kinds = [kind for marker in test.iter_markers("cluster") for kind in marker.args]
+    has_own = any(marker.args[0] == "cluster" for marker in test.iter_markers("parametrize"))
+    if len(kinds) > 1 and "cluster" in metafunc.fixturenames and not has_own:
+        metafunc.parametrize("cluster", kinds, indirect=True)
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """List `shared_cluster` only for the tests that use a shared cluster, because those run on one worker."""
+    if any(marker.kwargs.get("private") for marker in item.iter_markers("cluster")):
+        item.fixturenames = [name for name in item.fixturenames if name != "shared_cluster"]
+
+
+@pytest.fixture(scope="module")
+def cluster(
+    request: pytest.FixtureRequest, shared_cluster: SharedCluster, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[LocalCluster]:
+    """A ready cluster of real processes, which has no keys when the module begins."""
+    marker = request.node.get_closest_marker("cluster", pytest.mark.cluster.mark)
+    kind = getattr(request, "param", marker.args[0] if marker.args else "paxos")
+    settings = dict(marker.kwargs)
+    if settings.pop("private", False):
+        with _running(tmp_path_factory.mktemp(kind), kind, **settings) as private:
+            yield private
+    else:
+        assert not settings, "only a private cluster takes settings"
+        yield shared_cluster(kind)
+
+
+@pytest.fixture(scope="module")
+def endpoints(cluster: LocalCluster) -> str:
+    """The cluster's addresses, as `--endpoints` takes them."""
+    return ",".join(cluster.endpoints)
+
+
+@pytest.fixture
+def kv(request: pytest.FixtureRequest, cluster: LocalCluster) -> paxoskv.Client | paxoskv.sync.BlockingClient:
+    """A client of `cluster`: asynchronous if the test is, and otherwise blocking."""
+    return request.getfixturevalue("async_kv" if inspect.iscoroutinefunction(request.function) else "blocking_kv")
+
+
+@pytest.fixture
+async def async_kv(cluster: LocalCluster) -> AsyncIterator[paxoskv.Client]:
+    async with paxoskv.connect(cluster.endpoints, timeout=_CALL_TIMEOUT_S) as client:
+        yield client
+
+
+@pytest.fixture
+def blocking_kv(cluster: LocalCluster) -> Iterator[paxoskv.sync.BlockingClient]:
+    with paxoskv.sync.connect(cluster.endpoints, timeout=_CALL_TIMEOUT_S) as client:
+        yield client
+
 
 @pytest.fixture(scope="module")
 def shared_cluster(request: pytest.FixtureRequest) -> SharedCluster:
     """Return a function that gives the worker's "paxos", "raft" or "sharded" cluster, healthy and without keys.
 
-    Call it from a module-scoped fixture, and give each test its own keys. A test that pauses or kills a node must
-    bring it back. A test that adds users, changes members or needs fresh counters must use `running_cluster` instead.
+    Each starts when it is first needed. Give each test its own keys. A test that pauses or kills a node must bring
+    it back. A test that adds users, changes members or needs fresh counters must use `running_cluster` instead.
     """
 
     def get(kind: str) -> LocalCluster:
         cluster: LocalCluster = request.getfixturevalue(f"_{kind}_cluster")
         eventually(lambda: all(map(_reports_healthy, cluster.endpoints)))
+        wait_for_nodes(cluster, lambda node: node["clock"]["known"])
         delete_all_keys(cluster)
         return cluster
 
@@ -34,20 +117,25 @@ def shared_cluster(request: pytest.FixtureRequest) -> SharedCluster:
 
 @pytest.fixture(scope="session")
 def _paxos_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("paxos"), 3, "--fault-injection") as cluster:
+    with _running(tmp_path_factory.mktemp("paxos"), "paxos") as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
 def _raft_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("raft"), 3, "--fault-injection", mode="raft") as cluster:
+    with _running(tmp_path_factory.mktemp("raft"), "raft") as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
 def _sharded_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("sharded"), 4, replicas=3) as cluster:
+    with _running(tmp_path_factory.mktemp("sharded"), "sharded") as cluster:
         yield cluster
+
+
+def _running(folder: Path, kind: str, **changes: Any) -> AbstractContextManager[LocalCluster]:
+    settings = _KINDS[kind] | changes
+    return running_cluster(folder, settings.pop("nodes"), *settings.pop("options"), **settings)
 
 
 def _reports_healthy(endpoint: str) -> bool:

@@ -6,18 +6,12 @@ from pathlib import Path
 
 import pytest
 from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
-from harness.shared import SharedCluster
 from sim.system.scripted import run
 
 import paxoskv
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.sim.system.world import new_client
 from paxoskv.tools.local.launcher import LocalCluster
-
-
-@pytest.fixture(scope="module")
-def cluster(shared_cluster: SharedCluster) -> LocalCluster:
-    return shared_cluster("paxos")
 
 
 def through(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxoskv.Client:

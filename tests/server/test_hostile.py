@@ -6,7 +6,6 @@ import socket
 
 import msgpack
 import pytest
-from harness.shared import SharedCluster
 from harness.waiting import eventually_async
 from msgspec.structs import replace
 
@@ -15,11 +14,6 @@ from paxoskv.core import errors, operations
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire import client, framing, peer
 from paxoskv.wire.net import partial_requests
-
-
-@pytest.fixture(scope="module")
-def cluster(shared_cluster: SharedCluster) -> LocalCluster:
-    return shared_cluster("paxos")
 
 
 def _frame(body: bytes) -> bytes:

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
-from harness.shared import SharedCluster
 from harness.waiting import eventually_async
 from sim.system.scripted import run
 
@@ -19,10 +18,7 @@ from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.errors import BadRequest, ConfigurationError
 from paxoskv.tools.local.launcher import LocalCluster
 
-
-@pytest.fixture(scope="module")
-def cluster(shared_cluster: SharedCluster) -> LocalCluster:
-    return shared_cluster("raft")
+pytestmark = pytest.mark.cluster("raft")
 
 
 def only(cluster: LocalCluster, number: int, timeout: float = 30.0) -> paxoskv.Client:

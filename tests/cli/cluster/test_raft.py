@@ -13,16 +13,12 @@ from cli.conftest import Call
 from cli.lab.test_bench import measure
 from click.testing import CliRunner, Result
 from harness.processes import running_cluster
-from harness.shared import SharedCluster
 from harness.waiting import eventually
 
 from paxoskv.cli import main
 from paxoskv.tools.local.launcher import LocalCluster
 
-
-@pytest.fixture(scope="module")
-def cluster(shared_cluster: SharedCluster) -> LocalCluster:
-    return shared_cluster("raft")
+pytestmark = pytest.mark.cluster("raft")
 
 
 def transfer(paxoskv: Call, number: int) -> int:

@@ -10,16 +10,15 @@ import pytest
 from cli.conftest import PROGRAM
 from harness.processes import started
 
-from paxoskv import sync
 from paxoskv.client.client import Client
 from paxoskv.core.errors import Unavailable
 
 
 @pytest.fixture
-def kv(cluster):
-    with sync.connect(cluster.endpoints, timeout=30) as client:
-        yield client
-        client.delete_prefix("", all_keys=True)
+def kv(kv):
+    """Leave no keys for the next test."""
+    yield kv
+    kv.delete_prefix("", all_keys=True)
 
 
 def count(kv):

@@ -49,12 +49,6 @@ main()
 
 
 @pytest.fixture
-def kv(cluster):
-    with paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
-        yield client
-
-
-@pytest.fixture
 def name(request):
     return request.node.name
 

@@ -13,7 +13,6 @@ import pytest
 import redis
 from click.testing import CliRunner, Result
 from harness.processes import running_cluster
-from harness.shared import SharedCluster
 
 import paxoskv
 from paxoskv.cli import main
@@ -21,10 +20,7 @@ from paxoskv.client.nodes.connection import Connection
 from paxoskv.core.errors import BY_STATUS
 from paxoskv.tools.local.launcher import LocalCluster
 
-
-@pytest.fixture(scope="module", params=["paxos", "raft"])
-def cluster(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> LocalCluster:
-    return shared_cluster(request.param)
+pytestmark = pytest.mark.cluster("paxos", "raft")
 
 
 def call(cluster: LocalCluster, *arguments: str) -> Result:

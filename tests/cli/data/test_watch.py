@@ -22,12 +22,6 @@ SHOW = 'echo "$PAXOSKV_WATCH_KEY $PAXOSKV_WATCH_PRESENT $PAXOSKV_WATCH_VERSION $
 
 
 @pytest.fixture
-def kv(cluster):
-    with sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
-        yield client
-
-
-@pytest.fixture
 def fifo(tmp_path):
     with contextlib.closing(Fifo(tmp_path / "fifo")) as opened:
         yield opened

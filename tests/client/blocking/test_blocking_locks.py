@@ -8,18 +8,9 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 
+pytestmark = pytest.mark.cluster("sharded", "raft")
+
 DAY = 86_400
-
-
-@pytest.fixture(scope="module", params=["sharded", "raft"])
-def cluster(request, shared_cluster):
-    return shared_cluster(request.param)
-
-
-@pytest.fixture
-def kv(cluster):
-    with paxoskv.sync.connect(cluster.endpoints, timeout=30) as client:
-        yield client
 
 
 def test_threads_share_a_semaphore_and_get_different_slots(kv):

@@ -45,11 +45,6 @@ class Access:
 
 
 @pytest.fixture(scope="module")
-def cluster(shared_cluster):
-    return shared_cluster("paxos")
-
-
-@pytest.fixture(scope="module")
 def plain(cluster):
     return Access(list(cluster.endpoints), {})
 

@@ -16,19 +16,10 @@ import paxoskv.sync
 from paxoskv.cli import main
 from paxoskv.client import bulk
 
+pytestmark = pytest.mark.cluster("sharded", "raft")
+
 WAIT_S = 30
 one_mode = pytest.mark.parametrize("cluster", ["sharded"], indirect=True)
-
-
-@pytest.fixture(scope="module", params=["sharded", "raft"])
-def cluster(request, shared_cluster):
-    return shared_cluster(request.param)
-
-
-@pytest.fixture
-def kv(cluster):
-    with paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
-        yield client
 
 
 def keys(kv, prefix):

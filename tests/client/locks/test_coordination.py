@@ -18,6 +18,8 @@ import paxoskv.sync
 from paxoskv.check import Model, ModelRecorder, assert_linearizable
 from paxoskv.client import bulk
 
+pytestmark = pytest.mark.cluster("sharded", "raft")
+
 WAIT_S = 30
 EXAMPLES = {}
 for block in re.findall(
@@ -26,17 +28,6 @@ for block in re.findall(
     exec(block, EXAMPLES)
 
 one_mode = pytest.mark.parametrize("cluster", ["sharded"], indirect=True)
-
-
-@pytest.fixture(scope="module", params=["sharded", "raft"])
-def cluster(request, shared_cluster):
-    return shared_cluster(request.param)
-
-
-@pytest.fixture
-async def kv(cluster):
-    async with paxoskv.connect(cluster.endpoints, timeout=WAIT_S) as client:
-        yield client
 
 
 async def take(events):

@@ -17,20 +17,9 @@ from paxoskv.cli import main
 from paxoskv.core import transaction
 from paxoskv.core.limits import Limits
 
-pytestmark = pytest.mark.extended
+pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos", "raft")]
 GUIDE = "docs/guides/transactions.md"
 VALUE_MAX = Limits().value_bytes_max
-
-
-@pytest.fixture(scope="module", params=["paxos", "raft"])
-def endpoints(request, shared_cluster):
-    return ",".join(shared_cluster(request.param).endpoints)
-
-
-@pytest.fixture
-def kv(endpoints):
-    with paxoskv.sync.connect(endpoints, timeout=60) as client:
-        yield client
 
 
 def examples(is_blocking):
@@ -41,7 +30,7 @@ def examples(is_blocking):
 
 
 @pytest.mark.parametrize("is_blocking", [False, True])
-async def test_the_guides_examples_work_in_both_clients(endpoints, kv, is_blocking):
+async def test_the_guides_examples_work_in_both_clients(endpoints, blocking_kv, is_blocking):
     async def build_report():
         return "done"
 
@@ -49,9 +38,9 @@ async def test_the_guides_examples_work_in_both_clients(endpoints, kv, is_blocki
 
         async def call(name, *arguments):
             function = examples(is_blocking)[name]
-            return function(kv, *arguments) if is_blocking else await function(asynchronous, *arguments)
+            return function(blocking_kv, *arguments) if is_blocking else await function(asynchronous, *arguments)
 
-        kv.atomic().delete("emails/a@example.com").delete("users").delete("report").put("ada", "9").delete(
+        blocking_kv.atomic().delete("emails/a@example.com").delete("users").delete("report").put("ada", "9").delete(
             "bob"
         ).commit()
         assert await call("register", "ada", "a@example.com") == "registered"
@@ -61,7 +50,7 @@ async def test_the_guides_examples_work_in_both_clients(endpoints, kv, is_blocki
             await call("transfer", "ada", "bob", 5)
         assert await call("total", ["ada", "bob", "nobody"]) == 9
         await call("publish", (lambda: "done") if is_blocking else build_report)
-    assert [entry.value for entry in kv.snapshot(["users", "bob", "report"])] == [b"1", b"5", b"done"]
+    assert [entry.value for entry in blocking_kv.snapshot(["users", "bob", "report"])] == [b"1", b"5", b"done"]
 
 
 def test_the_guides_command_prints_what_is_shown(endpoints):

@@ -18,25 +18,10 @@ import paxoskv.sync
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.core.watch.messages import WAIT, WATCH_CALL, Batch, Poll
 
+pytestmark = pytest.mark.cluster("sharded", "raft")
+
 WAIT_S = 30
 one_mode = pytest.mark.parametrize("cluster", ["sharded"], indirect=True)
-
-
-@pytest.fixture(scope="module", params=["sharded", "raft"])
-def cluster(request, shared_cluster):
-    return shared_cluster(request.param)
-
-
-@pytest.fixture
-async def kv(cluster):
-    async with paxoskv.connect(cluster.endpoints, timeout=WAIT_S) as client:
-        yield client
-
-
-@pytest.fixture
-def blocking(cluster):
-    with paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as client:
-        yield client
 
 
 @pytest.fixture
@@ -178,19 +163,19 @@ async def test_closing_the_client_raises(kv, key):
             await wait
 
 
-def test_the_blocking_watch_has_the_same_features(blocking, key):
+def test_the_blocking_watch_has_the_same_features(blocking_kv, key):
     public = [{name for name in dir(kind) if name[0] != "_"} for kind in (paxoskv.Watch, BlockingWatch)]
     assert public[0] ^ public[1] == {"aclose", "asend", "athrow", "send", "throw"}
-    first = blocking.put(key + b"1", "v", ttl=900)
-    with blocking.watch(prefix=key, skip_renewals=True) as watch:
+    first = blocking_kv.put(key + b"1", "v", ttl=900)
+    with blocking_kv.watch(prefix=key, skip_renewals=True) as watch:
         assert isinstance(watch, Generator)
         eventually(lambda: watch.is_connected)
         assert (watch.is_complete, watch.is_current) == (False, False)
         assert (watch.first_state(WAIT_S), watch.is_complete) == ([(key + b"1", b"v", first)], True)
-        blocking.expire(key + b"1", 800)
+        blocking_kv.expire(key + b"1", 800)
         assert watch.next(0.02) is None
         eventually(lambda: watch.is_current)
-        blocking.put(key + b"2", "w")
+        blocking_kv.put(key + b"2", "w")
         assert watch.send(None).value == b"w"
     assert watch.first_state() is None
     assert (watch.is_closed, watch.is_connected, list(watch), watch.next()) == (True, False, [], None)
@@ -199,8 +184,8 @@ def test_the_blocking_watch_has_the_same_features(blocking, key):
 
 
 @one_mode
-def test_another_thread_can_close_a_blocking_watch(blocking, key):
-    watch = blocking.watch(key)
+def test_another_thread_can_close_a_blocking_watch(blocking_kv, key):
+    watch = blocking_kv.watch(key)
     with ThreadPoolExecutor() as pool, contextlib.closing(watch):
         events = pool.submit(list, watch)
         eventually(lambda: watch.is_current)
@@ -208,21 +193,21 @@ def test_another_thread_can_close_a_blocking_watch(blocking, key):
 
 
 @one_mode
-def test_a_dropped_blocking_watch_leaves_nothing_behind(blocking, key):
-    for _ in blocking.watch(key):
-        assert blocking._client._background._tasks
+def test_a_dropped_blocking_watch_leaves_nothing_behind(blocking_kv, key):
+    for _ in blocking_kv.watch(key):
+        assert blocking_kv._client._background._tasks
         break
-    eventually(lambda: not blocking._client._background._tasks)
+    eventually(lambda: not blocking_kv._client._background._tasks)
 
 
 @one_mode
 @pytest.mark.parametrize("wait", [next, BlockingWatch.first_state])
-def test_an_interrupt_that_comes_with_the_event_does_not_lose_it(blocking, key, wait, monkeypatch):
+def test_an_interrupt_that_comes_with_the_event_does_not_lose_it(blocking_kv, key, wait, monkeypatch):
     def hand_and_interrupt(take):
         hand(take)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
 
-    watch = blocking.watch(key)
+    watch = blocking_kv.watch(key)
     hand = watch._hand
     previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
     try:
@@ -239,8 +224,8 @@ def test_an_interrupt_that_comes_with_the_event_does_not_lose_it(blocking, key, 
 
 @pytest.mark.extended
 @one_mode
-def test_a_forked_child_neither_uses_nor_ends_its_parents_watch(blocking, key):
-    watch = blocking.watch(key)
+def test_a_forked_child_neither_uses_nor_ends_its_parents_watch(blocking_kv, key):
+    watch = blocking_kv.watch(key)
     next(watch)
     if not (child := os.fork()):
         code = 1
@@ -252,5 +237,5 @@ def test_a_forked_child_neither_uses_nor_ends_its_parents_watch(blocking, key):
         finally:
             os._exit(code)
     assert os.waitpid(child, 0)[1] == 0
-    blocking.put(key, "v")
+    blocking_kv.put(key, "v")
     assert watch.next(WAIT_S).value == b"v"

@@ -28,6 +28,8 @@ from paxoskv.tools.local.launcher import free_base_port
 from paxoskv.wire.members import MemberInfo, MemberList
 from paxoskv.wire.vitals import Condition, Vitals
 
+pytestmark = pytest.mark.cluster(private=True, nodes=1, http=True)
+
 NOW_S = 1893456000  # 2030-01-01
 MISSING = "\N{EN DASH}"
 IDLE = {"keys": 0, "requests_per_s": 0.0, "errors_per_s": 0.0}
@@ -167,14 +169,8 @@ def many_findings():
     return overview_of(reports, load=load)
 
 
-@pytest.fixture(scope="module")
-def lone_node(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("node"), 1, http=True) as cluster:
-        yield http_address(cluster, 1)
-
-
 @pytest.fixture
-def show(page, lone_node):
+def show(page, cluster):
     """Return a function that makes the page display an overview."""
     numbers = itertools.count()
 
@@ -185,7 +181,7 @@ def show(page, lone_node):
         eventually(lambda: page.run("window.pollNow?.()") or texts(page, "#cluster") == [name])
 
     page.size(1280, 800)
-    open_dashboard(page, lone_node)
+    open_dashboard(page, http_address(cluster, 1))
     # Take over the page's timer, so that an update need not wait for it.
     page.run("window.setTimeout = (poll, _, updatedAt) => { window.pollNow = () => poll(updatedAt); }")
     yield display

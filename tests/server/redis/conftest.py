@@ -14,8 +14,6 @@ from harness.redis_server import Host, InProcessWorker, Server, start_script_wor
 from harness.shared import SharedCluster
 from harness.waiting import eventually
 
-import paxoskv.sync
-from paxoskv.core import features
 from paxoskv.server.redis.atomic.executor import Executor
 from paxoskv.tools.local.launcher import free_ports
 
@@ -33,8 +31,6 @@ async def server() -> AsyncIterator[Server]:
 def ports(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> list[int]:
     """The client ports of three nodes that are ready for transactions and scripts."""
     cluster = shared_cluster(request.param)
-    with paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
-        eventually(lambda: all(features.TRANSACTIONS in node.get("features", ()) for node in kv.status()))
     ports = [node.client.port for node in cluster.config.nodes.values()]
     with ThreadPoolExecutor(len(ports)) as pool:
         list(pool.map(start_script_worker, ports))

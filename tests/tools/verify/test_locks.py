@@ -65,11 +65,6 @@ def test_locks_that_were_not_tested_or_stay_taken_do_not_pass(tmp_path):
         assert doubt in summary["doubts"][0]
 
 
-@pytest.fixture(scope="module")
-def cluster(shared_cluster):
-    return shared_cluster("paxos")
-
-
 def never_notice_a_loss(patch):
     patch.setattr(paxoskv.Lock, "held", True)
 
