@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.address import Address
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
@@ -73,7 +73,7 @@ def stall_disk(system: Mode, node: int, active: bool) -> None:
 
     async def call() -> None:
         address = Address.parse(system.endpoints([node]))
-        with contextlib.closing(await Connection.open(*address, _CONNECT_S, lambda *_: None)) as connection:
+        with contextlib.closing(await open_connection(*address, _CONNECT_S, lambda *_: None)) as connection:
             await connection.inject_fault("disk-stall", active)
 
     asyncio.run(call())

@@ -1,6 +1,6 @@
 """The client library.
 
 A call passes through `client` (the API), `first_attempt` (the common case), `retry` (when to send again), `routing`
-(which node), `link` (reconnection and timeouts for one node) and `connection` (framing). `blocking` runs the same
-client in a background thread, from which a lone `caller` takes the connections on `loan`.
+(which node), `link` (reconnection and timeouts for one node) and `connection` (requests and replies). `blocking` runs
+the same client in a background thread, from which a lone `caller` takes the connections on `loan`.
 """

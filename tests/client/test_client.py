@@ -1254,7 +1254,7 @@ async def test_a_link_survives_unexpected_errors(pair: Pair, monkeypatch: pytest
     async def broken(*_: object) -> None:
         raise RuntimeError("can't register atexit after shutdown")
 
-    monkeypatch.setattr(link_module.Connection, "open", broken)
+    monkeypatch.setattr("paxoskv.client.nodes.dialing.open_connection", broken)
     with pytest.raises(paxoskv.NotReached, match="RuntimeError: can't register atexit after shutdown"):
         await paxoskv.connect(pair[0].address, timeout=0.1)
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import paxoskv
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.server.monitoring.survey import assess
 from paxoskv.tools.local import proxy
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -82,7 +82,7 @@ class FaultyCluster:
         elif fault == "SIGSTOP":
             cluster.signal(node, signal.SIGSTOP if active else signal.SIGCONT)
         elif fault == "hung disk":
-            connection = await Connection.open(*cluster.config.node(node).client, _SETUP_S_MAX, lambda *_: None)
+            connection = await open_connection(*cluster.config.node(node).client, _SETUP_S_MAX, lambda *_: None)
             with contextlib.closing(connection):
                 await connection.inject_fault("disk-stall", active)
         else:

@@ -9,7 +9,7 @@ from harness.processes import check_all_operations, fill, move_data, running_clu
 from sim.system.scripted import run
 
 import paxoskv
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.sim.system.world import new_client
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -81,7 +81,7 @@ async def test_keys_and_values_out_of_bounds_are_definite_errors(cluster: LocalC
 async def test_the_node_validates_requests_itself(cluster: LocalCluster) -> None:
     """The library checks first; other clients may not."""
     address = cluster.config.node(1).client
-    connection = await Connection.open(address.host, address.port, 5.0, lambda *_: None)
+    connection = await open_connection(address.host, address.port, 5.0, lambda *_: None)
     answers: asyncio.Queue[tuple[int, object]] = asyncio.Queue()
     for key, value in ((b"", b"v"), (b"k" * 1025, b"v"), (b"k", b"v" * (1024 * 1024 + 1))):
         connection.submit(1, key, value, None, 5000, lambda status, text, _: answers.put_nowait((status, text)))
@@ -106,7 +106,7 @@ async def test_one_key_is_incremented_through_all_nodes_and_nothing_is_counted_t
 
 async def test_a_node_whose_disk_hangs_still_completes_its_clients_operations(cluster: LocalCluster) -> None:
     address = cluster.config.node(2).client
-    control = await Connection.open(address.host, address.port, 5.0, lambda *_: None)
+    control = await open_connection(address.host, address.port, 5.0, lambda *_: None)
     async with only(cluster, 2) as stalled, only(cluster, 1) as healthy:
         await stalled.put("before", "1")
         await control.inject_fault("disk-stall", True)

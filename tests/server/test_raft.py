@@ -14,7 +14,7 @@ from sim.system.scripted import run
 
 import paxoskv
 from paxoskv.client.admin.leadership import transfer_to
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.errors import BadRequest, ConfigurationError
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -50,7 +50,7 @@ async def leader_of(cluster: LocalCluster, among: tuple[int, ...] = (1, 2, 3)) -
 
 async def command(cluster: LocalCluster, number: int, name: str, argument: object) -> None:
     client = cluster.config.node(number).client
-    connection = await Connection.open(client.host, client.port, 10.0, lambda connection, reason: None)
+    connection = await open_connection(client.host, client.port, 10.0, lambda connection, reason: None)
     try:
         await connection.command(name, argument)
     finally:
@@ -64,7 +64,7 @@ async def transfer(cluster: LocalCluster, target: int) -> None:
 
 async def stall(cluster: LocalCluster, number: int, stalled: bool) -> None:
     client = cluster.config.node(number).client
-    connection = await Connection.open(client.host, client.port, 10.0, lambda connection, reason: None)
+    connection = await open_connection(client.host, client.port, 10.0, lambda connection, reason: None)
     try:
         await connection.inject_fault("disk-stall", stalled)
     finally:
@@ -113,7 +113,7 @@ async def test_leadership_transfers_under_load(cluster: LocalCluster) -> None:
 
 async def test_clients_are_notified_of_leader_changes(cluster: LocalCluster) -> None:
     clients = [node.client for node in cluster.config.nodes.values()]
-    connections = [await Connection.open(*client, 10.0, lambda connection, reason: None) for client in clients]
+    connections = [await open_connection(*client, 10.0, lambda connection, reason: None) for client in clients]
     changed = asyncio.Event()
     for connection in connections:
         connection.on_route = changed.set

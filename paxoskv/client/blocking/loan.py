@@ -22,7 +22,8 @@ from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from paxoskv.client.answers import Answered
-from paxoskv.client.nodes.connection import LOST, PAUSE_S, Connection, explain
+from paxoskv.client.nodes.causes import explain
+from paxoskv.client.nodes.connection import LOST, PAUSE_S, Connection
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.requests.first_attempt import FirstAttempt, FirstAttempts, Operands, Waiter, prepare
 from paxoskv.core.errors import ProtocolError

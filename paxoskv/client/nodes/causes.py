@@ -1,8 +1,13 @@
 """Why a node cannot be used. A TLS or login problem needs another remedy than an outage, so the two are kept apart."""
 
+import os
+import re
+import socket
+import ssl
 from typing import Final, Literal
 
 from paxoskv.core.errors import AuthenticationFailed, NotReached, PaxosKVError, ProtocolError, ShuttingDown
+from paxoskv.wire.security.tls import explain_failure
 
 Cause = Literal["tls", "login", "refused", "unreachable"]
 """The value of "cause" in the status of a node that is not up."""
@@ -37,3 +42,17 @@ def cause_of_goodbye(reason: str) -> Cause:
     if reason.startswith(_TLS_REQUIRED):
         return "tls"
     return "login" if reason.startswith(_LOGIN_REQUIRED) else "refused"
+
+
+def explain(error: OSError) -> str:
+    """Describe why a connection, or an attempt to open one, has failed."""
+    if isinstance(error, ssl.SSLError):
+        return explain_failure(error)
+    if isinstance(error, socket.gaierror):
+        return f"the host's name cannot be resolved ({error.strerror})"
+    if error.errno:
+        # asyncio replaces strerror with its own message.
+        return os.strerror(error.errno)
+    # For a host with several addresses, asyncio reports the error numbers only in the message.
+    numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))
+    return ", ".join(os.strerror(int(number)) for number in numbers) or str(error)

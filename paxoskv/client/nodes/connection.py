@@ -1,4 +1,4 @@
-"""A pipelined connection to one node. Replies arrive in any order.
+"""A pipelined connection to one node. It batches requests, and matches them with replies, which arrive in any order.
 
 Operations complete through callbacks, so the load generator can use this layer without a task or future per request.
 """
@@ -6,30 +6,23 @@ Operations complete through callbacks, so the load generator can use this layer 
 import asyncio
 import json
 import math
-import os
-import re
-import socket
-import ssl
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
 from paxoskv.client.answers import error_of
-from paxoskv.client.nodes.causes import Cause, ConnectionFailed, NoAnswer, cause_of, cause_of_goodbye
-from paxoskv.client.nodes.credentials import Credentials
+from paxoskv.client.nodes.causes import ConnectionFailed, cause_of_goodbye
 from paxoskv.client.nodes.hedging import SMALL_BYTES
 from paxoskv.client.nodes.probes import Probe, Probes
-from paxoskv.client.nodes.receiving import ReceivingProtocol
+from paxoskv.client.nodes.stream import NodeStream
 from paxoskv.core import features
-from paxoskv.core.errors import BadRequest, NotReached, Overloaded, PaxosKVError, ProtocolError
+from paxoskv.core.errors import BadRequest, NotReached, ProtocolError
 from paxoskv.core.operations import Argument, Expiry
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.handshake import validate
-from paxoskv.wire.net.sockets import discard_unsent, keep_alive
-from paxoskv.wire.security.tls import explain_failure
-from paxoskv.wire.security.tls_stream import TlsStream
+from paxoskv.wire.net.sockets import discard_unsent
 
 ResultT = TypeVar("ResultT")
 
@@ -42,13 +35,10 @@ UNSENT: Final = -2
 _FRAME_BYTES: Final = 256 * 1024
 # Maximum encoded size of a request, excluding its key and values.
 _REQUEST_BYTES: Final = 69
-_BUFFER_BYTES: Final = 1024 * 1024
 PAUSE_S: Final = 0.01
 """After this long without running or reading, a request may have expired or its connection may have closed."""
 # How often a connection in use asks for the node's time.
 _CLOCK_S: Final = 10.0
-# A node hashes passwords one at a time, so a login may have to queue.
-_LOGIN_S: Final = 10.0
 
 
 class CallsUnsupported(BadRequest):
@@ -65,18 +55,14 @@ PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]
 """Receives a scan page: status, error message, items and next cursor."""
 
 
-class _TlsStream(TlsStream, ReceivingProtocol):
-    """Unlike asyncio's TLS transport, this lets a borrower of the connection use its session."""
-
-
-class Connection(ReceivingProtocol):
-    """An open connection, created by `open`.
+class Connection(NodeStream):
+    """An open connection, created by `dialing.open_connection`.
 
     `submit` and `submit_scan` call their callback exactly once, from the loop, unless `forget` came first.
     """
 
     def __init__(self, address: str, on_lost: Callable[["Connection", str], None], hello: bytes = b"") -> None:
-        self.address = address
+        super().__init__(address)
         self._own_hello = hello or wire.pack_hello()
         self.hello: wire.NodeHello | None = None
         self.verified = False
@@ -84,38 +70,22 @@ class Connection(ReceivingProtocol):
         self.on_hello: Callable[[Connection], object] | None = None
         """Called when the node repeats its HELLO, as it does on learning its cluster id."""
         self.in_flight: dict[int, Callback] = {}
-        self.is_silent = False
-        """Set by `Health`, and cleared when data arrives."""
         self.probes = Probes()
         self._unsent_probe: Probe | None = None
-        self.closed = False
-        self.heard = True
-        """Set when data arrives; cleared by the health check."""
-        self.writable = True
-        """False while the transport is above its high-water mark; submitting then only grows its buffer."""
-        self.on_room: Callable[[], object] | None = None
-        """Called when `writable` becomes true again."""
         self.leader_hint = 0
         """The id of the leader according to this node, or 0."""
         self.on_route: Callable[[], object] | None = None
         """Called when `leader_hint` has changed."""
-        self.on_heard: Callable[[], object] | None = None
-        """Called when `is_silent` ends."""
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
-        self.on_needed: Callable[[], object] | None = None
-        """Set while the connection is lent. It is called before any use, to get the connection back."""
         self.leaving = False
         """Whether the node is draining. Further requests would delay it and risk an unknown outcome."""
         self._on_lost = on_lost
-        self._handshake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.handshake: asyncio.Future[None] = self.loop.create_future()
+        """Done when the node has sent its HELLO. Fails with ProtocolError if the connection ends first."""
         self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
-        self.loop = asyncio.get_running_loop()
-        self._transport: asyncio.Transport | None = None
         self._last_id = 0
-        self._opened_at = self.heard_at = 0.0
-        self.transferred_at = 0.0
-        """When a receipt, or a part of a long frame, last arrived."""
+        self._opened_at = 0.0
         self.owed = 0
         """The number of operations that were sent and not answered, including abandoned ones."""
         self.answered_at = 0.0
@@ -124,7 +94,6 @@ class Connection(ReceivingProtocol):
         self._requests: list[wire.Request] = []
         self._requests_bytes = 0
         self._flushing = False
-        self._is_paused = False
         self._has_given_up = False
         """Whether any request was abandoned before its reply."""
         self._waiting_since = 0.0
@@ -140,112 +109,6 @@ class Connection(ReceivingProtocol):
         self.clock_offset_ms = 0.0
         """The node's wall clock minus loop time, as of its last report."""
         self._scans: dict[int, PageCallback] = {}
-        self.reason = "the node closed the connection"
-        self.cause: Cause = "unreachable"
-        """With `reason`, why the connection has ended."""
-
-    @classmethod
-    async def open(
-        cls,
-        host: str,
-        port: int,
-        timeout_s: float,
-        on_lost: Callable[["Connection", str], None],
-        name: str = "",
-        cluster_id: str = "",
-        credentials: Credentials | None = None,
-        server_name: str = "",
-        is_discovered: bool = False,
-    ) -> "Connection":
-        """Connect, negotiate the protocol version and log in. Raises NotReached or AuthenticationFailed.
-
-        `timeout_s` applies to each round trip before the login, so that a long path is not taken for a dead node.
-        `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
-        `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
-        `is_discovered` means that the user did not give this address, so the node must show `cluster_id` for a login.
-        """
-        credentials = credentials or Credentials.resolve()
-        tls = await credentials.tls_context()
-        loop = asyncio.get_running_loop()
-        address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
-
-        limit = asyncio.timeout(timeout_s)
-
-        def extend_limit() -> None:
-            if not limit.expired():
-                limit.reschedule(loop.time() + timeout_s)
-
-        async def dial(hello: bytes) -> Connection:
-            dialed = cls(address, on_lost, hello)
-            if tls is None:
-                await loop.create_connection(lambda: dialed, host, port)
-                extend_limit()
-                return dialed
-            stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
-            await loop.create_connection(lambda: stream, host, port)
-            extend_limit()
-            try:
-                failure = await stream.handshake
-            except BaseException:
-                stream.abort()
-                raise
-            if failure:
-                if not stream.has_received:
-                    # A proxy or a published port does this when nothing is behind it.
-                    raise ConnectionFailed(f"{address}: {failure}")
-                raise ConnectionFailed(f"{address}: TLS failed: {failure.removeprefix('TLS failed: ')}", "tls")
-            extend_limit()
-            return dialed
-
-        connection: Connection | None = None
-        try:
-            async with limit:
-                connection = await dial(wire.pack_hello(cluster_id))
-                try:
-                    await connection._handshake
-                except ProtocolError as error:
-                    if wire.LEGACY_REFUSAL not in str(error):
-                        raise
-                    connection = await dial(wire.pack_legacy_hello())
-                    await connection._handshake
-        except TimeoutError:
-            reason = f"it did not answer within {timeout_s:.1f} s"
-            if connection is not None:
-                connection.close(reason)
-            raise NoAnswer(f"{address}: {reason}") from None
-        except ProtocolError as error:
-            assert connection is not None
-            has_remedy = wire.FULL in str(error) or "TLS" in str(error)
-            advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
-            raise ConnectionFailed(f"{address}: {error}{advice}", connection.cause) from None
-        except OSError as error:
-            raise NotReached(f"{address}: {explain(error)}") from None
-        except asyncio.CancelledError:
-            if connection is not None:
-                connection.close()
-            raise
-        assert connection.hello is not None
-        # A node of another cluster never gets the password.
-        if credentials.user and (not cluster_id or connection.hello.cluster_id in ("", cluster_id)):
-            if is_discovered and not connection.hello.cluster_id:
-                connection.close()
-                raise ConnectionFailed(f"{address}: the node has no cluster id yet, so no login was sent", "refused")
-            await connection._log_in(credentials)
-        return connection
-
-    async def _log_in(self, credentials: Credentials) -> None:
-        try:
-            async with asyncio.timeout(_LOGIN_S):
-                await self.call("login", (credentials.user, credentials.password), type(None))
-        except BaseException as error:
-            self.close(str(error) or "the login did not finish")
-            if isinstance(error, TimeoutError):
-                raise NoAnswer(f"{self.address}: the login timed out") from None
-            if isinstance(error, PaxosKVError) and error.retryable:
-                # A node reports a lockout as Overloaded.
-                cause = "login" if isinstance(error, Overloaded) else cause_of(error)
-                raise ConnectionFailed(str(error), cause) from None
-            raise
 
     def submit(
         self,
@@ -422,12 +285,7 @@ class Connection(ReceivingProtocol):
         finally:
             self._movable.pop(future, None)
             if self._asked.pop(identifier, None) is not None and head[0] == wire.CALL:
-                self._write((wire.CANCEL, identifier))
-
-    def _write(self, frame: tuple[object, ...]) -> None:
-        self._reclaim()
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(framing.pack(frame))
+                self.send_frame((wire.CANCEL, identifier))
 
     def probe(self, key: bytes | None = None) -> Probe:
         """Send a probe, which asks about the key's queue if one is given. One loop iteration's callers share it."""
@@ -447,7 +305,7 @@ class Connection(ReceivingProtocol):
             self._unsent_probe = None
         probe.sent_at = self.loop.time()
         keys = [list(probe.moved_at)] if probe.moved_at else []
-        self._write((wire.STATUS if self._is_legacy else wire.PING, probe.identifier, *keys))
+        self.send_frame((wire.STATUS if self._is_legacy else wire.PING, probe.identifier, *keys))
 
     def refresh_clock(self) -> None:
         """Ask for the node's time if the connection has been in use for long since the last report."""
@@ -469,14 +327,6 @@ class Connection(ReceivingProtocol):
                 discard_unsent(self._transport)
             self._transport.abort()
 
-    # Lending (see `loan`).
-
-    @property
-    def transport(self) -> asyncio.Transport:
-        """The transport of an open connection."""
-        assert self._transport is not None
-        return self._transport
-
     @property
     def is_idle(self) -> bool:
         """Whether the connection is open, awaits no reply, and is between frames in both directions."""
@@ -484,59 +334,12 @@ class Connection(ReceivingProtocol):
             return False
         return not (self._is_paused or self.has_pending or self._requests or self._frames or self._unsent_probe)
 
-    def pause(self, on_needed: Callable[[], object]) -> None:
-        """Stop reading. `on_needed` must call `resume` or `close`."""
-        self.on_needed, self._is_paused = on_needed, True
-        self.transport.pause_reading()
-
-    def resume(self, data: bytes) -> None:
-        """Read again, beginning with `data`."""
-        if data:
-            # Not now, since this may run in the middle of any use of any connection.
-            self.loop.call_soon(self._resume_with, data)
-        else:
-            self._is_paused = False
-            if self._transport is not None and not self._transport.is_closing():
-                self._transport.resume_reading()
-
-    def _resume_with(self, data: bytes) -> None:
-        if not self.closed:
-            self.data_received(data)
-        self.resume(b"")
-
-    def _reclaim(self) -> None:
-        if self.on_needed is not None:
-            self.on_needed()
-
     # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        keep_alive(transport)
-        self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
-        self._transport.write(self._own_hello)
+        super().connection_made(transport)
+        self.transport.write(self._own_hello)
         self._opened_at = self.loop.time()
-        if isinstance(transport, TlsStream):
-            transport.on_partial_record = self._record_transfer
-
-    def pause_writing(self) -> None:
-        self.writable = False
-
-    def resume_writing(self) -> None:
-        self.writable = True
-        if self.on_room is not None:
-            self.on_room()
-
-    def _record_input(self) -> None:
-        self.heard, self.heard_at = True, self.loop.time()
-        if self.is_silent:
-            self.is_silent = False
-            if self.on_heard is not None:
-                self.on_heard()
-
-    def _record_transfer(self) -> None:
-        self._record_input()
-        self.transferred_at = self.heard_at
 
     def data_received(self, data: bytes) -> None:
         self._record_input()
@@ -582,9 +385,9 @@ class Connection(ReceivingProtocol):
             self.takes_ids = features.RETRYABLE_WRITES in self.hello.capabilities
             self.reports_progress = wire.PROGRESS in self.hello.capabilities
             self._read_clock(self.hello.wall_ms)
-            if not self._handshake.done():
+            if not self.handshake.done():
                 self.probes.round_trip_s = self.heard_at - self._opened_at
-                self._handshake.set_result(None)
+                self.handshake.set_result(None)
             if self.on_hello is not None:
                 self.on_hello(self)
         elif kind in (wire.STATUS, wire.FAULT, wire.COMMAND) and len(body) == 3:
@@ -643,9 +446,9 @@ class Connection(ReceivingProtocol):
         self._transport = None
         if exc is not None and self.cause == "unreachable":
             self.reason = getattr(exc, "strerror", None) or str(exc)
-        if not self._handshake.done():
-            self._handshake.set_exception(ProtocolError(self.reason))
-            self._handshake.exception()  # Mark it as retrieved, since there may be no waiter.
+        if not self.handshake.done():
+            self.handshake.set_exception(ProtocolError(self.reason))
+            self.handshake.exception()  # Mark it as retrieved, since there may be no waiter.
         for future in self._asked.values():
             if not future.done():
                 future.set_exception(ConnectionFailed(f"{self.address}: {self.reason}", self.cause))
@@ -659,17 +462,3 @@ class Connection(ReceivingProtocol):
         for take in scans.values():
             take(LOST, reason, (), None)
         self._on_lost(self, self.reason)
-
-
-def explain(error: OSError) -> str:
-    """Describe why a connection, or an attempt to open one, has failed."""
-    if isinstance(error, ssl.SSLError):
-        return explain_failure(error)
-    if isinstance(error, socket.gaierror):
-        return f"the host's name cannot be resolved ({error.strerror})"
-    if error.errno:
-        # asyncio replaces strerror with its own message.
-        return os.strerror(error.errno)
-    # For a host with several addresses, asyncio reports the error numbers only in the message.
-    numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))
-    return ", ".join(os.strerror(int(number)) for number in numbers) or str(error)

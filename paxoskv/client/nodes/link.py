@@ -11,8 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from paxoskv.client.nodes.causes import Cause, NoAnswer, cause_of
-from paxoskv.client.nodes.connection import CallsUnsupported, Connection, explain
+from paxoskv.client.nodes import dialing
+from paxoskv.client.nodes.causes import Cause, NoAnswer, cause_of, explain
+from paxoskv.client.nodes.connection import CallsUnsupported, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.health import CHECK_S, Health, State
 from paxoskv.client.nodes.identity import ClusterPin
@@ -309,7 +310,7 @@ class Link:
         failure = NotReached(f"{self.address}: the host has no address")
         for host, seconds in attempts:
             try:
-                return await Connection.open(
+                return await dialing.open_connection(
                     host,
                     self.port,
                     seconds,
@@ -413,7 +414,7 @@ class Link:
     def notify(self, name: str, request: object) -> None:
         """Send a named call if the node is connected, and ignore its reply."""
         if (connection := self.connection) is not None and connection.verified:
-            connection._write((wire.CALL, connection.next_id(), name, framing.encode(request)))
+            connection.send_frame((wire.CALL, connection.next_id(), name, framing.encode(request)))
 
     async def status(self, seconds: float) -> dict[str, Any]:
         """Return the node's status, or an entry that marks it as down."""

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.errors import ConfigurationError, NotReached, PaxosKVError, ProtocolError
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.local.proxy import Links
@@ -314,7 +314,7 @@ class Nemesis:
     async def _inject(self, number: int, name: str, argument: bool | float) -> None:
         host, _, port = self._endpoints[number].rpartition(":")
         async with asyncio.timeout(_FAULT_REQUEST_S):
-            connection = await Connection.open(
+            connection = await open_connection(
                 host.removeprefix("[").removesuffix("]"), int(port), _FAULT_REQUEST_S, lambda *_: None
             )
             try:

@@ -17,6 +17,7 @@ from harness.processes import running_cluster
 import paxoskv
 from paxoskv.cli import main
 from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.errors import BY_STATUS
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -158,7 +159,7 @@ async def test_the_longest_key_is_within_the_bounds_of_a_scan(cluster: LocalClus
         assert [key async for key, _, _ in kv.scan(start=longest, end=longest + b"\0")] == [longest]
         assert [item async for item in kv.scan(longest + b"\0")] == []
     address = cluster.config.node(1).client
-    connection = await Connection.open(address.host, address.port, 5.0, lambda *_: None)
+    connection = await open_connection(address.host, address.port, 5.0, lambda *_: None)
     try:
         for start, end in ((longest + b"\0\0", None), (b"", longest + b"\0\0")):
             status, message, _, _ = await page(connection, start, end, None)
@@ -182,7 +183,7 @@ def test_the_command_prints_keys_in_order(cluster: LocalCluster) -> None:
 
 async def test_a_page_respects_the_requested_limit(cluster: LocalCluster) -> None:
     host, _, port = cluster.endpoints[0].rpartition(":")
-    connection = await Connection.open(host, int(port), 5.0, lambda lost, reason: None)
+    connection = await open_connection(host, int(port), 5.0, lambda lost, reason: None)
     async with paxoskv.connect(cluster.endpoints) as kv:
         for number in range(12):
             await kv.put(f"l/{number:02}", "v")
@@ -216,7 +217,7 @@ async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
 @pytest.mark.parametrize("kind", ["garbage", "empty", "of another range", "damaged"])
 async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, kind: str) -> None:
     host, _, port = cluster.endpoints[0].rpartition(":")
-    connection = await Connection.open(host, int(port), 5.0, lambda lost, reason: None)
+    connection = await open_connection(host, int(port), 5.0, lambda lost, reason: None)
     async with paxoskv.connect(cluster.endpoints) as kv:
         await kv.put_many({f"p/{number:04}": "v" * 2000 for number in range(300)})
     status, _, items, cursor = await page(connection, b"p/", b"p0", None)

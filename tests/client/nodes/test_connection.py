@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core import operations
 from paxoskv.core.errors import NotReached, ProtocolError
 from paxoskv.wire import client as wire
@@ -20,7 +21,7 @@ Answered = tuple[int, Any, int]
 
 
 async def connect(node: FakeNode, seconds: float = 10.0) -> Connection:
-    return await Connection.open("127.0.0.1", node.port, seconds, lambda connection, reason: None)
+    return await open_connection("127.0.0.1", node.port, seconds, lambda connection, reason: None)
 
 
 def submit(connection: Connection, kind: int, key: bytes, argument: Any = None) -> "asyncio.Future[Answered]":

@@ -21,7 +21,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import paxoskv.sync
 from paxoskv.cli.cluster.health import health
 from paxoskv.cli.cluster.status import status
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.address import Address
 from paxoskv.server.monitoring.app import CONNECTIONS_MAX
 from paxoskv.server.monitoring.metrics import SCALARS
@@ -73,7 +73,7 @@ def run_until(texts, command, cluster, *arguments):
 
 
 async def stall_disk(cluster, node, stalled):
-    with contextlib.closing(await Connection.open(*cluster.config.node(node).client, 30, lambda *_: None)) as link:
+    with contextlib.closing(await open_connection(*cluster.config.node(node).client, 30, lambda *_: None)) as link:
         await link.inject_fault("disk-stall", stalled)
 
 

@@ -126,13 +126,13 @@ async def test_transactions_are_traced_as_clients_see_them_and_step_by_step(tmp_
 
 @pytest.mark.extended
 def test_injected_faults_are_traced(tmp_path: Path) -> None:
-    from paxoskv.client.nodes.connection import Connection
+    from paxoskv.client.nodes.dialing import open_connection
 
     with running_cluster(tmp_path / "cluster", 1, "--fault-injection", "--trace", str(tmp_path)) as cluster:
 
         async def inject() -> None:
             address = cluster.nodes[1].config.client
-            connection = await Connection.open(address.host, address.port, 5.0, lambda *_: None)
+            connection = await open_connection(address.host, address.port, 5.0, lambda *_: None)
             await connection.inject_fault("disk-stall", True)
             await connection.inject_fault("disk-stall", False)
             await connection.inject_fault("clock-jump", 2.0)

@@ -272,7 +272,7 @@ TRIAL_CASES = [
         ),
         (
             "connecting has a fixed time limit",
-            {"client.nodes.connection:Connection.open": ("if not limit.expired():", "if False:")},
+            {"client.nodes.dialing:open_connection": ("if not limit.expired():", "if False:")},
             ("progress",),
             "distant-client",
             ("paxos",),

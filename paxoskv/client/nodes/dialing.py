@@ -1,0 +1,123 @@
+"""Opens a connection to one node: TCP, TLS, the protocol handshake and the login."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, cast
+
+from paxoskv.client.nodes.causes import ConnectionFailed, NoAnswer, cause_of, explain
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.credentials import Credentials
+from paxoskv.client.nodes.receiving import ReceivingProtocol
+from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError, ProtocolError
+from paxoskv.wire import client as wire
+from paxoskv.wire.security.tls_stream import TlsStream
+
+# A node hashes passwords one at a time, so a login may have to queue.
+_LOGIN_S: Final = 10.0
+
+
+class _TlsStream(TlsStream, ReceivingProtocol):
+    """Unlike asyncio's TLS transport, this lets a borrower of the connection use its session."""
+
+
+async def open_connection(
+    host: str,
+    port: int,
+    timeout_s: float,
+    on_lost: Callable[[Connection, str], None],
+    name: str = "",
+    cluster_id: str = "",
+    credentials: Credentials | None = None,
+    server_name: str = "",
+    is_discovered: bool = False,
+) -> Connection:
+    """Connect, negotiate the protocol version and log in. Raises NotReached or AuthenticationFailed.
+
+    `timeout_s` applies to each round trip before the login, so that a long path is not taken for a dead node.
+    `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
+    `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
+    `is_discovered` means that the user did not give this address, so the node must show `cluster_id` for a login.
+    """
+    credentials = credentials or Credentials.resolve()
+    tls = await credentials.tls_context()
+    loop = asyncio.get_running_loop()
+    address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+
+    limit = asyncio.timeout(timeout_s)
+
+    def extend_limit() -> None:
+        if not limit.expired():
+            limit.reschedule(loop.time() + timeout_s)
+
+    async def dial(hello: bytes) -> Connection:
+        dialed = Connection(address, on_lost, hello)
+        if tls is None:
+            await loop.create_connection(lambda: dialed, host, port)
+            extend_limit()
+            return dialed
+        stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
+        await loop.create_connection(lambda: stream, host, port)
+        extend_limit()
+        try:
+            failure = await stream.handshake
+        except BaseException:
+            stream.abort()
+            raise
+        if failure:
+            if not stream.has_received:
+                # A proxy or a published port does this when nothing is behind it.
+                raise ConnectionFailed(f"{address}: {failure}")
+            raise ConnectionFailed(f"{address}: TLS failed: {failure.removeprefix('TLS failed: ')}", "tls")
+        extend_limit()
+        return dialed
+
+    connection: Connection | None = None
+    try:
+        async with limit:
+            connection = await dial(wire.pack_hello(cluster_id))
+            try:
+                await connection.handshake
+            except ProtocolError as error:
+                if wire.LEGACY_REFUSAL not in str(error):
+                    raise
+                connection = await dial(wire.pack_legacy_hello())
+                await connection.handshake
+    except TimeoutError:
+        reason = f"it did not answer within {timeout_s:.1f} s"
+        if connection is not None:
+            connection.close(reason)
+        raise NoAnswer(f"{address}: {reason}") from None
+    except ProtocolError as error:
+        assert connection is not None
+        has_remedy = wire.FULL in str(error) or "TLS" in str(error)
+        advice = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
+        raise ConnectionFailed(f"{address}: {error}{advice}", connection.cause) from None
+    except OSError as error:
+        raise NotReached(f"{address}: {explain(error)}") from None
+    except asyncio.CancelledError:
+        if connection is not None:
+            connection.close()
+        raise
+    assert connection.hello is not None
+    # A node of another cluster never gets the password.
+    if credentials.user and (not cluster_id or connection.hello.cluster_id in ("", cluster_id)):
+        if is_discovered and not connection.hello.cluster_id:
+            connection.close()
+            raise ConnectionFailed(f"{address}: the node has no cluster id yet, so no login was sent", "refused")
+        await _log_in(connection, credentials)
+    return connection
+
+
+async def _log_in(connection: Connection, credentials: Credentials) -> None:
+    try:
+        async with asyncio.timeout(_LOGIN_S):
+            await connection.call("login", (credentials.user, credentials.password), type(None))
+    except BaseException as error:
+        connection.close(str(error) or "the login did not finish")
+        if isinstance(error, TimeoutError):
+            raise NoAnswer(f"{connection.address}: the login timed out") from None
+        if isinstance(error, PaxosKVError) and error.retryable:
+            # A node reports a lockout as Overloaded.
+            cause = "login" if isinstance(error, Overloaded) else cause_of(error)
+            raise ConnectionFailed(str(error), cause) from None
+        raise
