@@ -5,8 +5,8 @@ import warnings
 
 import pytest
 
-from check.formats.test_jepsen import call
-from check.formats.test_keys import Echo, failed, line, load
+from check.formats.jepsen_lines import call
+from check.formats.json_lines import Echo, failed, line, load
 from paxoskv.check import HistoryWarning, NotLinearizable, Unreadable, assert_linearizable, check
 
 PUT = line("put", 0, value=1)

@@ -1,27 +1,9 @@
-import functools
-import os
-import subprocess
-
 import pytest
 
-from compat.release import Release
-
-
-@pytest.fixture(scope="session")
-def export_release(tmp_path_factory):
-    @functools.cache
-    def export(commit: str) -> Release:
-        try:
-            return Release.export(commit, tmp_path_factory.mktemp("release"))
-        except (FileNotFoundError, subprocess.CalledProcessError):
-            if os.environ.get("CI"):
-                raise
-            pytest.skip(f"needs commit {commit} in the git history")
-
-    return export
+from compat.release import Release, export_release  # noqa: F401
 
 
 @pytest.fixture
-def release(export_release, commit: str) -> Release:
+def release(export_release, commit: str) -> Release:  # noqa: F811
     """The source of the test's `commit` parameter."""
     return export_release(commit)

@@ -1,6 +1,7 @@
 """The released versions: their source from the git history, and the data directories that they wrote."""
 
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -12,6 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 from unittest import mock
+
+import pytest
 
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -88,3 +91,17 @@ class Release:
             yield cluster
         finally:
             cluster.stop_all()
+
+
+@pytest.fixture(scope="session")
+def export_release(tmp_path_factory):
+    @functools.cache
+    def export(commit: str) -> Release:
+        try:
+            return Release.export(commit, tmp_path_factory.mktemp("release"))
+        except (FileNotFoundError, subprocess.CalledProcessError):
+            if os.environ.get("CI"):
+                raise
+            pytest.skip(f"needs commit {commit} in the git history")
+
+    return export

@@ -7,37 +7,13 @@ import subprocess
 import sys
 
 import pytest
-from harness.processes import started
 
 import paxoskv
+from compat.clusters import client_process
 from compat.release import FIRST, MODES, SECOND, THIRD, command
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 WAIT_S = 60
-
-
-class Process:
-    """A client in a process of its own. See `programs/evaluate.py`."""
-
-    def __init__(self, process):
-        self._process = process
-
-    def send(self, expression):
-        print(expression, file=self._process.stdin, flush=True)
-
-    def receive(self):
-        return json.loads(self._process.stdout.readline())
-
-    def __call__(self, expression):
-        self.send(expression)
-        return self.receive()
-
-
-@contextlib.contextmanager
-def client_process(cluster, environment=None):
-    pipe = subprocess.PIPE
-    with started(command("evaluate", *cluster.endpoints), env=environment, stdin=pipe, stdout=pipe) as process:
-        yield Process(process)
 
 
 @pytest.fixture(scope="module", params=["sharded", "raft"])

@@ -12,8 +12,8 @@ from harness.members import exit_code, growable_cluster, member_command, settled
 from harness.native import NativeConnection
 
 import paxoskv.sync
+from compat.clusters import new_cluster, wait_until_connected
 from compat.release import COMMITS, MODES, SECOND, command
-from compat.test_upgrade import new_cluster, wait_until_connected
 from paxoskv.core import errors, features, operations, transaction
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import client as wire

@@ -11,18 +11,13 @@ from harness.processes import running_cluster, started
 from harness.waiting import eventually
 
 import paxoskv.sync
+from compat.clusters import client_process, new_cluster, wait_until_connected
 from compat.release import FIRST, MODES, SECOND, THIRD, command
-from compat.test_coordination import client_process
 from paxoskv import check
 from paxoskv.core import features
 from paxoskv.storage.directory import datafile, formats, integrity
-from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 SHARDED_SECURE = {"nodes": 4, "replicas": 3, "secure": True}
-
-
-def new_cluster(folder, mode, nodes=3, **settings):
-    return LocalCluster(prepare(folder / "released", nodes, free_base_port(nodes), mode, **settings))
 
 
 @contextlib.contextmanager
@@ -83,19 +78,6 @@ def test_a_rolling_upgrade_from_the_first_release_is_linearizable(release, mode,
                 cluster.wait_ready(node)
                 assert integrity.read_header_format(path) == formats.current()
                 wait_for_progress()
-
-
-def wait_until_connected(cluster):
-    """Wait until every node has a link to every other. Return their status."""
-
-    def connected_nodes():
-        nodes = kv.status()
-        links = [link["state"] for node in nodes for link in node.get("peers", {}).values()]
-        assert links == ["up"] * len(cluster.nodes) * (len(cluster.nodes) - 1)
-        return nodes
-
-    with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-        return eventually(connected_nodes)
 
 
 def assert_expiry_works(endpoint):

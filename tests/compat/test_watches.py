@@ -4,8 +4,8 @@ import pytest
 from harness.waiting import eventually
 
 import paxoskv.sync
+from compat.clusters import new_cluster
 from compat.release import SECOND
-from compat.test_upgrade import new_cluster
 
 
 @pytest.mark.extended

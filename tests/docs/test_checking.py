@@ -1,14 +1,12 @@
 """The examples in the checker's guides behave as described."""
 
 import io
-import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from harness.examples import assert_shown, invoke, transcript
+from harness.examples import assert_shown, invoke, run_pytest, transcript
 from harness.manual import example
 
 from paxoskv.check import Verdict, check, read
@@ -45,16 +43,6 @@ def run(folder: Path, store: str) -> "subprocess.CompletedProcess[str]":
     """Run the guide's example test against this store's source."""
     (folder / "store.py").write_text(store)
     return run_pytest(folder, example(GUIDE, "from store import Store"))
-
-
-def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
-    """Run `source` as a test file."""
-    (folder / "test_example.py").write_text(source)
-    (folder / "pytest.ini").write_text("[pytest]\n")
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={folder / 'tmp'}"]
-    # On CI, pytest repeats the whole failure message in its summary.
-    environment = {name: value for name, value in os.environ.items() if name not in ("CI", "BUILD_NUMBER")}
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.extended

@@ -4,8 +4,7 @@ import contextlib
 import io
 
 import pytest
-from docs.test_checking import run_pytest
-from harness.examples import assert_shown, invoke, transcript
+from harness.examples import assert_shown, invoke, run_pytest, transcript
 from harness.manual import example
 
 from paxoskv.check import check_transactions, read_transactions

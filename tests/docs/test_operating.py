@@ -4,9 +4,12 @@ import re
 from pathlib import Path
 
 import pytest
-from compat.conftest import export_release  # noqa: F401
-from compat.release import FIRST, SECOND
-from compat.test_upgrade import new_cluster
+from compat.clusters import new_cluster
+from compat.release import (
+    FIRST,
+    SECOND,
+    export_release,  # noqa: F401
+)
 from harness.deployment import Hosts
 from harness.examples import assert_shown, invoke, transcript, without_disk_warnings
 from harness.manual import code_blocks, example, read_page

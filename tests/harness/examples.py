@@ -1,8 +1,12 @@
 """Runs the shell examples of the manual, and compares their output with what a page shows."""
 
+import os
 import re
 import shlex
+import subprocess
+import sys
 from glob import glob
+from pathlib import Path
 
 from click.testing import CliRunner
 
@@ -58,3 +62,13 @@ def is_shown(shown, printed):
 
 def assert_shown(shown, printed):
     assert is_shown(shown, printed), f"the page shows:\n{shown}\nbut the output is:\n{printed}"
+
+
+def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
+    """Run `source` as a test file."""
+    (folder / "test_example.py").write_text(source)
+    (folder / "pytest.ini").write_text("[pytest]\n")
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={folder / 'tmp'}"]
+    # On CI, pytest repeats the whole failure message in its summary.
+    environment = {name: value for name, value in os.environ.items() if name not in ("CI", "BUILD_NUMBER")}
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)

@@ -5,7 +5,7 @@ import pytest
 from harness.mutants import MethodMutant, Mutant, planted
 from harness.raft import Cluster
 from msgspec.structs import replace
-from raft.test_purge import KEY, delete, get, idle_with_checkpoints, purging, put
+from raft.purging import KEY, delete, get, idle_with_checkpoints, purging, put
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.raft import messages

@@ -4,12 +4,12 @@ The test of each rule also shows that a mutant without the rule fails.
 """
 
 from collections.abc import Callable
-from functools import partial
 
 import pytest
 from harness.mutants import planted
 from harness.raft import Cluster
 from harness.raft_mutants import RAFT, RAFT_RARE
+from raft.purging import KEY, delete, get, idle_with_checkpoints, purging, put
 
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
@@ -18,45 +18,10 @@ from paxoskv.core.results import Result
 from paxoskv.raft import messages
 from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.configuration import POSITION_BITS
-from paxoskv.raft.context import Timing
-from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.records import Record, tombstone_version
 from paxoskv.wire import raft
 
-KEY = b"k"
 OLD = 1 << POSITION_BITS | 1
-
-
-def put(value: bytes, condition: int | None = None, key: bytes = KEY) -> Operation:
-    return Operation(operations.PUT, key, value, condition, deadline=1e9)
-
-
-def delete(condition: int | None = None, key: bytes = KEY) -> Operation:
-    return Operation(operations.DELETE, key, None, condition, deadline=1e9)
-
-
-def get(key: bytes = KEY) -> Operation:
-    return Operation(operations.GET, key, deadline=1e9)
-
-
-def purging(nodes: int = 3, log_bytes: int = 0, timer_wheel_bytes: int = 1 << 20) -> Cluster:
-    """Create a cluster led by node 1 in which any lagging follower needs a snapshot."""
-    build = partial(RaftEngine, sweeps=True, capacity=Capacity(timer_wheel_bytes=timer_wheel_bytes))
-    cluster = Cluster(nodes, log_bytes=log_bytes, timing=Timing(purge_s=0.1), build=build)
-    if nodes > 1:
-        cluster.elect(1)
-    else:
-        cluster.settle(until=lambda: bool(cluster.leader()))
-    return cluster
-
-
-def idle_with_checkpoints(cluster: Cluster, rounds: int = 6) -> None:
-    """Let the cluster idle and run the checkpoints that nodes request."""
-    for _ in range(rounds):
-        cluster.settle(0.3)
-        for number in cluster.up:
-            if cluster.engine(number).wants_checkpoint:
-                cluster.checkpoint(number)
 
 
 def stored(cluster: Cluster, number: int) -> set[bytes]:

@@ -5,7 +5,7 @@ import random
 import msgspec
 import pytest
 from harness.mutants import Mutant, planted
-from raft.test_purge import KEY, delete, get, idle_with_checkpoints, purging, put
+from raft.purging import KEY, delete, get, idle_with_checkpoints, purging, put
 
 from paxoskv.core import operations
 from paxoskv.core.limits import Limits, Retention

@@ -4,7 +4,7 @@ import pytest
 from harness.guards import PaxosCluster, commit, evict, release
 from harness.moves import KEY
 from harness.rules import Rules
-from paxos.move.test_replacement import join
+from paxos.move.joining import join
 
 from paxoskv.core import guard
 from paxoskv.core.operations import COMMITTED, GET, LOCKED, OK, PUT, SWAP, Operation

@@ -5,8 +5,8 @@ import io
 import pytest
 from harness.mutants import Mutant, planted
 
-from check.formats.test_jepsen import call, crashed
-from check.formats.test_keys import line, load, outcome
+from check.formats.jepsen_lines import call, crashed
+from check.formats.json_lines import line, load, outcome
 from paxoskv.check import Unreadable, check
 from paxoskv.check.formats import missing_keys, read_transactions
 

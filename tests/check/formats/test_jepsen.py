@@ -6,26 +6,10 @@ import tracemalloc
 
 import pytest
 
-from paxoskv.check import History, Unreadable, check, read
+from check.formats.jepsen_lines import call, crashed, load, verdict
+from paxoskv.check import Unreadable, check, read
 from paxoskv.check.formats import edn, read_for_model, source
 from paxoskv.check.models import load_model
-
-
-def call(function: str, argument: object = "nil", result: object = None, process: object = 0, extra: str = "") -> str:
-    """An invocation and its successful completion, which repeats the argument unless `result` is given."""
-    values = {"invoke": argument, "ok": argument if result is None else result}
-    return "".join(
-        f"{{:process {process}, :type :{kind}, :f :{function}, :value {value}{extra}}}\n"
-        for kind, value in values.items()
-    )
-
-
-def load(text: str) -> History:
-    return read(io.BytesIO(text.encode(errors="surrogateescape")))
-
-
-def verdict(text: str) -> str:
-    return check(load(text)).verdict.value
 
 
 def log(prefix: str, value: int = 7, separator: str = "\t") -> str:
@@ -145,10 +129,6 @@ def test_malformed_histories_are_refused(text: str, message: str) -> None:
 def test_unchecked_results_are_counted() -> None:
     assert sum(load(call("delete", result=":done")).ignored.values()) == 1
     assert sum(read_for_model(io.BytesIO(call("add", 1, ":done").encode()), load_model("set")).ignored.values()) == 1
-
-
-def crashed(function, argument="nil", process=9):
-    return call(function, argument, process=process).replace(":ok", ":info")
 
 
 @pytest.mark.parametrize(

@@ -1,35 +1,13 @@
 """The decision whether a history has keys, and where they are."""
 
 import io
-import json
 
 import pytest
 
-from check.formats.test_jepsen import call, crashed
-from paxoskv.check import Model, Recorder, Unreadable, check, read, write
-from paxoskv.check.formats import read_for_model
-from paxoskv.check.models import Mutex, Queue, Set, load_model
-
-
-def load(text, model=None, **options):
-    source = io.BytesIO(text.encode())
-    if model is None:
-        return read(source, **options)
-    return read_for_model(source, load_model(model) if isinstance(model, str) else model, **options)
-
-
-def outcome(text, model=None, **options):
-    history = load(text, model, **options)
-    return history.keying.source, check(history).verdict.value
-
-
-def failed(function, argument="nil"):
-    return call(function, argument, process=7).replace(":ok", ":fail")
-
-
-def line(kind, start, **fields):
-    return json.dumps({"client": 1, "kind": kind, "start": start, "finish": start + 1, **fields}) + "\n"
-
+from check.formats.jepsen_lines import call, crashed
+from check.formats.json_lines import Echo, failed, line, load, outcome
+from paxoskv.check import Recorder, Unreadable, write
+from paxoskv.check.models import Mutex, Queue, Set
 
 WRITES = call("write", "[1 5]") + call("write", "[2 6]")
 ADDS = call("add", "[7 7]") + call("add", "[7 8]")
@@ -166,15 +144,6 @@ class Sets(Set):
         if operation.kind == "add":
             yield state | {operation.argument}
         elif operation.may_return((key, frozenset(value for owner, value in state if owner == key))):
-            yield state
-
-
-class Echo(Model):
-    def initial(self):
-        return None
-
-    def step(self, state, operation):
-        if operation.argument == 5:
             yield state
 
 

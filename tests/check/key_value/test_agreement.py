@@ -17,6 +17,7 @@ import pytest
 
 from check import oracle as model
 from check.generator import KEY, KIND_SETS, Shape, arbitrary_history, random_history, random_shape
+from check.key_value.agreement import compare_history, compare_seed
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
 from paxoskv.check.history import History, Operation
@@ -30,34 +31,6 @@ from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
 SEEDS = 6000
-
-
-def compare_seed(seed: int) -> tuple[str, str]:
-    """Return the algorithm and verdict for a seed's history, and any disagreement with the oracle."""
-    rng = random.Random(seed)
-    return compare_history(random_history(rng, random_shape(rng)), seed)
-
-
-def compare_history(history: History, seed: int) -> tuple[str, str]:
-    """Like `compare_seed`, for a given history. `seed` labels the message."""
-    operations = history.operations(KEY)
-    value, version = history.initial.get(KEY, (None, None))
-    initial = model.initial_state(value, version)
-    result = check(history, orders=True)
-    if not result.keys:
-        return "nothing", ""
-    [found] = result.keys
-    if found.verdict is Verdict.UNKNOWN:
-        return "unknown", f"seed {seed}: unknown"
-    ok = found.verdict is Verdict.OK
-    way = f"{found.way.value} {found.verdict.value}"
-    if ok != model.has_order(operations, initial):
-        return way, f"seed {seed}: {way}, but the oracle disagrees. {found.sentence}"
-    if ok:
-        assert found.order is not None
-        disagreement = model.replay(operations, found.order, initial)
-        return way, disagreement and f"seed {seed}: the order is invalid: {disagreement}"
-    return way, ""
 
 
 @pytest.mark.slow

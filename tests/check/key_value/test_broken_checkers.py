@@ -3,7 +3,7 @@
 import pytest
 from harness.mutants import Mutant, planted
 
-from check.key_value.test_agreement import compare_seed
+from check.key_value.agreement import compare_seed
 
 _CHAIN = "paxoskv.check.key_value.chain:Chain."
 _TRANSITIONS = "paxoskv.check.key_value.gaps.transitions:Transitions."

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from harness.examples import commands, invoke
 from harness.manual import example
 
-from check.formats.test_jepsen import call
+from check.formats.jepsen_lines import call
 from paxoskv.check import ModelError
 from paxoskv.check.models import load_model
 from paxoskv.cli import main

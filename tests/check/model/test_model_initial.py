@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from check.formats.test_jepsen import call, crashed
-from check.model.test_model_values import Anything, history_of, json_call, passes
+from check.formats.jepsen_lines import call, crashed
+from check.model.histories import Anything, history_of, json_call, passes
 from paxoskv.check import Model, ModelError, Unreadable
 from paxoskv.check.models import MultiRegister, Mutex, Queue, Semaphore, Set
 from paxoskv.cli import main

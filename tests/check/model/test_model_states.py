@@ -9,7 +9,7 @@ from fractions import Fraction
 import pytest
 from harness.mutants import Mutant, planted
 
-from check.model.test_models import sequence
+from check.model.histories import sequence
 from paxoskv.check import FrozenMap, Model, ModelError, ModelHistory, Verdict, check
 from paxoskv.check.model import state_guard as model_states
 from paxoskv.check.models import Queue

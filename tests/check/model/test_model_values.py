@@ -1,15 +1,14 @@
 """How models compare and print the values of a history."""
 
 import io
-import json
 import pickle
 
 import pytest
 from harness.mutants import Mutant, planted
 
-from check.formats.test_jepsen import call, crashed, load, verdict
-from check.model.test_models import sequence
-from paxoskv.check import Model, ModelHistory, Unreadable, check, write_html
+from check.formats.jepsen_lines import call, crashed, load, verdict
+from check.model.histories import Anything, history_of, json_call, passes, sequence
+from paxoskv.check import ModelHistory, Unreadable, check, write_html
 from paxoskv.check.formats import edn, read_for_model
 from paxoskv.check.model.notation import Notation, abbreviate, printing_in
 from paxoskv.check.model.search import ModelTask
@@ -19,14 +18,6 @@ from paxoskv.check.models import MultiRegister, Mutex, Queue, Set
 LOOK_ALIKES = [(":a", '"a"'), (":a", "a"), ("a", '"a"'), ("1", "1.0"), ("1", "true"), ("0.0", "false")]
 LOOK_ALIKES += [("{1 2}", "#{[1 2]}"), ("{}", "#{}")]
 NESTINGS = ["?", "[[?]]", "#{?}", "{? 0}", "{0 [?]}"]
-
-
-class Anything(Model):
-    def initial(self):
-        return 0
-
-    def step(self, state, operation):
-        yield state
 
 
 class Nothing(Anything):
@@ -39,22 +30,9 @@ class Locks(Mutex):
         return operation.argument
 
 
-def history_of(model, text, **options):
-    return read_for_model(io.BytesIO(text.encode()), model, **options)
-
-
-def passes(model, text, **options):
-    return check(history_of(model, text, **options)).verdict.value == "ok"
-
-
 def operation_with(value):
     [operation] = history_of(Anything(), call("f", value))
     return operation
-
-
-def json_call(function, argument, result):
-    entries = (("invoke", argument), ("ok", result))
-    return "".join(json.dumps({"process": 0, "type": t, "f": function, "value": v}) + "\n" for t, v in entries)
 
 
 def assert_kept_apart(first, second):

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from harness.browser import page_or_skip
 
+from check.model.histories import sequence
 from paxoskv.check import (
     Fault,
     Model,
@@ -26,14 +27,6 @@ from paxoskv.check import (
 )
 from paxoskv.check.linearization import write_order
 from paxoskv.check.models import MultiRegister, Mutex, Queue, Semaphore, Set, load_model
-
-
-def sequence(*calls: tuple[str, Any, Any], origin: int = 0) -> list[ModelOperation]:
-    """Answered calls that do not overlap, each given as (kind, argument, result)."""
-    return [
-        ModelOperation(at, at % 3, kind, origin + 2 * at, origin + 2 * at + 1, "ok", argument, result)
-        for at, (kind, argument, result) in enumerate(calls, 1)
-    ]
 
 
 def unanswered(number: int, kind: str, argument: Any = None) -> ModelOperation:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from harness.mutants import Mutant, planted
 
-from check.model.test_models import sequence
+from check.model.histories import sequence
 from paxoskv.check import Model, ModelError, ModelHistory, ModelOperation, Verdict, check
 from paxoskv.check.model import search as model_search
 from paxoskv.check.model import state_cache as search_states

@@ -10,7 +10,7 @@ from harness.browser import Page, page_or_skip
 
 from check import reading_reports
 from check.large import large_history
-from check.report.test_report import HOSTILE, STALE
+from check.report.examples import HOSTILE, STALE
 from paxoskv.check import Fault, History, Operation, check, write_html
 
 pytestmark = pytest.mark.extended

@@ -6,8 +6,8 @@ import contextlib
 import pytest
 from harness.mutants import Mutant, planted
 
+from check.transactions.agreement import checks, disagreement
 from check.transactions.generator import generate
-from check.transactions.test_agreement import checks, disagreement
 
 _SEEDS = 20_000
 

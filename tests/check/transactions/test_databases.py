@@ -5,12 +5,11 @@ import random
 import pytest
 
 from check.transactions import databases
-from check.transactions.evidence import Evidence
+from check.transactions.anomalies import BANK, LIST, REGISTER, anomalies
 from check.transactions.oracle import COMMITTED, LEVELS, SERIALIZABLE, SNAPSHOT, STRICT
 from check.transactions.workload import Workload, run
 from paxoskv.check import Verdict, check_transactions
 
-LIST, REGISTER, BANK = "list-append", "rw-register", "bank"
 runs = pytest.mark.parametrize(
     ("seed", "transactions"), [(0, 300), pytest.param(1, 2000, marks=pytest.mark.extended)], ids=["short", "long"]
 )
@@ -18,17 +17,6 @@ runs = pytest.mark.parametrize(
 
 def _name(value):
     return getattr(value, "__name__", None)
-
-
-def anomalies(history, level, **options):
-    """Check a history, verify each reported anomaly, and return their names."""
-    result = check_transactions(history, consistency=level, **options)
-    assert result.verdict is (Verdict.ILLEGAL if result.anomalies else Verdict.OK), result.headline
-    if not result.anomalies and (history.model == LIST or level == STRICT):
-        assert result.confirmed, result.reason
-    for anomaly in result.anomalies:
-        assert Evidence(history, level).error(anomaly) is None, anomaly
-    return {anomaly.name for anomaly in result.anomalies}
 
 
 @runs

@@ -6,7 +6,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from check.formats.test_jepsen import call
+from check.formats.jepsen_lines import call
 from paxoskv.check import Unreadable, check_transactions, read_transactions, write
 from paxoskv.cli import main
 

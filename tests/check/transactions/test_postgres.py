@@ -7,9 +7,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from check.transactions.anomalies import anomalies
 from check.transactions.oracle import COMMITTED, SERIALIZABLE, SNAPSHOT
 from check.transactions.postgres import Client, create_table, temporary_cluster
-from check.transactions.test_databases import anomalies
 from check.transactions.workload import Workload
 from paxoskv.check import TransactionRecorder
 

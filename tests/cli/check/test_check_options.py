@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from check.formats.test_jepsen import call
+from check.formats.jepsen_lines import call
 from click.testing import CliRunner, Result
 
 from paxoskv.check.models import BUILT_IN

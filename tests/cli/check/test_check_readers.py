@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from check.formats.test_jepsen import call
+from check.formats.jepsen_lines import call
 from click.testing import CliRunner
 
 from paxoskv.cli import main

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from check import reading_reports
-from check.report.test_report import STALE
+from check.report.examples import STALE
 from click.testing import CliRunner, Result
 
 from paxoskv.check import History, write_jsonl

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli.conftest import PROGRAM, program
+from cli.calling import PROGRAM, program
 from harness.processes import running_cluster, started
 
 import paxoskv.sync

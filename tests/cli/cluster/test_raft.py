@@ -8,9 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli.cluster.test_status import rows
-from cli.conftest import Call
-from cli.lab.test_bench import measure
+from cli.calling import Call, measure, rows
 from click.testing import CliRunner, Result
 from harness.processes import running_cluster
 from harness.waiting import eventually

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 import msgpack
 import pytest
-from cli.conftest import PROGRAM, program
+from cli.calling import PROGRAM, program
 from harness.processes import started
 
 import paxoskv.sync

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from cli.conftest import Call
+from cli.calling import Call, rows
 from click.testing import CliRunner
 
 from paxoskv.cli import main
@@ -22,12 +22,6 @@ DOCUMENTED = [
     "forwards sent",
     "dropped peer frames",
 ]
-
-
-def rows(text: str) -> dict[str, list[str]]:
-    """Return a table's cells by row label."""
-    lines = [[cell.strip() for cell in line.strip("│┃").split("│")] for line in text.splitlines() if "│" in line]
-    return {line[0]: line[1:] for line in lines}
 
 
 def test_a_healthy_cluster_shows_every_documented_row_for_every_node_in_80_columns(

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli.conftest import PROGRAM, Call, program
+from cli.calling import PROGRAM, Call, program
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
 

@@ -7,7 +7,7 @@ import signal
 import subprocess
 
 import pytest
-from cli.conftest import PROGRAM
+from cli.calling import PROGRAM
 from harness.processes import started
 
 from paxoskv.client.client import Client

@@ -4,13 +4,11 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cli.conftest import PROGRAM, Call, program
-from click.testing import Result
+from cli.calling import PROGRAM, Call, measure, program
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
 from harness.waiting import eventually
@@ -20,25 +18,6 @@ from paxoskv import BadRequest
 SHORT = ["bench", "--duration", "0.4", "--clients", "16", "--keys", "200"]
 TRANSACTIONS = [*SHORT, "--driver", "client", "--transaction", "--clients", "2", "--keys", "5"]
 DOCUMENTED_KEYS = {"ops_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "errors"}
-
-
-def measure(
-    paxoskv: Call, *arguments: str, enough: Callable[[dict[str, Any]], bool] = lambda found: found["operations"] > 0
-) -> Result:
-    """Run a benchmark for as long as its sample needs, since a stalled process can starve a short run.
-
-    A run that reports a failed operation or a wrong result is returned at once.
-    """
-    for duration in ("0.2", "1", "5", "25"):
-        result = paxoskv(*arguments, "--duration", duration)
-        if "--json" in arguments:
-            found = json.loads(result.stdout)
-            is_wrong = any(not found[name]["correct"] for name in ("counter", "total") if name in found)
-            if "error" in found or found["errors"] or is_wrong or enough(found):
-                break
-        elif "no operation succeeded" not in result.stderr or "WRONG" in result.stdout:
-            break
-    return result
 
 
 def has_many_operations(found: dict[str, Any]) -> bool:

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cli.conftest import PROGRAM
+from cli.calling import PROGRAM
 from click.testing import CliRunner
 from harness.processes import started
 from harness.waiting import eventually

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from check import reading_reports
-from cli.conftest import PROGRAM, program
+from cli.calling import PROGRAM, program
 from harness.manual import example
 from harness.processes import started
 

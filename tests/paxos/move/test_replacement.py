@@ -3,26 +3,12 @@
 import pytest
 from harness import mutants
 from harness.cluster import Cluster
+from paxos.move.joining import join, run
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, GET, OK, PUT, Operation
 from paxoskv.paxos.ballot import ballot_of, round_of
 from paxoskv.paxos.messages import Promised, Proposals
-
-
-def run(cluster, nodes, drop=lambda message: False, seconds=0):
-    """Deliver messages among `nodes` only, except those that `drop` selects."""
-    end = cluster.now + seconds
-    while True:
-        while cluster.packets or any([cluster.commit(node) or cluster.load(node) for node in nodes]):
-            for packet in list(cluster.packets):
-                if {packet.source, packet.target} <= set(nodes) and not drop(packet.message):
-                    cluster.deliver(packet)
-                else:
-                    cluster.packets.remove(packet)
-        if cluster.now >= end:
-            return
-        cluster.tick(0.1, *nodes)
 
 
 def read(cluster, nodes, seconds=1):
@@ -32,14 +18,6 @@ def read(cluster, nodes, seconds=1):
     result = cluster.result(operation)
     assert result.status == OK
     return result.value
-
-
-def join(cluster, node, sources):
-    run(cluster, (node, *sources), seconds=4)
-    assert cluster.engine(node).caught_up
-    cluster.nodes[node].disk.joining = False
-    cluster.engine(node).joined(False, cluster.now)
-    cluster.end_iteration(node)
 
 
 def is_accept(message):

@@ -1,6 +1,5 @@
 """Every native frame, operation and call is checked against the session's rights."""
 
-import contextlib
 import inspect
 import math
 import secrets
@@ -12,9 +11,10 @@ import pytest
 import redis
 from harness.native import NativeConnection, node_in_thread
 from harness.waiting import eventually
+from server.auth.rights import ARGUMENTS, DENIED, NO_LOGIN
 
 import paxoskv.sync
-from paxoskv.core import errors, features, retry
+from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
 from paxoskv.core.watch.messages import Poll
@@ -32,20 +32,6 @@ from paxoskv.wire import client as wire
 from paxoskv.wire.security.users import Rights
 from paxoskv.wire.users import UserChange
 
-NO_LOGIN, DENIED = errors.AuthenticationFailed.status, errors.PermissionDenied.status
-USERS = {
-    "root": Rights(admin=True),
-    "reader": Rights(read=(b"a/", b"scan/b", b"scan/d")),
-    "writer": Rights(write=(b"a/",)),
-    "both": Rights(read=(b"a/",), write=(b"a/",)),
-}
-ARGUMENTS = {
-    **dict.fromkeys((op.GET, op.DELETE, op.TAKE), ()),
-    **dict.fromkeys((op.PUT, op.CAS, op.APPEND, op.SWAP, op.INCRFLOAT), (b"1",)),
-    **dict.fromkeys((op.EXPIRE, op.RENEW), (None, None, op.NEVER)),
-    op.INCR: (1,),
-    op.SETRANGE: (op.range_argument(0, b"1"),),
-}
 # A new call must be listed here or need the admin right.
 ANONYMOUS_CALLS = {"login", "member.resume-join", "member.rejoin"}
 NON_ADMIN_CALLS = {
@@ -65,31 +51,6 @@ NON_ADMIN_CALLS = {
     "backup.read-keys",
     "watch",
 }
-
-
-@pytest.fixture(scope="module")
-def served(tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(user_store, "POLL_S", 0.02)
-        with node_in_thread(tmp_path_factory.mktemp("node")) as (node, address):
-            eventually(lambda: features.TRANSACTIONS in node.cluster.features)
-            with NativeConnection(address) as connection:
-                for name, rights in USERS.items():
-                    connection.call(users.ADD, UserChange(name, "pw", rights))
-                    connection.call(users.LOGIN, ("root", "pw"))
-            yield node, address
-
-
-@pytest.fixture
-def connect(served):
-    def open_as(name=None):
-        connection = stack.enter_context(NativeConnection(served[1]))
-        if name:
-            connection.call(users.LOGIN, (name, "pw"))
-        return connection
-
-    with contextlib.ExitStack() as stack:
-        yield open_as
 
 
 def test_every_operation_needs_its_rights(connect):

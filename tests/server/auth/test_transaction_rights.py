@@ -5,7 +5,7 @@ import time
 
 import pytest
 from harness.mutants import Mutant, planted
-from server.auth.test_rights import ARGUMENTS, DENIED, NO_LOGIN, connect, served  # noqa: F401
+from server.auth.rights import ARGUMENTS, DENIED, NO_LOGIN
 
 from paxoskv.core import errors, guard_operations, retry, transaction
 from paxoskv.core import operations as op
@@ -15,8 +15,6 @@ from paxoskv.wire import client as wire
 from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 from paxoskv.wire.users import UserChange
-
-# ruff: noqa: F811
 
 pytestmark = pytest.mark.extended
 BAD = errors.BadRequest.status

@@ -7,8 +7,12 @@ import asyncio
 import sys
 
 import pytest
-from compat.conftest import export_release  # noqa: F401
-from compat.release import FIRST, SECOND, command
+from compat.release import (
+    FIRST,
+    SECOND,
+    command,
+    export_release,  # noqa: F401
+)
 from harness.members import edit_members, exit_code, read_keys, restart, settled, until_logged, write_keys
 from harness.waiting import until_status
 

@@ -12,27 +12,13 @@ from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
-from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.monitoring.survey import ask_cluster, assess, view_of
 from paxoskv.sim.system.world import new_client
+from sim.system.faults import break_links, leader_of, pause, seen_by
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 DETECTION_S = 6
-
-
-def break_links(stage, links):
-    address = {number: server.host.address for number, server in enumerate(stage.cluster.servers, 1)}
-    stage.world.network.blocked.update([(address[a], address[b]) for link in links for a, b in (link, link[::-1])])
-
-
-def pause(stage, number, seconds):
-    stage.cluster.servers[number - 1].process.loop.pause(seconds)
-
-
-def seen_by(stage, number):
-    node = stage.cluster.servers[number - 1].node
-    return judge(own_view(node.context, node.peers, node.driver))
 
 
 async def probe(stage, number, check):
@@ -111,10 +97,6 @@ def test_only_the_isolated_node_fails_the_node_probe(mode):
         assert results == ["no quorum: 1 of 3 nodes available", None, None]
 
     run(script, mode)
-
-
-def leader_of(stage):
-    return next(server.node for server in stage.cluster.servers if server.node).driver.engine.leader_hint
 
 
 def test_no_stop_is_safe_while_a_raft_follower_catches_up():

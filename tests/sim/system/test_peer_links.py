@@ -14,8 +14,8 @@ from paxoskv.server.peers import peers
 from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire import peer
+from sim.system.faults import break_links, leader_of, pause, seen_by
 from sim.system.scripted import run
-from sim.system.test_health import break_links, leader_of, pause, seen_by
 
 rules = Rules()
 catches = rules.catches

@@ -1,0 +1,22 @@
+"""Faults for a scripted run, and the nodes' view of them."""
+
+from paxoskv.server.monitoring.health import judge
+from paxoskv.server.monitoring.own_view import own_view
+
+
+def break_links(stage, links):
+    address = {number: server.host.address for number, server in enumerate(stage.cluster.servers, 1)}
+    stage.world.network.blocked.update([(address[a], address[b]) for link in links for a, b in (link, link[::-1])])
+
+
+def pause(stage, number, seconds):
+    stage.cluster.servers[number - 1].process.loop.pause(seconds)
+
+
+def seen_by(stage, number):
+    node = stage.cluster.servers[number - 1].node
+    return judge(own_view(node.context, node.peers, node.driver))
+
+
+def leader_of(stage):
+    return next(server.node for server in stage.cluster.servers if server.node).driver.engine.leader_hint
