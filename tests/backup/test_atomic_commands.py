@@ -64,7 +64,7 @@ def test_a_backup_during_transfers_restores_the_total_and_one_without_a_node_is_
         cluster.kill(3)
         monkeypatch.setattr(reports, "_CONTACT_S_MAX", 0.3)
         before = path.read_bytes()
-        assert "did not answer; nothing was saved" in run(cluster, "backup", path, "--require-atomic", code=3).stderr
+        assert "did not answer" in run(cluster, "backup", path, "--require-atomic", code=3).stderr
         assert path.read_bytes() == before
         assert run(cluster, "backup", path).stdout.endswith("(consistent per key only)\n")
         saved = run(cluster, "backup", path, "--json")

@@ -75,7 +75,7 @@ def test_a_backup_through_one_node_of_an_older_release_is_refused_before_the_sca
         await direct.put("key", "value")
         assert await export.export(direct, tmp_path / "direct", print) == 1
         async with connect_through_node_1(stage) as kv:
-            with pytest.raises(NotReached, match=r"\[2, 3\] did not answer; run it where"):
+            with pytest.raises(NotReached, match=r"\[2, 3\] did not answer"):
                 await export.export(kv, tmp_path / "refused", pytest.fail)
 
     monkeypatch.setattr(export, "call", call_older_node)

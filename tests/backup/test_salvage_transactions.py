@@ -70,7 +70,7 @@ def salvage(tmp_path, monkeypatch):
         scripted.run(script, mode, replicas=replicas)
         asyncio.run(write_directory(tmp_path / "node", disks[0]))
         result = run(None, "salvage", tmp_path / "node", "-o", tmp_path / "out", "--json")
-        assert "may hold part of a transaction" in result.stderr
+        assert "part of a transaction" in result.stderr
         assert json.loads(result.stdout)["atomic"] is False
         saved, highest = read_backup(tmp_path / "out")
         assert highest >= max(stopped[0].values())

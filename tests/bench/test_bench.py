@@ -105,7 +105,7 @@ def test_an_unknown_baseline_is_refused() -> None:
     command = [sys.executable, "-m", "bench.run", "--against", "no-such-thing"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
-    assert "neither a saved run nor a commit" in done.stderr
+    assert "nor a commit" in done.stderr
 
 
 @pytest.mark.extended

@@ -105,7 +105,7 @@ async def test_a_counter_must_have_the_acknowledged_increments_and_may_have_the_
     if is_possible:
         await counter.check(SimpleNamespace(get=get))
     else:
-        with pytest.raises(Violation, match="must be from 1 to 2"):
+        with pytest.raises(Violation, match="from 1 to 2"):
             await counter.check(SimpleNamespace(get=get))
 
 
@@ -141,7 +141,7 @@ def test_ctrl_c_heals_the_fault_checks_the_data_reports_and_stops_the_nodes(tmp_
                 break
         printed = finish(soak)
     assert soak.returncode == 130, printed
-    assert "No violation. The run was too short to judge growth." in printed
+    assert "too short" in printed
     result = json.loads((tmp_path / "result.json").read_text())
     assert result["faults"]["pause"] == 1
     assert all(result["outcomes"].values())

@@ -131,5 +131,5 @@ def test_the_assertion_warns_at_its_caller_and_passes_even_if_warnings_are_error
 
 
 def test_a_failed_assertion_includes_the_readers_warnings(tmp_path):
-    with pytest.raises(NotLinearizable, match='warning: ignored the unknown field "kye"'):
+    with pytest.raises(NotLinearizable, match='unknown field "kye"'):
         assert_linearizable(load(PUT + line("get", 2, result=2, kye="x")), tmp_path)

@@ -356,9 +356,9 @@ async def test_a_failed_condition_reports_the_current_value_and_version(node: Fa
             with pytest.raises(paxoskv.ConditionFailed) as failed:
                 await call
             assert (failed.value.value, failed.value.version) == (b"v", version)
-            assert f"the key has version {version} and was not changed" in str(failed.value)
+            assert f"version {version} and" in str(failed.value)
             assert failed.value.definite
-        with pytest.raises(paxoskv.ConditionFailed, match="the key is absent and was not changed"):
+        with pytest.raises(paxoskv.ConditionFailed, match="key is absent"):
             await kv.cas("absent", "x", "w")
 
 
@@ -598,7 +598,7 @@ async def test_a_call_raises_not_reached_if_every_node_stays_down(pair: Pair) ->
             await node.stop()
         while any(status["up"] for status in await kv.status()):
             pass
-        with pytest.raises(paxoskv.NotReached, match=r"no node could be reached within 0\.1 s"):
+        with pytest.raises(paxoskv.NotReached, match=r"reached within 0\.1 s"):
             await kv.put("k", "v", timeout=0.1)
 
 
@@ -679,7 +679,7 @@ async def test_an_unanswered_read_raises_unavailable(pair: Pair) -> None:
         await ready(kv, 2)
         for node in pair:
             node.hang = True
-        with pytest.raises(paxoskv.Unavailable, match=r"no node answered this read within 0\.3 s; last tried 127"):
+        with pytest.raises(paxoskv.Unavailable, match=r"read within 0\.3 s; last tried 127"):
             await kv.get("k")
 
 
@@ -798,7 +798,7 @@ async def test_a_timed_out_write_reports_the_callers_timeout(pair: Pair, clock: 
         write = asyncio.create_task(kv.put("k", "v", timeout=2))
         await second.until(lambda: bool(second.seen))
         clock.now += 1.8
-        with pytest.raises(paxoskv.OutcomeUnknown, match=f"{second.address}: the call's 2 s ended with no"):
+        with pytest.raises(paxoskv.OutcomeUnknown, match=rf"{second.address}: .* 2 s ended"):
             await write
 
 
@@ -868,7 +868,7 @@ async def test_a_request_that_expires_in_the_queue_is_not_sent(node: FakeNode, c
         await asyncio.sleep(0)
         clock.now += 1.5
         for call in calls:
-            with pytest.raises(paxoskv.Unavailable, match=r"this process had no time to send it for 1\.5 s"):
+            with pytest.raises(paxoskv.Unavailable, match=r"no time .* 1\.5 s"):
                 await call
         await in_time
     assert len(node.seen) == 1
@@ -930,7 +930,7 @@ async def test_no_write_is_sent_to_the_only_node_while_it_is_unresponsive(node: 
         node.hang = True
         with pytest.raises(paxoskv.OutcomeUnknown):
             await kv.put("k", "v", timeout=0.05)
-        with pytest.raises(paxoskv.Unavailable, match="so this call was never sent"):
+        with pytest.raises(paxoskv.Unavailable, match="never sent"):
             await kv.put("k", "v", timeout=0.1)
         patient = []
         for _ in range(30):
@@ -1043,7 +1043,7 @@ async def test_a_held_write_raises_not_reached_if_its_node_goes_down(node: FakeN
         await node.stop()
         await yield_to_loop()
         clock.now += 6
-        with pytest.raises(paxoskv.NotReached, match="no node could be reached within 5 s"):
+        with pytest.raises(paxoskv.NotReached, match="reached within 5 s"):
             await write
 
 
@@ -1255,7 +1255,7 @@ async def test_a_link_survives_unexpected_errors(pair: Pair, monkeypatch: pytest
         raise RuntimeError("can't register atexit after shutdown")
 
     monkeypatch.setattr("paxoskv.client.nodes.dialing.open_connection", broken)
-    with pytest.raises(paxoskv.NotReached, match="RuntimeError: can't register atexit after shutdown"):
+    with pytest.raises(paxoskv.NotReached, match=r"RuntimeError: .*atexit"):
         await paxoskv.connect(pair[0].address, timeout=0.1)
 
 

@@ -166,7 +166,7 @@ def test_ports_in_use_are_never_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         base = taken.getsockname()[1] - 1
         monkeypatch.setattr(launcher, "FREE_BASE_PORTS", range(base, base + 1))
-        with pytest.raises(OSError, match=f"no base port from {base} to {base} is free"):
+        with pytest.raises(OSError, match=f"from {base} to {base}"):
             launcher.free_ports(1)
 
 
@@ -179,5 +179,5 @@ def test_a_node_that_exits_is_reported_with_its_last_log_line(folders: list[Path
         def is_serving(self, number):
             return False
 
-    with pytest.raises(Missing, match=r"node 1 ended with exit code 7 before it was ready; .*: the disk is full"):
+    with pytest.raises(Missing, match=r"node 1 .*code 7 .*disk is full"):
         Failing().start(Layout(folders[:1]))

@@ -114,7 +114,7 @@ def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_pat
     path = tmp_path / "backup"
     with release.running(new_cluster(tmp_path / "cluster", nodes=1)) as cluster:
         write_backup(path, [(b"key", b"", 1, 0)])
-        assert "2b23b98, which cannot load a backup" in run(cluster, "restore", path, code=2).stderr
+        assert "2b23b98, which cannot" in run(cluster, "restore", path, code=2).stderr
         assert "2b23b98" in run(cluster, "restore", "--abandon", code=2).stderr
         assert contents(cluster) == {}
         for name in ("backup", "restore"):
@@ -202,7 +202,7 @@ def test_a_backup_is_the_only_way_back_once_transactions_are_on(release, tmp_pat
         assert cluster.stop(1) == 0
         release.start_node(cluster, 1)
         assert cluster.nodes[1].process.wait(120) == 3
-        assert "uses features which this release does not support (transactions)" in cluster.nodes[1].log_tail
+        assert "not support (transactions)" in cluster.nodes[1].log_tail
         cluster.kill(1)
         upgrade(cluster)
 

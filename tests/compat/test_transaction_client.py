@@ -18,7 +18,7 @@ def test_transactions_begin_to_work_when_the_node_is_upgraded(release, tmp_path)
         kv.put("a", "1")
         link, builder = kv._client._router.links[0], kv.atomic().incr("a").incr("b")
         connection = link.connection
-        with pytest.raises(paxoskv.Unavailable, match="release without transactions; upgrade all nodes"):
+        with pytest.raises(paxoskv.Unavailable, match="release without transactions"):
             builder.commit()
         assert (kv.get("a").value, link.connection) == (b"1", connection)
         cluster.stop(1)

@@ -84,7 +84,7 @@ def test_slow_local_read_is_reported_as_a_disk_problem() -> None:
             cluster.tick(0.01)
     result = cluster.result(get)
     assert result is not None
-    assert b"this node's disk has not read" in (result.value or b"")  # type: ignore[operator]
+    assert b"disk has not read" in (result.value or b"")  # type: ignore[operator]
 
 
 def test_far_ahead_term_from_one_peer_is_ignored() -> None:

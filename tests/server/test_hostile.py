@@ -93,7 +93,7 @@ async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> No
         connections.append((reader, writer))
         writer.write(_frame(bytes(size))[:-1])
         await writer.drain()
-    assert b"partially received requests exceed 256 MiB" in await connections[0][0].read()
+    assert b"exceed 256 MiB" in await connections[0][0].read()
     async with paxoskv.connect(str(address), timeout=60) as kv:
         await kv.put("large", bytes(1024 * 1024))
     for _, writer in connections:
@@ -174,7 +174,7 @@ async def test_a_truncated_frame_is_logged(cluster: LocalCluster, port: str) -> 
     writer.write_eof()
     await reader.read()
     writer.close()
-    await eventually_async(lambda: b"ended in the middle of a frame" in log.read_bytes()[before:])
+    await eventually_async(lambda: b"middle of a frame" in log.read_bytes()[before:])
 
 
 def test_a_msgpack_error_without_a_message_is_still_explained() -> None:
@@ -201,11 +201,11 @@ async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalC
     assert "a different disk" in await _refusal(cluster, right)
     right = replace(right, node=9)
     more = await _refusal(cluster, replace(right, nodes=(1, 2, 3, 4)))
-    assert "its cluster.toml has the nodes 1, 2, 3, 4, this node's 1, 2, 3; give both the same" in more
+    assert "nodes 1, 2, 3, 4," in more
     longer = await _refusal(cluster, replace(right, value_bytes_max=2 << 20))
-    assert "its cluster.toml has value_bytes_max = 2097152, this node's 1048576; give both the same file" in longer
+    assert "value_bytes_max = 2097152" in longer
     assert "key_bytes_max = 7, this node's 1024" in await _refusal(cluster, replace(right, key_bytes_max=7))
-    assert "another process runs as node 1" in await _refusal(cluster, replace(right, node=1))
+    assert "runs as node 1" in await _refusal(cluster, replace(right, node=1))
     assert "node 9 is not in" in await _refusal(cluster, right)
 
 

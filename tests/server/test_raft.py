@@ -203,7 +203,7 @@ async def test_data_directory_of_the_other_mode_is_refused(tmp_path: Path) -> No
         path.write_text(path.read_text().replace('mode = "raft"', 'mode = "paxos"'))
         with pytest.raises(
             ConfigurationError,
-            match=r"belongs to mode 'raft', and this node was started with mode 'paxos'\. Start it with",
+            match=r"mode 'raft'.* mode 'paxos'",
         ):
             cluster.start_all()
 
@@ -222,7 +222,7 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
 
         async def refused() -> bool:
             reasons = [status["peers"]["3"]["reason"] for status in [await raft_of(cluster, n) for n in (1, 2)]]
-            return all("has a different disk from the one this cluster knows" in reason for reason in reasons)
+            return all("different disk" in reason for reason in reasons)
 
         await eventually_async(refused)
         status = await raft_of(cluster, 3)

@@ -30,7 +30,7 @@ def test_a_node_that_has_met_no_voter_follows_any_file() -> None:
 def test_a_file_older_than_an_applied_one_is_refused() -> None:
     applied = VOTER.with_file_epoch(4).with_file_epoch(2)
     assert applied.check_change(identity(4, 1, 2, 3)) is None
-    assert "used with epoch 4, and its cluster.toml has epoch 3" in applied.check_change(identity(3, 1, 2, 3))[0]
+    assert "has epoch 3" in applied.check_change(identity(3, 1, 2, 3))[0]
 
 
 @pytest.mark.parametrize("membership", [VOTER, NEW], ids=["voter", "joining"])

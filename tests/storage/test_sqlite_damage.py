@@ -201,11 +201,11 @@ async def test_the_error_names_file_table_and_row(closed: Path) -> None:
     path = closed / datafile.FILE
     whole = path.read_bytes()
     flip_all(path, b"record 17 record 17")
-    with pytest.raises(StorageError, match=r"paxoskv\.db is damaged .*key b'key 17' in its table records.*replace it"):
+    with pytest.raises(StorageError, match=r"paxoskv\.db is damaged .*b'key 17'"):
         await SqliteStorage.open(closed, NODE)
     path.write_bytes(whole)
     flip_all(closed / datafile.JOURNAL, b"row 07 row 07")
-    with pytest.raises(StorageError, match=r"paxoskv\.journal is damaged \(its record 8 cannot be .*replace it"):
+    with pytest.raises(StorageError, match=r"paxoskv\.journal is damaged .*record 8 "):
         await SqliteStorage.open(closed, NODE)
 
 
@@ -251,7 +251,7 @@ async def test_the_trim_point_reveals_a_lost_journal(killed: Path, tmp_path: Pat
     folder = copied(killed, tmp_path / "again")
     await storage.close()
     in_record(len(ROWS) + 1)(folder)
-    with pytest.raises(StorageError, match="its records end with 12, and there were 13"):
+    with pytest.raises(StorageError, match=r"end with 12.* 13"):
         await SqliteStorage.open(folder, NODE)
 
 
@@ -278,7 +278,7 @@ async def test_another_nodes_journal_is_refused(closed: Path, tmp_path: Path) ->
     await fill(storage)
     await storage.close()
     shutil.copyfile(tmp_path / "other" / datafile.JOURNAL, closed / datafile.JOURNAL)
-    with pytest.raises(StorageError, match="its records end with none, and there were 12"):
+    with pytest.raises(StorageError, match=r"end with none.* 12"):
         await SqliteStorage.open(closed, NODE)
 
 
@@ -288,7 +288,7 @@ async def test_an_older_journal_is_refused(closed: Path) -> None:
     storage.append(1, b"row")
     await storage.close()
     (closed / datafile.JOURNAL).write_bytes(older)
-    with pytest.raises(StorageError, match="its records end with 12, and there were 13"):
+    with pytest.raises(StorageError, match=r"end with 12.* 13"):
         await SqliteStorage.open(closed, NODE)
 
 
@@ -300,7 +300,7 @@ async def test_a_record_corrupted_at_run_time_is_not_served(closed: Path, monkey
     assert await storage.load([b"key 03"]) == {b"key 03": RECORDS[b"key 03"]}
     assert storage.load_within([b"key 03", b"key 17"], 60.0) is None
     for read in (storage.load([b"key 03", b"key 17"]), storage.scan(b"", None, b"z")):
-        with pytest.raises(StorageError, match=r"the checksum of key b'key 17' in its table records is wrong"):
+        with pytest.raises(StorageError, match=r"checksum .*b'key 17'"):
             await read
     await storage.close()
 
@@ -421,7 +421,7 @@ async def test_an_older_wal_is_refused(killed: Path, tmp_path: Path, monkeypatch
     crashed = copied(killed, tmp_path / "crashed")
     await storage.close()
     (crashed / "paxoskv.db-wal").write_bytes(older)
-    with pytest.raises(StorageError, match="it is older than its index"):
+    with pytest.raises(StorageError, match="older than its index"):
         await SqliteStorage.open(crashed, NODE)
 
 

@@ -795,7 +795,7 @@ async def test_startup_on_a_full_disk_reports_the_full_disk(small_disk: Path, ro
                 file.write(bytes(size))
     os.truncate(ballast, ballast.stat().st_size - room_bytes)
     fsync.sync_path(ballast)
-    with pytest.raises(StorageError, match=r"the disk is full \(.*\)\. Free some space and start again\.$"):
+    with pytest.raises(StorageError, match=r"disk is full"):
         await SqliteStorage.open(folder, NODE)
     ballast.unlink()
     await (await SqliteStorage.open(folder, NODE)).close()

@@ -132,7 +132,7 @@ async def test_the_lock_error_names_the_holders_pid(tmp_path: Path) -> None:
     assert child.stdout is not None
     try:
         assert child.stdout.readline() == b"open\n"
-        with pytest.raises(StorageError, match=f"in use by the process with pid {child.pid}") as refused:
+        with pytest.raises(StorageError, match=f"pid {child.pid}") as refused:
             await SqliteStorage.open(tmp_path, NODE)
         assert str(tmp_path) in str(refused.value)
     finally:

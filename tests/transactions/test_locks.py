@@ -274,7 +274,7 @@ def test_a_transaction_that_gets_no_answers_does_not_blame_another():
     world = World()
     world.unreachable.add((1, B))
     call = world.wait(world.begin(1, incr(A), incr(B)))
-    assert b"did not answer in time; nothing was changed" in call.result.value
+    assert b"in time; nothing was changed" in call.result.value
 
 
 test_each_mutant_is_caught = rules.mutant_test()

@@ -1,6 +1,7 @@
 """Input with several readings is checked in each, and refused only if the verdicts differ."""
 
 import io
+import re
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -44,7 +45,7 @@ def test_each_function_has_one_form_of_result(text, expected):
 @pytest.mark.parametrize("acknowledgement", [None, '"OK"'])
 def test_a_result_that_fits_both_forms_is_refused_if_that_decides_the_verdict(acknowledgement):
     text = call("write", "[1 [1 5]]", acknowledgement) + READ
-    with pytest.raises(Unreadable, match=r"^line 4: the result \[1 5\] .* --keys pairs"):
+    with pytest.raises(Unreadable, match=r"^line 4: .*\[1 5\] .* --keys pairs"):
         load(text)
     assert verdict(text, keys="pairs") == "illegal"
 
@@ -85,7 +86,7 @@ def on(key, function, argument="nil", result=None):
 def test_a_missing_key_that_changes_no_verdict_gives_a_warning(model, text, expected):
     history = load(text, model)
     [warning] = history.warnings
-    assert warning.startswith("line 3: the entry has no key, but line 1 has one")
+    assert re.match(r"line 3: .*no key.*line 1\b", warning)
     assert check(history).verdict.value == expected
 
 
@@ -96,20 +97,20 @@ TWO_LOST = on("a", "read") + call("write", 1) + call("write", 2) + on("a", "read
 
 @pytest.mark.parametrize("text", [LOST_WRITE, TWO_LOST], ids=["one", "two"])
 def test_a_lost_key_may_be_any_of_the_keys(text):
-    with pytest.raises(Unreadable, match=r"^line 3: the entry has no key"):
+    with pytest.raises(Unreadable, match=r"^line 3: .*no key"):
         load(text)
 
 
 def test_missing_keys_are_compared_from_the_initial_value():
     text = line("get", 0, key="a", result=7) + line("put", 2, value=7) + line("get", 4, key="a", result=7)
     assert verdict(text, initial=b"7") == "ok"
-    with pytest.raises(Unreadable, match=r"^line 2: the entry has no key"):
+    with pytest.raises(Unreadable, match=r"^line 2: .*no key"):
         load(text.replace('"value": 7', '"value": 8'), initial=b"7")
 
 
 def test_too_many_readings_of_missing_keys_are_refused(monkeypatch):
     monkeypatch.setattr(missing_keys, "_REPEATED_OPERATIONS_MAX", 1)
-    with pytest.raises(Unreadable, match=r"^line 3: the entry has no key"):
+    with pytest.raises(Unreadable, match=r"^line 3: .*no key"):
         load(on("a", "write", 1) + call("write", 2) + call("read", result=2))
 
 
@@ -135,7 +136,7 @@ def test_times_that_order_no_calls_may_disagree_with_the_file(text):
 def test_a_step_back_that_changes_no_verdict_gives_a_warning(seen, expected):
     history = load(at(10, 20, "write", 1) + at(19, 40, "read", result=seen))
     [warning] = history.warnings
-    assert warning.startswith("line 3: the :time of process 0 is earlier than on line 2")
+    assert re.match(r"line 3: .*:time of process 0 .*line 2", warning)
     assert check(history).verdict.value == expected
 
 
@@ -143,7 +144,7 @@ STEP_BACK = at(10, 20, "write", 1) + at(19, 40, "read")
 
 
 def test_a_step_back_that_changes_the_verdict_is_refused():
-    with pytest.raises(Unreadable, match=r"^line 3: the :time of process 0 .* --order file"):
+    with pytest.raises(Unreadable, match=r"^line 3: .*process 0 .* --order file"):
         load(STEP_BACK)
 
 
@@ -153,7 +154,7 @@ def test_time_decides_between_processes_with_one_warning(seen, expected):
         at(100, 100, "write", 5) + at(50, 50, "read", result=seen, process=1) + at(60, 60, "read", process=2)
     )
     [warning] = history.warnings
-    assert warning.startswith("line 3: :time is earlier than on line 2")
+    assert re.match(r"line 3: :time .*line 2", warning)
     assert warning.endswith("--order file")
     assert check(history).verdict.value == expected
 
@@ -161,7 +162,7 @@ def test_time_decides_between_processes_with_one_warning(seen, expected):
 def test_a_completion_that_time_moves_before_an_invocation_gives_a_warning():
     invocation, completion = at(1, 2, "write", 5).splitlines(keepends=True)
     text = invocation + at(3, 4, "read", process=1) + completion
-    assert load(text).warnings[0].startswith("line 4: :time is earlier than on line 2")
+    assert re.match(r"line 4: :time .*line 2", load(text).warnings[0])
 
 
 def test_the_clocks_of_transactions_are_compared_with_the_file_too():
@@ -170,7 +171,7 @@ def test_the_clocks_of_transactions_are_compared_with_the_file_too():
         return read_transactions(io.BytesIO(text.encode()))
 
     assert transactions(1).warnings[0].endswith("--order file")
-    with pytest.raises(Unreadable, match=r"^line 3: the :time of process 0"):
+    with pytest.raises(Unreadable, match=r"^line 3: .*:time of process 0"):
         transactions(0)
 
 

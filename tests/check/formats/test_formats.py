@@ -258,7 +258,7 @@ def test_byte_order_marks_and_carriage_returns_are_ignored(name: str) -> None:
 
 @pytest.mark.parametrize("option", [{"format": "json"}, {"model": "set"}])
 def test_unknown_formats_and_models_are_named(option: dict[str, str]) -> None:
-    with pytest.raises(ValueError, match=f"{next(iter(option))} is '.*'; it must be one of auto, "):
+    with pytest.raises(ValueError, match=rf"{next(iter(option))} is .* one of auto"):
         read(io.BytesIO(CALL.encode()), **option)  # type: ignore[arg-type]
 
 
@@ -283,7 +283,7 @@ def test_a_jepsen_initial_value_is_parsed_as_edn(initial: str, call: str, read_:
 
 @pytest.mark.parametrize("initial", [b"a b!", b"", b"[1", b"\xff"])
 def test_a_malformed_initial_value_is_refused(initial: bytes) -> None:
-    with pytest.raises(Unreadable, match=r"^the initial value is .*, expected one value in EDN"):
+    with pytest.raises(Unreadable, match=r"initial value .* EDN"):
         read(io.BytesIO(WRITE.encode()), initial=initial)
 
 

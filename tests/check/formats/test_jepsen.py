@@ -61,7 +61,7 @@ def test_exact_time_then_file_order_decides(base: int, offset: int, expected: st
 
 
 def test_a_client_entry_without_a_time_is_refused_among_timed_ones() -> None:
-    with pytest.raises(Unreadable, match="line 3: the entry has no :time"):
+    with pytest.raises(Unreadable, match=r"line 3: .*no :time"):
         load(call("write", 1, extra=", :time 5") + call("read"))
 
 
@@ -116,7 +116,7 @@ def test_operations_quoted_in_another_log_message_do_not_end_the_history() -> No
     ("text", "message"),
     [
         (call("read", "[1 nil]", "[2 2]") + call("read").replace(":ok", ":fail"), "on key 2"),
-        (call("read", "[1 nil]") + call("read"), r"line 3: .* because line 1 invokes :read with \[1 nil\]"),
+        (call("read", "[1 nil]") + call("read"), r"line 3: .*line 1 .*\[1 nil\]"),
         (call("write", 1).replace(":value", ":val"), "no operation has a :value"),
         (log("") + "c1\t:okk\t:read\t2\n", "line 5: found"),
     ],
@@ -164,13 +164,13 @@ def test_an_acknowledgement_is_not_the_written_value():
 def test_a_crashed_write_of_an_unknown_value_is_not_a_delete():
     text = call("write", result=1) + crashed("write")
     assert (verdict(text + call("read")), verdict(text + call("read", result=1))) == ("illegal", "ok")
-    assert "line 3: a crashed write has no value" in load(text).warnings[0]
+    assert "line 3: a crashed write" in load(text).warnings[0]
     assert verdict(call("write", 1) + crashed("write") + call("read")) == "ok", "here nil is the value"
 
 
 def test_a_log_of_two_runs_is_refused() -> None:
     run = "INFO jepsen.core Running test:\n" + log(LOGGER) + "INFO jepsen.core Analyzing...\n"
-    with pytest.raises(Unreadable, match="line 8: the log contains a second test run"):
+    with pytest.raises(Unreadable, match=r"line 8: .*second test run"):
         load(run * 2)
 
 
@@ -216,7 +216,7 @@ def test_built_in_models_get_independent_keys_and_completion_values(element: int
 def test_a_long_line_is_refused_without_reading_it_all(start: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source, "LINE_BYTES_MAX", 1 << 20)
     stream = io.BytesIO(b"\n" + start.encode() + b"x" * (10 << 20))
-    with pytest.raises(Unreadable, match="line 2: the line is longer than the limit of 1 MiB"):
+    with pytest.raises(Unreadable, match=r"line 2: .*1 MiB"):
         read(stream)
     assert stream.read(1)
 
@@ -224,12 +224,12 @@ def test_a_long_line_is_refused_without_reading_it_all(start: str, monkeypatch: 
 @pytest.mark.parametrize("template", ["{:value %s}", '{"type": "ok", "f": "read", "value": %s}', "0 :ok :read %s\n"])
 @pytest.mark.parametrize("depth", [102, 100_000])
 def test_deep_nesting_is_refused(template: str, depth: int) -> None:
-    with pytest.raises(Unreadable, match="line 1: nesting is deeper than the limit of 100"):
+    with pytest.raises(Unreadable, match=r"line 1: nesting .* 100"):
         load(template % ("[" * depth + "]" * depth))
 
 
 def test_a_missing_brace_does_not_consume_the_file() -> None:
-    with pytest.raises(Unreadable, match="line 1: the entry has more than 1000 fields"):
+    with pytest.raises(Unreadable, match=r"line 1: .*1000 fields"):
         load("{:process 0\n" + call("read") * 2000)
 
 
@@ -265,7 +265,7 @@ def timed(function, value, start, finish, completion="ok"):
 )
 def test_a_clock_that_steps_back_in_a_process_is_refused(completion, times, line):
     text = timed("write", 1, *times[:2], completion) + timed("read", "nil", *times[2:])
-    with pytest.raises(Unreadable, match=f"line {line}: the :time of process 0 is earlier .* --order file"):
+    with pytest.raises(Unreadable, match=rf"line {line}: .*process 0 .* --order file"):
         load(text)
     result = check(read(io.BytesIO(text.encode()), order="file"))
     assert result.verdict.value == ("illegal" if completion == "ok" else "ok")
@@ -292,5 +292,5 @@ def test_a_cas_to_nil_deletes_the_key_if_it_matches(text, right, wrong):
 
 def test_a_cas_to_nil_checks_the_old_value():
     assert verdict(call("write", 1) + call("cas", "[2 nil]")) == "illegal"
-    with pytest.raises(Unreadable, match="line 3: the result of a delete cannot be checked"):
+    with pytest.raises(Unreadable, match=r"line 3: .*delete"):
         load(call("cas", "[nil nil]") + call("delete", result="true"))

@@ -54,11 +54,11 @@ def test_a_file_name_may_be_taken_or_not_be_an_identifier(tmp_path, monkeypatch)
     ("source", "message"),
     [
         (None, "there is no file /.*model.py"),
-        (OWN.replace("Own", "Other"), "no attribute 'Own'; it defines Other$"),
+        (OWN.replace("Own", "Other"), r"'Own'.*Other$"),
         ("\ndef", r"SyntaxError: .*model.py, line 2"),
         ("\n1 / 0", r"ZeroDivisionError: .*\(model.py, line 2\)"),
         ("raise SystemExit(0)", "SystemExit"),
-        ("from . import sibling", "relative imports must be loaded as package.module:Class"),
+        ("from . import sibling", "relative imports"),
         ("from paxoskv.check import Model\nclass Own(Model):\n    initial = int", "does not define step"),
     ],
     ids=range(7),

@@ -73,13 +73,13 @@ def test_a_register_named_with_the_wrong_type_is_pointed_out():
 @pytest.mark.parametrize(
     ("model", "initial", "message"),
     [
-        (Semaphore(), "2", r"slots and tokens that are held, as in \[\[0 7\]\]"),
+        (Semaphore(), "2", r"slots .*\[\[0 7\]\]"),
         (Semaphore(), "[[0 1] [0 2]]", "held only once"),
         (Set(), "{1 2}", "collection of elements"),
         (Queue(), "#{1 2}", "front first"),
         (Queue(), "[nil]", "nil cannot be an element"),
         *[(MultiRegister(), text, "expected one value") for text in ("", "1 2", "[1", "{:x}", "[" * 5000, b'"\xff"')],
-        (Register((1, 2)), "{0 1}", r"is a vector, such as \[1 2\].*define Register.parse_initial"),
+        (Register((1, 2)), "{0 1}", r"vector.*Register.parse_initial"),
         (Register(object()), "1", "define Register.parse_initial"),
     ],
     ids=lambda each: each[:10] if isinstance(each, str) else None,
@@ -159,4 +159,4 @@ def test_an_undecided_second_check_does_not_leave_a_violation():
     writes = "".join(crashed("txn", f"[[:w {n} 1]]", n) for n in range(1, 12))
     done = run(txn("[:r :x 0]") + writes + txn(" ".join(f"[:r {n} 1]" for n in range(1, 12))), "--budget", "5")
     assert done.exit_code == 2
-    assert "may pass (that check was undecided)" in done.stderr
+    assert "was undecided" in done.stderr

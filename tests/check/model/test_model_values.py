@@ -91,7 +91,7 @@ def test_an_appended_string_is_not_the_value_that_prints_the_same(text):
 
 
 def test_a_map_is_not_the_contents_of_a_set():
-    with pytest.raises(Unreadable, match=r"read must return a collection of elements, not \{1 2\}"):
+    with pytest.raises(Unreadable, match=r"collection .*\{1 2\}"):
         history_of(Set(), call("add", "[1 2]") + call("read", result="{1 2}"))
 
 

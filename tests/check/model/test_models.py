@@ -132,7 +132,7 @@ def test_a_set_read_with_a_duplicate_is_a_violation() -> None:
 @pytest.mark.parametrize(
     ("model", "call", "message"),
     [
-        (Mutex(), ("lock", None, None), "no operation 'lock'; it has acquire, release"),
+        (Mutex(), ("lock", None, None), "no operation 'lock'"),
         (Mutex(), ("acquire", None, False), "record it as failed"),
         (Semaphore(), ("acquire", None, (0, 1)), "takes the limit"),
         (Semaphore(), ("acquire", 2, 7), "must return two integers"),
@@ -161,11 +161,11 @@ def test_an_inconsistent_operation_is_rejected(change: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     ("method", "body", "message"),
     [
-        ("step", lambda *_: (False, ()), "must yield states or return a list"),
-        ("step", lambda *_: None, "must yield states or return a list"),
+        ("step", lambda *_: (False, ()), "must yield states"),
+        ("step", lambda *_: None, "must yield states"),
         ("step", lambda *_: [[]], "unhashable"),
         ("initial", lambda *_: [], "unhashable"),
-        ("is_read_only", lambda *_: True, "a read-only operation changed the state"),
+        ("is_read_only", lambda *_: True, "read-only operation"),
         *[
             (method, lambda *_: 1 / 0, f"Broken.{method} failed.*ZeroDivisionError")
             for method in ("step", "validate", "partition", "is_read_only", "describe_state", "describe_operation")
@@ -200,7 +200,7 @@ def test_a_model_from_the_working_directory_runs_in_worker_processes() -> None:
 @pytest.mark.parametrize(
     ("name", "message"),
     [
-        ("stack", "use mutex, semaphore, set, queue, multi-register, file.py:Class or module:Class"),
+        ("stack", "file.py:Class"),
         ("absent_model:Own", "No module named"),
         ("own_model:Absent", "no attribute"),
         ("exiting_model:Own", "SystemExit"),

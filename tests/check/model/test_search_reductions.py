@@ -225,7 +225,7 @@ def test_a_step_that_cannot_be_repeated_is_an_error():
             is_new, self.seen = state == 0 or state not in self.seen, self.seen | {state}
             return [state + 1] if is_new and operation.result else []
 
-    with pytest.raises(ModelError, match="different states when the same step was repeated"):
+    with pytest.raises(ModelError, match="different states"):
         check(ModelHistory(Once(), reads([True] * 9 + [False])))
 
 

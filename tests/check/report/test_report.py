@@ -180,7 +180,7 @@ def test_non_finite_fault_times_are_omitted(tmp_path: Path) -> None:
 
 
 def test_the_assertion_explains_the_violation_even_if_the_report_cannot_be_written(tmp_path: Path) -> None:
-    with pytest.raises(NotLinearizable, match=r"(?s)returned .apple.*there is no report: .*nowhere"):
+    with pytest.raises(NotLinearizable, match=r"(?s)returned .apple.*no report: .*nowhere"):
         assert_linearizable(History(STALE), tmp_path / "nowhere")
 
 

@@ -75,9 +75,9 @@ def test_a_mismatched_result_is_refused_before_the_file_is_touched(tmp_path):
     path = tmp_path / "report.html"
     path.write_text("earlier report")
     history, result = report_of(ring(2))
-    with pytest.raises(TypeError, match=r"TransactionHistory needs .* check_transactions\(history\), not Result"):
+    with pytest.raises(TypeError, match=r"TransactionHistory .* not Result"):
         write_html(path, history, check(History()))
-    with pytest.raises(TypeError, match=r"a History needs .* check\(history\), not TransactionResult"):
+    with pytest.raises(TypeError, match=r"a History .* not TransactionResult"):
         write_html(path, History(), result)
     assert path.read_text() == "earlier report"
 

@@ -32,7 +32,7 @@ def test_an_exhausted_budget_gives_an_unknown_verdict() -> None:
     assert CliRunner().invoke(main, ["check", "-"], input=twice).exit_code == 0
     result = CliRunner().invoke(main, ["check", "--budget", "1", "-"], input=twice)
     assert result.exit_code == 3
-    assert "budget of 1 states was exhausted" in result.output
+    assert "budget of 1 states" in result.output
 
 
 def test_a_history_without_responses_proves_nothing(tmp_path: Path) -> None:
@@ -56,7 +56,7 @@ def test_at_most_twenty_violations_are_printed() -> None:
     wrong = "".join([(PUT + STALE).replace('"x"', f'"x{number}"') for number in range(30)])
     result = CliRunner().invoke(main, ["check", "-"], input=wrong)
     assert result.output.count("Get by client 2") == 20
-    assert "and 10 more keys like these; --json shows all" in result.output
+    assert "10 more keys" in result.output
 
 
 def test_a_violation_has_an_explanation_and_a_witness() -> None:

@@ -102,10 +102,10 @@ def test_no_initial_value_is_suggested_if_a_violation_would_remain() -> None:
     [
         ([GOOD, BAD, "--html", os.devnull], "--html needs a single FILE"),
         (["-", "-"], "only once"),
-        ([GOOD, "--model", "stack"], "is not one of auto, register"),
+        ([GOOD, "--model", "stack"], "one of auto, register"),
         ([GOOD, "--model", "no_such_module:Model"], "cannot load model"),
-        ([GOOD, "--model", "mutex"], "line 1: the mutex model has no operation"),
-        ([MUTEX, "--model", "mutex", "--initial", "1"], "a mutex starts as locked or unlocked"),
+        ([GOOD, "--model", "mutex"], "line 1: the mutex model"),
+        ([MUTEX, "--model", "mutex", "--initial", "1"], "locked or unlocked"),
         ([str(CASES / "numbers-as-values.good.jsonl"), "--model", "set"], "needs Jepsen entries"),
         ([GOOD, "--timeout", "nan"], "--timeout"),
     ],

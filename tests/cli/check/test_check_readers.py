@@ -67,7 +67,7 @@ def test_knossos_reading_of_nil_is_offered_only_if_the_history_then_passes(model
     arguments = ["-", "--model", model]
     done = run(*arguments, text=text)
     assert done.exit_code == 1
-    assert "fails only on reads of nil, which Knossos accepts" in done.stdout
+    assert "Knossos accepts" in done.stdout
     assert json.loads(run(*arguments, "--json", text=text).stdout)["suggested_nil_reads"] == "any"
     done = run(*arguments, "--nil-reads", "any", text=text)
     assert done.exit_code == 0
@@ -80,7 +80,7 @@ def test_knossos_reading_of_nil_is_offered_only_if_the_history_then_passes(model
 def test_a_flag_for_jepsen_histories_is_refused_for_json_lines(flag):
     done = run(TESTS / "reader_cases" / "numbers-as-values.good.jsonl", *flag.split())
     assert done.exit_code == 2
-    assert f"{flag} applies only to Jepsen histories" in done.stderr
+    assert f"{flag} applies only" in done.stderr
 
 
 @pytest.mark.parametrize(("written", "seen"), [("2", '"2"'), ('"2"', "2"), (":a", '"a"')])

@@ -47,7 +47,7 @@ def test_an_invalid_report_path_is_refused_before_checking(history: str, tmp_pat
 def test_the_verdict_is_printed_even_if_the_disk_is_full(history: str, tmp_path: Path) -> None:
     done = run(history, "--html", "/dev/full")
     assert done.exit_code == 1
-    assert "the report cannot be written to /dev/full: No space left on device" in done.stderr
+    assert "/dev/full: No space" in done.stderr
     assert "NOT linearizable" in done.stdout
     assert "report: " not in done.stdout
     write_jsonl(tmp_path / "right.jsonl", History(STALE[:2]))

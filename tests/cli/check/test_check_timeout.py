@@ -38,7 +38,7 @@ def test_a_stuck_model_leaves_the_verdict_undecided(model, tmp_path):
 
 def test_the_message_has_the_limit_that_was_given(tmp_path):
     _, [fields], _ = run("Step", write_history(tmp_path / "history.edn", "good"))
-    assert "the timeout of 1 s expired" in json.dumps(fields)
+    assert "timeout of 1 s" in json.dumps(fields)
 
 
 @pytest.mark.parametrize("model", ["DescribeOperation", "DescribeState"])

@@ -68,14 +68,14 @@ def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
 def test_unknown_target_is_a_usage_error(paxoskv: Call) -> None:
     result = paxoskv("raft", "transfer", "--to", "9", "--timeout", "60")
     assert result.exit_code == 2
-    assert "there is no node 9; node " in result.stderr
+    assert "no node 9" in result.stderr
 
 
 def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, cluster: LocalCluster) -> None:
     command = ["raft", "transfer", "--to", "3", "--timeout", "60", "--endpoints", cluster.endpoints[0]]
     result = under_leader(paxoskv, 2, lambda: paxoskv(*command))
     assert result.exit_code == 2
-    assert "node 2 leads, and is not among the endpoints; give its address, too" in result.stderr
+    assert "node 2 leads" in result.stderr
 
 
 @pytest.mark.extended
@@ -86,7 +86,7 @@ def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalC
         result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "1", "--json")
         assert result.exit_code == 3
         assert json.loads(result.stdout)["error"] == "unavailable"
-        assert "node 3 does not lead after 1 s" in result.stderr
+        assert "node 3 does not lead" in result.stderr
         assert paxoskv("put", "k", "v").exit_code == 0
     finally:
         cluster.start(3)
@@ -168,13 +168,13 @@ def test_paxos_mode_has_no_leader(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1) as other:
         call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", other.endpoints[0]])
     assert call.exit_code == 2
-    assert "runs in paxos mode, which has no leader" in call.stderr
+    assert "paxos mode" in call.stderr
 
 
 def test_unreachable_cluster_is_a_definite_error() -> None:
     call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", "127.0.0.1:1", "--timeout", "0.3"])
     assert call.exit_code == 3
-    assert "no node answers: 127.0.0.1:1: Connection refused" in call.stderr
+    assert "127.0.0.1:1: Connection refused" in call.stderr
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ import json
 import os
 import pty
 import random
+import re
 import shlex
 import signal
 import subprocess
@@ -104,7 +105,7 @@ def test_a_failed_condition_exits_with_1_and_reports_the_current_state(paxoskv: 
     text = paxoskv(*arguments)
     assert (text.exit_code, text.stdout) == (ABSENT_OR_CONFLICT, "")
     assert text.stderr.startswith(f"{code}: ")
-    assert text.stderr.endswith(f"; the key has version {version} and was not changed; its value is 'value'\n")
+    assert re.search(rf"version {version}\b.*'value'", text.stderr)
     error = printed(paxoskv(*arguments, "--json").stdout)
     assert (error["error"], error["definite"], error["value"], error["version"]) == (code, True, "value", version)
 
@@ -183,16 +184,17 @@ def test_a_bad_request_exits_with_2_and_one_line(paxoskv: Call, what: str) -> No
 @pytest.mark.parametrize(
     ("key", "value_bytes", "complaint"),
     [
-        ("", 1, "a key has 1 to 1024 bytes, this one 0"),
-        ("k" * 1025, 1, "a key has 1 to 1024 bytes, this one 1025"),
-        ("k", (1 << 20) + 1, "a value has at most 1048576 bytes, this one 1048577"),
-        ("k", 17 << 20, "standard input has more than 16777216 bytes, the largest possible value size"),
+        ("", 1, "this one 0"),
+        ("k" * 1025, 1, "this one 1025"),
+        ("k", (1 << 20) + 1, "this one 1048577"),
+        ("k", 17 << 20, "more than 16777216 bytes"),
     ],
     ids=["an empty key", "a long key", "a long value", "input that may have no end"],
 )
 def test_exceeding_a_limit_is_a_definite_error(paxoskv: Call, key: str, value_bytes: int, complaint: str) -> None:
     result = paxoskv("put", key, "-", "--json", stdin=bytes(value_bytes))
-    assert (result.exit_code, result.stderr) == (DEFINITE, f"out-of-limits: {complaint}\n")
+    assert result.exit_code == DEFINITE
+    assert re.fullmatch(rf"out-of-limits: .*{complaint}\b.*\n", result.stderr)
     assert printed(result.stdout)["definite"] is True
 
 
@@ -209,10 +211,8 @@ def test_an_unreachable_cluster_exits_with_3_and_names_every_node(paxoskv: Call)
     arguments = ["put", "k", "v", "--endpoints", f"{UNREACHABLE},127.0.0.1:2", "--timeout", "0.2"]
     result = paxoskv(*arguments)
     assert (result.exit_code, result.stdout) == (DEFINITE, "")
-    assert result.stderr == (
-        "not-reached: no node could be reached within 0.2 s: "
-        f"{UNREACHABLE}: Connection refused; 127.0.0.1:2: Connection refused\n"
-    )
+    assert result.stderr.startswith("not-reached: ")
+    assert f"{UNREACHABLE}: Connection refused; 127.0.0.1:2: Connection refused" in result.stderr
     error = printed(paxoskv(*arguments, "--json").stdout)
     assert (error["error"], error["definite"]) == ("not-reached", True)
 

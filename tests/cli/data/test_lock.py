@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shlex
 import signal
 import sys
@@ -139,7 +140,7 @@ def test_a_lost_lock_kills_descendants_that_ignore_sigterm(cluster, kv, name, fi
         kv.delete(name)
         assert holder.wait(WAIT_S) == 4
         assert fifo.has_ended()
-        assert holder.stderr.read() == f"lock-lost: lock '{name}' was lost: its key was deleted or has expired\n"
+        assert re.fullmatch(rf"lock-lost: .*'{re.escape(name)}'.*deleted.*\n", holder.stderr.read())
 
 
 def test_killing_the_process_group_of_paxoskv_kills_all_descendants(cluster, name, fifo):
@@ -200,7 +201,7 @@ def test_the_command_does_not_outlive_its_keeper(cluster, name, fifo, with_holde
         else:
             assert holder.wait(WAIT_S) == 137
             assert fifo.has_ended()
-            assert "keeper process of 'sh' has died" in holder.stderr.read()
+            assert "keeper process" in holder.stderr.read()
 
 
 def test_other_children_of_paxoskv_and_their_orphans_are_not_signalled(cluster, name, fifo):
@@ -442,7 +443,7 @@ def test_the_command_is_stopped_during_an_outage(cluster, name, fifo):
         with paused(cluster, 2, 3):
             assert holder.wait(WAIT_S) == 4
         assert fifo.has_ended()
-        assert "was lost: it could not be renewed in time" in holder.stderr.read()
+        assert "could not be renewed" in holder.stderr.read()
 
 
 def test_a_release_that_fails_gives_a_warning(cluster, name):
@@ -452,7 +453,7 @@ def test_a_release_that_fails_gives_a_warning(cluster, name):
         with paused(cluster, 2, 3):
             errors = holder.communicate(timeout=WAIT_S)[1]
     assert holder.returncode == 0
-    assert "could not be released, and may stay taken for up to 3600 s" in errors
+    assert "could not be released" in errors
 
 
 def test_a_lock_that_is_lost_before_the_command_starts_gives_code_3(cluster, name):

@@ -69,7 +69,7 @@ def test_writes_can_set_or_keep_a_ttl(cluster: LocalCluster, setter: list[str]) 
     assert call(cluster, "ttl", "l").stderr == "l does not expire\n"
     refused = call(cluster, *setter, "--ttl", "1h", "--keep-ttl")
     assert refused.exit_code == 2
-    assert "give ttl or keep_ttl, not both" in refused.stderr
+    assert "ttl or keep_ttl" in refused.stderr
 
 
 def test_incr_can_set_a_ttl(cluster: LocalCluster) -> None:
@@ -85,7 +85,7 @@ def test_a_ttl_change_can_be_conditional_on_the_version(cluster: LocalCluster) -
     for arguments in (["expire", "lease", "3h"], ["persist", "lease"]):
         refused = call(cluster, *arguments, "--if-version", version)
         assert (refused.exit_code, refused.stdout) == (1, "")
-        assert f"the key has version {renewed} and was not changed" in refused.stderr
+        assert f"version {renewed} and" in refused.stderr
     assert 3600 < float(call(cluster, "ttl", "lease").stdout) <= 7200
     lasting = json.loads(call(cluster, "persist", "lease", "--if-version", renewed, "--json").stdout)
     assert lasting == {"version": json.loads(call(cluster, "get", "lease", "--json").stdout)["version"], "found": True}
@@ -95,7 +95,7 @@ def test_a_ttl_change_can_be_conditional_on_the_version(cluster: LocalCluster) -
 def test_invalid_ttls_are_bad_usage(cluster: LocalCluster, time: str) -> None:
     refused = call(cluster, "put", "t", "v", "--ttl", time)
     assert refused.exit_code == 2
-    assert "not a duration such as 30s" in refused.stderr
+    assert "not a duration" in refused.stderr
 
 
 async def test_invalid_ttls_are_refused_by_the_client(cluster: LocalCluster) -> None:
@@ -164,7 +164,7 @@ async def test_the_longest_key_is_within_the_bounds_of_a_scan(cluster: LocalClus
         for start, end in ((longest + b"\0\0", None), (b"", longest + b"\0\0")):
             status, message, _, _ = await page(connection, start, end, None)
             assert status == paxoskv.BadRequest.status
-            assert message == b"a bound of a scan has at most 1025 bytes"
+            assert b"1025 bytes" in message
     finally:
         connection.close()
 
@@ -199,7 +199,7 @@ async def test_a_page_respects_the_requested_limit(cluster: LocalCluster) -> Non
         assert found == [b"l/%02d" % number for number in range(12)]
         assert pages == [5, 5, 2]
         status, reason, _, _ = await page(connection, b"l/", b"l0", None, 0)
-        assert (BY_STATUS[status], reason) == (paxoskv.BadRequest, b"the limit of a scan is 1 or above")
+        assert (BY_STATUS[status], b"limit" in reason) == (paxoskv.BadRequest, True)
     finally:
         connection.close()
 

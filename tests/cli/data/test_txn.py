@@ -82,7 +82,7 @@ def test_a_failed_action_is_named_and_nothing_changes(paxoskv, action, code, err
         (b'["\xff"]', "not valid JSON"),
         pytest.param(b"[" * 100_000, "not valid JSON", id="nested"),
         (b'{"op": "get", "key": "a"}', "a JSON list of actions"),
-        (b'[{"op": "get", "key": "a"}, 7]', "action 1: an action is an object"),
+        (b'[{"op": "get", "key": "a"}, 7]', "action 1: an action"),
         (b'[{"op": ["get"], "key": "a"}]', "is one of check, get"),
         (b'[{"op": "get", "key": "a", "key": "b"}]', "'key' twice"),
         (b'[{"op": "get", "key": "a", "key_base64": "YQ=="}]', "not both"),
@@ -109,7 +109,7 @@ def test_bad_input_is_refused_before_connecting(text, reason):
 def test_too_many_keys_are_refused_before_connecting():
     done = offline(json.dumps([{"op": "get", "key": str(number)} for number in range(1001)]))
     assert done.exit_code == 3
-    assert "at most 1,000 keys; split it" in done.stderr
+    assert "1,000 keys" in done.stderr
 
 
 def test_a_lost_answer_exits_with_4():

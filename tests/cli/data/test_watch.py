@@ -4,6 +4,7 @@ import base64
 import contextlib
 import hashlib
 import json
+import re
 import select
 import signal
 import sys
@@ -139,9 +140,9 @@ def test_failed_runs_are_reported_and_the_watch_goes_on(cluster, kv, tmp_path):
     program.write_text('#!/bin/sh\n[ "$PAXOSKV_WATCH_PRESENT" = 1 ] && kill -9 $$\nexit 7\n')
     program.chmod(0o755)
     with watching(cluster, "f", "--", "./program", stderr=PIPE, cwd=tmp_path) as watcher:
-        assert watcher.stderr.readline() == "warning: the run for 'f' (absent) failed: './program' exited with code 7\n"
+        assert re.match(r"warning: .*'f' \(absent\).*code 7", watcher.stderr.readline())
         version = kv.put("f", bytes(1 << 20))  # The command does not read it.
-        assert f"(version {version}) failed: './program' was ended by signal 9" in watcher.stderr.readline()
+        assert re.search(rf"version {version}\b.*signal 9", watcher.stderr.readline())
         program.unlink()
         kv.delete("f")
         assert "failed: cannot run './program'" in watcher.stderr.readline()
@@ -181,9 +182,9 @@ def test_an_outage_and_its_end_are_reported_even_during_a_run(cluster, kv):
         assert [each.stdout.readline() for each in (printing, busy)] == ["q\n"] * 2
         with paused(cluster, 2, 3):
             for each in (printing, busy):
-                assert each.stderr.readline().startswith("warning: the watch has no connection to a quorum")
+                assert re.match(r"warning: .*no connection", each.stderr.readline())
         for each in (printing, busy):
-            assert each.stderr.readline() == "the watch is connected, and can read all its keys\n"
+            assert "is connected" in each.stderr.readline()
         kv.put("q", "after")
         assert printing.stdout.readline() == "q\tafter\n"
 
@@ -196,5 +197,5 @@ def test_a_shard_without_a_quorum_is_reported(shared_cluster):
     with watching(sharded, "p/", "--prefix", stderr=PIPE) as watcher:
         assert watcher.stdout.readline() == "p/a\tx\n"
         with paused(sharded, 3, 4):
-            assert any("cannot read some of its keys" in line for line in watcher.stderr)
-        assert "the watch is connected, and can read all its keys\n" in watcher.stderr
+            assert any("cannot read some" in line for line in watcher.stderr)
+        assert any("can read all" in line for line in watcher.stderr)

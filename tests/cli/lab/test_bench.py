@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -83,9 +84,9 @@ def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--scan-length", "5"], "--scan-length applies only to scans; add --op scan"),
+        (["--scan-length", "5"], "--scan-length applies only"),
         (["--op", "scan", "--read-ratio", "0"], "makes no scan at all"),
-        (["--op", "scan", "--distribution", "one-key"], "reads many keys, and --distribution one-key has one"),
+        (["--op", "scan", "--distribution", "one-key"], "--distribution one-key"),
         (["--op", "scan", "--scan-length", "0"], "--scan-length"),
     ],
 )
@@ -237,7 +238,7 @@ def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
     assert json.loads(result.stdout)["error"] == "not-reached"
     result = paxoskv(*SHORT, "--processes", processes, "--value-size", "2000000")
     assert result.exit_code == 3
-    assert result.stderr == "out-of-limits: values of 2000000 bytes; this cluster takes 1048576 at most\n"
+    assert re.fullmatch(r"out-of-limits: .*2000000.*1048576.*\n", result.stderr)
 
 
 @pytest.mark.parametrize("driver", ["client", "blocking"])

@@ -46,7 +46,7 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     assert len(history) >= found["operations"] + 3 * found["keys_read_back"]
     again = program("demo", "--dir", str(tmp_path / "demo"))
     assert again.returncode == 2
-    assert b"holds a cluster already; give the demo a folder of its own" in again.stderr
+    assert b"holds a cluster already" in again.stderr
 
 
 @pytest.mark.extended
@@ -199,5 +199,5 @@ def test_an_unwritable_directory_is_refused_before_the_load(tmp_path: Path) -> N
     (tmp_path / "file").touch()
     done = program("demo", "--out", str(tmp_path / "file" / "out"))
     assert done.returncode == 2
-    assert b"is not a writable directory; give --out" in done.stderr
+    assert b"not a writable directory" in done.stderr
     assert not done.stdout

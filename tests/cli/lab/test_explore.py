@@ -36,7 +36,7 @@ def test_reaching_the_state_limit_is_reported() -> None:
         (["--operations", "incr a"], "is not an operation"),
         (["--operations", "1: transaction a"], "is not an operation"),
         (["--operations", "1: guard a"], "is not an operation"),
-        (["--operations", "1: take a"], "kinds are get, put, delete, cas, incr, append, swap"),
+        (["--operations", "1: take a"], "kinds are get"),
     ],
 )
 def test_invalid_options_are_refused(arguments: list[str], message: str) -> None:

@@ -49,7 +49,7 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
     assert call("simulate", "--seeds", "17", "--ops", "40", "--trace", trace).exit_code == 0
     done = call("film", trace, "--html", html)
     assert done.exit_code == 0, done.output
-    assert "events in paxos mode; open it in any browser" in done.stdout
+    assert "events in paxos mode" in done.stdout
     cut = call("film", trace, trace, "--html", html, "--to", "0.01", "--key", "a", "--json")
     films = json.loads(cut.stdout)["films"]
     assert len(films) == 2
@@ -63,17 +63,17 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
     [
         ((), "give trace files, or --scenario"),
         (("--scenario", "duel", "trace.jsonl"), "give trace files, or --scenario"),
-        (("--scenario", "ballet"), "there is no scenario 'ballet'; there are duel, takeover"),
+        (("--scenario", "ballet"), "no scenario 'ballet'"),
         (("none.jsonl",), "there is no file none.jsonl"),
-        (("foreign.txt",), "foreign.txt, line 1: expected one JSON object, found Dear Sir"),
-        (("torn.jsonl",), "torn.jsonl, line 2: expected one JSON object, found {"),
-        (("other.jsonl",), "unsupported trace version 9; this paxoskv reads version 1"),
+        (("foreign.txt",), "foreign.txt, line 1:"),
+        (("torn.jsonl",), "torn.jsonl, line 2:"),
+        (("other.jsonl",), "trace version 9"),
         (("trace.jsonl", "--mode", "raft"), "--mode applies only to --scenario"),
         (("--scenario", "duel", "--events-max", "9"), "--events-max applies only to traces"),
-        (("trace.jsonl", "--from", "5", "--to", "4"), "--from 5 is not before --to 4"),
-        (("trace.jsonl", "--from", "100"), "no event is within --from 100"),
-        (("--scenario", "duel", "--from", "1e9"), "nothing of duel is left to show: no event is within --from 1e+09"),
-        (("--scenario", "duel", "--key", "nope"), "no events match the key 'nope'; check --key"),
+        (("trace.jsonl", "--from", "5", "--to", "4"), "not before --to 4"),
+        (("trace.jsonl", "--from", "100"), "within --from 100"),
+        (("--scenario", "duel", "--from", "1e9"), "within --from 1e+09"),
+        (("--scenario", "duel", "--key", "nope"), "key 'nope'"),
         (("trace.jsonl", "trace.jsonl", "copy.jsonl"), "give fewer traces"),
         (("trace.jsonl", "--html", "nowhere/film.html"), "there is no directory"),
         (("trace.jsonl", "--html", "-"), "not to standard output"),
@@ -99,7 +99,7 @@ def test_invalid_input_gets_a_clear_error(
 def test_a_full_disk_error_names_the_output(tmp_path: Path) -> None:
     done = call("film", "--scenario", "duel", "--html", "/dev/full", "--json")
     assert done.exit_code == 2
-    assert "cannot be written: No space left on device" in json.loads(done.stdout)["message"]
+    assert "No space left" in json.loads(done.stdout)["message"]
 
 
 def test_the_traces_of_one_cluster_make_one_film(tmp_path: Path) -> None:

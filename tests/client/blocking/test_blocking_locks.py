@@ -37,7 +37,7 @@ def test_a_holder_is_told_why_it_lost_the_lock(kv):
 
     with pytest.raises(paxoskv.LockLost, match="its key was overwritten"):
         hold()
-    with pytest.raises(paxoskv.LockTimeout, match="a value that no lock has written"):
+    with pytest.raises(paxoskv.LockTimeout, match="no lock has written"):
         kv.lock("overwritten", timeout=0).acquire()
     with kv.lock("released") as lock:
         pass

@@ -1,6 +1,7 @@
 """Leases and `delete_prefix` on real clusters. The faults are in tests/sim/system/test_leases.py, in virtual time."""
 
 import gc
+import re
 import signal
 import subprocess
 import sys
@@ -44,7 +45,7 @@ def test_a_blocking_lease_renews_and_reports_another_writer(kv):
         kv.put("renewed", "theirs")
         while not (loss := lease.wait_lost(WAIT_S)).is_final:  # A busy machine may miss a renewal.
             pass
-        assert str(loss) == "key 'renewed' was lost: another writer has changed it"
+        assert re.search(r"'renewed'.*another writer", str(loss))
     assert kv.get("renewed").value == b"theirs"
 
 

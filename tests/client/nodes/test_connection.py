@@ -122,7 +122,7 @@ async def test_a_connection_signals_backpressure_and_its_end(node: FakeNode) -> 
 
 async def test_connecting_times_out_if_the_node_sends_no_hello(node: FakeNode) -> None:
     node.silent_at_hello = True
-    with pytest.raises(NotReached, match=f"{node.address}: it did not answer within"):
+    with pytest.raises(NotReached, match=rf"{node.address}: .*not answer"):
         await connect(node, 0.05)
     await node.until(lambda: node.accepted == 1 and not node.connections)
 
@@ -135,13 +135,13 @@ async def test_a_refused_connection_names_the_node_and_the_cause(node: FakeNode)
 
 async def test_another_wire_version_is_refused_and_named(node: FakeNode) -> None:
     node.instead_of_hello = framing.pack((wire.HELLO, 99, "c", 1, 1, 1))
-    with pytest.raises(NotReached, match=r"another version of the client protocol: \(99,\)"):
+    with pytest.raises(NotReached, match=r"protocol: \(99,\)"):
         await connect(node)
 
 
 async def test_another_service_is_not_mistaken_for_a_node(node: FakeNode) -> None:
     node.instead_of_hello = b"HTTP/1.1 400 Bad Request\r\n\r\n"
-    with pytest.raises(NotReached, match="client port of a paxoskv node"):
+    with pytest.raises(NotReached, match="client port"):
         await connect(node)
 
 

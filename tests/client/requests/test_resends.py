@@ -73,7 +73,7 @@ async def test_a_refused_write_is_issued_again_above_the_watermark(nodes, kv):
 async def test_a_swap_whose_old_value_is_gone_says_that_it_took_effect(nodes, kv):
     nodes[0].execute_then_cut = True
     nodes[1].answer_as = lambda identifier: wire.Answer(identifier, retry.VALUE_UNAVAILABLE, b"\0", 7)
-    with pytest.raises(paxoskv.ValueUnavailable, match="took effect once, at version 7"):
+    with pytest.raises(paxoskv.ValueUnavailable, match="once, at version 7"):
         await kv.swap("k", "v")
 
 

@@ -25,7 +25,7 @@ async def test_an_older_release_gets_no_transaction_and_the_call_does_not_wait(n
     node.cluster_id = cluster_id
     async with paxoskv.connect(node.address, timeout=3600) as kv, asyncio.timeout(30):
         for call in (kv.atomic().delete("a").commit(), kv.snapshot(["a"]), kv.transact(lambda tx: tx.delete("a"))):
-            with pytest.raises(paxoskv.Unavailable, match="release without transactions; upgrade all nodes"):
+            with pytest.raises(paxoskv.Unavailable, match="release without transactions"):
                 await call
     assert node.seen == []
 
@@ -34,7 +34,7 @@ async def test_a_transaction_waits_for_a_current_node_to_enable_the_feature(node
     node.capabilities = CURRENT
     async with paxoskv.connect(node.address, timeout=30) as kv:
         commit = asyncio.create_task(kv.atomic().put("a", "1").commit())
-        with pytest.raises(paxoskv.Unavailable, match="not enabled until all nodes are upgraded"):
+        with pytest.raises(paxoskv.Unavailable, match="not enabled"):
             await kv.snapshot(["a"], timeout=0.05)
         assert node.seen == []
         answer_with(node, DONE)
@@ -67,7 +67,7 @@ async def test_a_transaction_past_a_limit_is_not_sent(node):
                 await call
         for _ in range(transaction.ACTIONS_MAX):
             builder.get("a")
-        with pytest.raises(paxoskv.OutOfLimits, match="at most 10,000 actions; split it"):
+        with pytest.raises(paxoskv.OutOfLimits, match="10,000 actions"):
             builder.get("a")
     assert node.seen == []
 

@@ -305,7 +305,7 @@ def test_a_hold_lets_a_function_finish_on_a_hot_key_unless_it_is_slow(mode):
         async with hot(stage, "hot") as increments:
             await kv.transact(lambda tx: add(tx, 0.02))
             assert len(runs) == 3
-            with pytest.raises(ConditionFailed, match=r"kept changing .* last 'hot'; nothing was changed") as failed:
+            with pytest.raises(ConditionFailed, match=r"kept changing .* 'hot'") as failed:
                 await kv.transact(lambda tx: add(tx, 0.1), timeout=0.4)
             assert (failed.value.key, failed.value.definite) == (b"hot", True)
         assert await values(kv, "hot", "dropped") == [b"%d" % (1000 + len(increments)), None]

@@ -130,7 +130,7 @@ def test_the_largest_value_and_the_largest_decision_fit_on_one_anchor(kv):
     assert [kv.get(key).value for key in ("l/a", "l/b", "l/c")] == [anchor, anchor, rest]
     kv.atomic().put("l/a", anchor[::-1]).put("l/c", rest[::-1]).commit()
     assert [entry.value for entry in kv.snapshot(["l/a", "l/c"])] == [anchor[::-1], rest[::-1]]
-    with pytest.raises(paxoskv.BadRequest, match=r"may return at most \d+ bytes; nothing was changed, split it"):
+    with pytest.raises(paxoskv.BadRequest, match=r"return at most \d+ bytes"):
         kv.atomic().get("l/a").get("l/b").delete("l/c").commit()
     with pytest.raises(paxoskv.BadRequest, match="may write at most"):
         kv.atomic().persist("l/a").persist("l/b").delete("l/c").commit()

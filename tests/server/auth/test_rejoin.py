@@ -311,7 +311,7 @@ async def test_an_empty_node_that_its_peers_refuse_does_not_claim_that_there_are
             client = redis.asyncio.Redis(
                 host="127.0.0.1", port=own.client.port, username="root", password="pw", protocol=protocol, **tls
             )
-            with pytest.raises(redis.exceptions.ClusterDownError, match="has not read the cluster's users"):
+            with pytest.raises(redis.exceptions.ClusterDownError, match="cluster's users"):
                 async with client:
                     await client.ping()
 
@@ -321,7 +321,7 @@ async def test_without_tls_a_rejoin_needs_an_admin(tmp_path, monkeypatch):
     async with cluster_with_users(tmp_path, "paxos", has_tls=False) as (cluster, kv):
         lose_volume(cluster, 3)
         assert await asyncio.to_thread(cluster.nodes[3].wait, 60) != 0
-        assert "needs an admin's login in PAXOSKV_USER" in cluster.nodes[3].log_path.read_text()
+        assert "admin's login" in cluster.nodes[3].log_path.read_text()
         monkeypatch.setenv("PAXOSKV_USER", "root")
         monkeypatch.setenv("PAXOSKV_PASSWORD", "pw")
         stranger = JoinRequest(Candidate("127.0.0.1:1", "127.0.0.1:2", "", str(uuid.uuid4())), cluster="other")

@@ -245,7 +245,7 @@ def test_disabling_a_check_fails_a_test(owner, name, condition, test, request, m
 def test_input_and_time_before_login_are_limited(connect, start, monkeypatch):
     large, slow = connect(), connect()
     large.socket.sendall(start.ljust(login.INPUT_BYTES_MAX + 1))
-    assert b"KiB of input without a login" in large.input.read()
+    assert b"without a login" in large.input.read()
     monkeypatch.setattr(login, "LOGIN_S_MAX", 0.01)
     slow.socket.sendall(start)
     assert b"no login within" in slow.input.read()

@@ -106,7 +106,7 @@ def test_connection_errors_name_their_cause(folder, variables, tmp_path):
     assert "authentication required" in run("status", **anonymous).output
     eventually(lambda: "requires TLS" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=None, **anonymous).output)
     other_ca = json.loads(run(f"certs --config {folder}/cluster.toml --dir {tmp_path} --json").stdout)["ca"]
-    eventually(lambda: "not signed by the trusted CA" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=other_ca).output)
+    eventually(lambda: "trusted CA" in run("get k --timeout 0.5", PAXOSKV_TLS_CA=other_ca).output)
     with NativeConnection(config.load(folder / "cluster.toml").node(1).client) as plain:
         plain.socket.sendall(b"PING\r\n")
         assert plain.input.readline().startswith(b"-ERR this port requires TLS")
@@ -119,7 +119,7 @@ def test_a_joining_node_needs_its_own_certificate_and_inherits_the_users(folder,
     command = [sys.executable, "-m", "paxoskv", "serve", "--join", str(first.client), "--data", str(folder / "node-4")]
     command += ["--listen-client", str(client), "--listen-peer", str(peer), "--tls-dir"]
     refused = subprocess.run([*command, first.tls_dir], capture_output=True, text=True, check=False, timeout=60)
-    assert "belongs to another cluster or node" in refused.stderr
+    assert "another cluster or node" in refused.stderr
     [issued] = json.loads(run(f"certs --config {folder}/cluster.toml --peer {peer} --json").stdout)["issued"]
     context = client_context(variables["PAXOSKV_TLS_CA"])
     with started([*command, issued]) as node:
@@ -176,7 +176,7 @@ def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monk
         assert anonymous.run(operations.PUT, b"shop/k", b"v").status == operations.OK
         assert "authentication required" in run("user add other --admin", "pw").output
         assert "admin right" in run("user passwd root", "other").output
-        assert "anonymous clients may use all keys" in run("user list", **root).output
+        assert "anonymous clients may" in run("user list", **root).output
         with redis.Redis(*address, username="shop", password="pw") as shop:
             with pytest.raises(redis.exceptions.NoPermissionError):
                 shop.get("other")

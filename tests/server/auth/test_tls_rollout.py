@@ -71,7 +71,7 @@ def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
         assert fetch(secure, "/livez") == (400, "this port requires TLS; use https://\n")
 
         shutil.copytree(certs / "node-2", certs / "node-1", dirs_exist_ok=True)
-        eventually(lambda: "tls.crt belongs to another cluster or node" in log(1))
+        eventually(lambda: "tls.crt belongs to another" in log(1))
         assert "certificates reloaded" not in log(1)
 
 

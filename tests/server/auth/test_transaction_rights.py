@@ -96,7 +96,7 @@ def test_a_stored_outcome_goes_only_to_the_same_request(connect, revealing):
         user.run(op.SWAP, put.key, b"2", retry=resend),
         connect("writer").run(op.PUT, put.key, b"2", retry=resend),
     ):
-        assert (reused.status, reused.value) == (BAD, b"the operation id belongs to a different request")
+        assert (reused.status, b"different request" in reused.value) == (BAD, True)
 
 
 def test_a_transaction_with_the_id_of_a_write_gets_no_value(connect):

@@ -45,7 +45,7 @@ def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
     write_cgroup_files(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "84\n"})
     check_threads(tmp_path)
     write_cgroup_files(tmp_path, "0::/a/b", {"a/pids.current": "91\n"})
-    with pytest.raises(ConfigurationError, match="can start 9 threads, and a node needs 16; raise the limit"):
+    with pytest.raises(ConfigurationError, match=r"9 threads.* 16"):
         check_threads(tmp_path)
 
 

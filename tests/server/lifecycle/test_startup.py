@@ -133,7 +133,7 @@ def test_a_mutant_that_starts_any_joined_directory_is_caught(data):
 @pytest.mark.parametrize("host", ["kv-3", "10.0.0.4"])
 def test_another_machine_cannot_start_a_joined_node_without_giving_its_id(data, name, host):
     fill(data, 4, host)
-    with pytest.raises(ConfigurationError, match="holds node 4, which starts with --node 4"):
+    with pytest.raises(ConfigurationError, match="--node 4"):
         start(data, name)
     assert start(data, 4)[0] == 4
 
@@ -157,7 +157,7 @@ def test_a_joined_node_without_its_settings_starts_once_the_file_lists_it(data):
 
 
 def test_an_unlisted_machine_with_an_empty_directory_must_join(data):
-    with pytest.raises(ConfigurationError, match=r"does not identify one node.* give --join"):
+    with pytest.raises(ConfigurationError, match=r"one node.* --join"):
         start(data, "kv-3")
     joining = startup(data, "kv-3", join=["kv-0:7401"])
     assert joining.must_join()

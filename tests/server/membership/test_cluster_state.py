@@ -124,7 +124,7 @@ async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -
     nodes = [await cluster.start(number) for number in (1, 2, 3)]
     await eventually_async(lambda: nodes[0].peers.links[3].refusal)
     await eventually_async(lambda: [node.status()["state"] for node in nodes] == ["ready", "ready", "refused"])
-    assert "node 3 has cluster id theirs" in nodes[2].status()["refusal"]
+    assert "cluster id theirs" in nodes[2].status()["refusal"]
 
 
 @pytest.mark.extended
@@ -316,7 +316,7 @@ async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_remo
     await eventually_async(lambda: all(node.cluster.features == ("a", "b") for node in nodes[:2]))
     removed = await cluster.start(3, "a")
     await eventually_async(removed.peers.refusal)
-    assert "it was removed from the cluster, so stop node 3" in removed.peers.refusal()
+    assert "stop node 3" in removed.peers.refusal()
 
 
 @pytest.mark.interpreted

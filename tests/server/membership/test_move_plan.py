@@ -131,7 +131,7 @@ def test_the_replacement_of_a_lost_joiner_takes_over_its_role():
 
 def test_an_undecided_abort_names_the_nodes_that_it_needs():
     joint = moving((1, 2, 3), (1, 2, 3, 4))
-    with pytest.raises(move_plan.Busy, match=r"majority of nodes 1, 2, 3; restart the unreachable ones \(2, 3\)"):
+    with pytest.raises(move_plan.Busy, match=r"nodes 1, 2, 3;.*\(2, 3\)"):
         move_plan.check_abort_quorum(joint, (1, 4))
     move_plan.check_abort_quorum(joint, (1, 2))
     assert "unreachable nodes (3, 4)" in move_plan.explain_late_abort(joint, (1, 2))

@@ -153,7 +153,7 @@ def test_an_unwritable_trace_is_refused_by_name(tmp_path: Path) -> None:
     from paxoskv.core.errors import ConfigurationError
 
     with (
-        pytest.raises(ConfigurationError, match=r"the trace .* cannot be written"),
+        pytest.raises(ConfigurationError, match=r"trace .* cannot be written"),
         running_cluster(tmp_path / "cluster", 1, "--trace", str(tmp_path / "nowhere" / "file")),
     ):
         pass

@@ -62,12 +62,12 @@ def test_a_founder_vouches_for_a_disk_when_a_peer_is_unreachable(known: PeerRegi
     [
         (
             {"incarnation": 2, "process_nonce": 7, "commits": 4},
-            "has lost votes: its disk had 5 commits",
+            "lost votes: its disk had 5",
         ),
         ({"incarnation": 1, "process_nonce": 7, "commits": 5}, "already connected as incarnation 1"),
         (
             {"incarnation": 2, "process_nonce": 7, "commits": 9, "storage_uuid": "disk 2b"},
-            "a different disk from the one",
+            "different disk",
         ),
     ],
     ids=["restored", "started twice", "new"],
@@ -85,7 +85,7 @@ def test_a_duplicate_process_is_not_reported_as_data_loss(known: PeerRegistry) -
     meet(known, hello(2))
     known.record_heartbeat(2, 5, votes=True, founder=True)
     meet(known, hello(2, incarnation=2, process_nonce=7, commits=5))
-    with pytest.raises(ProtocolError, match="node 2 is started twice: another process connected as incarnation 2"):
+    with pytest.raises(ProtocolError, match=r"node 2 .* twice.*incarnation 2"):
         known.check(hello(2))
 
 

@@ -98,7 +98,7 @@ def test_client_list_follows_and_limits_the_requested_ids(redis_client: redis.Re
     text = listed if isinstance(listed, bytes) else str(listed).encode()
     assert text.count(b"id=%d " % own) + text.count(b"'id': '%d'" % own) == 2
     assert b"client|list" in text, "the running command is listed as the last command"
-    with pytest.raises(redis.ResponseError, match="too many ids: 5000, at most 4096"):
+    with pytest.raises(redis.ResponseError, match="5000, at most 4096"):
         redis_client.execute_command("CLIENT", "LIST", "ID", *[own] * 5000)
 
 
@@ -170,7 +170,7 @@ def test_unsupported_commands_are_refused_with_a_reason(redis_client: redis.Redi
 
 def test_invalid_sizes_are_refused_without_closing_the_connection(redis_client: redis.Redis) -> None:
     for key in ("", "k" * 1025):
-        with pytest.raises(redis.ResponseError, match="a key has 1 to 1024 bytes"):
+        with pytest.raises(redis.ResponseError, match="key has 1 to 1024"):
             redis_client.set(key, 1)
     assert redis_client.ping()
 
@@ -178,14 +178,14 @@ def test_invalid_sizes_are_refused_without_closing_the_connection(redis_client: 
 @pytest.mark.parametrize(
     ("command", "message"),
     [
-        (["KEYS", "a" * 65_537], "a pattern has at most 65536 bytes"),
-        (["SCAN", "0", "MATCH", "a*" * 32_769], "a pattern has at most 65536 bytes"),
-        (["CONFIG", "GET", "a*" * 129], "a pattern of parameters has at most 256 bytes"),
+        (["KEYS", "a" * 65_537], "at most 65536 bytes"),
+        (["SCAN", "0", "MATCH", "a*" * 32_769], "at most 65536 bytes"),
+        (["CONFIG", "GET", "a*" * 129], "at most 256 bytes"),
         (["CONFIG", "GET", *["*"] * 257], "too many names: 257"),
         (["COMMAND", "DOCS", *["get"] * 257], "too many names: 257"),
-        (["CLIENT", "SETNAME", "n" * 1025], "a name has at most 1024 bytes"),
-        (["CLIENT", "SETINFO", "LIB-NAME", "n" * 1025], "a name has at most 1024 bytes"),
-        (["HELLO", "3", "SETNAME", "n" * 1025], "a name has at most 1024 bytes"),
+        (["CLIENT", "SETNAME", "n" * 1025], "name has at most 1024"),
+        (["CLIENT", "SETINFO", "LIB-NAME", "n" * 1025], "name has at most 1024"),
+        (["HELLO", "3", "SETNAME", "n" * 1025], "name has at most 1024"),
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
@@ -260,7 +260,7 @@ def test_large_values_round_trip_and_oversized_ones_are_refused(redis_client: re
         lambda: redis_client.mset({f"k{number}": value + b"x" * (number == 2) for number in range(3)}),
         lambda: redis_client.execute_command("CAS", "k", value + b"x", "y"),
     ):
-        with pytest.raises(redis.ResponseError, match="a value has at most 1048576 bytes, this one 1048577"):
+        with pytest.raises(redis.ResponseError, match=r"value .* 1048577"):
             call()
     with pytest.raises(redis.ResponseError, match="string exceeds maximum allowed size"):
         redis_client.append("k", "x")

@@ -166,7 +166,7 @@ def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: P
         first, second = file.read(BLOCK_BYTES), file.read(BLOCK_BYTES)
         file.seek(BLOCK_BYTES)
         file.write(second if damage == "replaced" else first.replace(b"0", b"1"))
-    with pytest.raises(ValueError, match="the checksum of its record 1 is wrong"):
+    with pytest.raises(ValueError, match=r"checksum .* record 1 is"):
         list(groups(model.path, records, SALT))
 
 

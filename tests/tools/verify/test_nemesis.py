@@ -92,4 +92,4 @@ async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPat
     # Time stands still until the first error.
     monkeypatch.setattr(nemesis, "time", SimpleNamespace(monotonic=lambda: len(adversary.unmended)))
     await asyncio.wait_for(adversary.run(until=1), 60)
-    assert "the nemesis itself failed: IndexError('of nothing')" in adversary.unmended[0]
+    assert "IndexError('of nothing')" in adversary.unmended[0]

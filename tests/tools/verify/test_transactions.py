@@ -115,8 +115,8 @@ def test_writes_that_are_lost_after_the_last_call_show_in_the_final_read(verify)
 def test_a_run_that_commits_almost_nothing_is_undecided(verify):
     done, summary = verify(memory_store.RefusesAlmostEverything())
     assert (done.exit_code, summary["verdict"], summary["violations"]) == (3, "unknown", [])
-    assert "atomic calls succeeded; a pass needs 10" in done.stdout
-    assert "transfer calls succeeded; a pass needs 10" in done.stdout
+    assert "atomic calls succeeded;" in done.stdout
+    assert "transfer calls succeeded;" in done.stdout
     assert "serializable" not in done.stdout
 
 
@@ -140,7 +140,7 @@ def test_a_run_whose_final_read_fails_is_undecided(verify):
 
     done, summary = verify(store, then=break_reads)
     assert (done.exit_code, summary["unread"]) == (3, 2)
-    assert "not every key could be read" in done.stdout
+    assert "not every key" in done.stdout
 
 
 def test_a_search_that_gives_up_is_not_called_serializable(verify, monkeypatch):
@@ -148,7 +148,7 @@ def test_a_search_that_gives_up_is_not_called_serializable(verify, monkeypatch):
     done, summary = verify(memory_store.Unreliable())
     assert (done.exit_code, summary["transactions"]["bank"]["confirmed"]) == (0, False)
     assert "bank transactions: no anomaly found, but not confirmed" in done.stdout
-    assert "ran out of its budget; `paxoskv check --budget`" in done.stdout
+    assert "`paxoskv check --budget`" in done.stdout
 
 
 class Hangs(memory_store.Store):

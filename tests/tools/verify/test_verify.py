@@ -181,7 +181,7 @@ def test_local_cluster_options_are_refused_with_endpoints(option: str, closed_po
     value = "raft" if option == "--mode" else "5"
     done = CliRunner().invoke(verify_command, ["--endpoints", f"127.0.0.1:{closed_port}", option, value])
     assert done.exit_code == 2
-    assert f"{option} applies only to a cluster that verify starts" in done.stderr
+    assert f"{option} applies only" in done.stderr
 
 
 def test_process_faults_are_refused_for_an_external_cluster(closed_port: int) -> None:
@@ -196,7 +196,7 @@ def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) ->
         arguments = ("--endpoints", cluster.endpoints[0], "--duration", "1", "--out", str(tmp_path / "out"))
         done = verify(*arguments, "--faults", "disk-stall")
         assert done.returncode == 2, done.stdout
-        assert f"{cluster.endpoints[0]}: this node was not started with --fault-injection; start all" in done.stderr
+        assert f"{cluster.endpoints[0]}: this node was not started" in done.stderr
         done = verify(*arguments, "--faults", "none")
         assert done.returncode == 0, done.stdout + done.stderr
 

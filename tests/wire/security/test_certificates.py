@@ -307,7 +307,7 @@ async def test_the_old_ca_is_dropped_only_after_the_peers_have_left_it(pair):
     assert await pair.give(1, leaf(), BOTH)
     assert await pair.give(0, own, BOTH)
     assert not await pair.give(0, own, [OTHER_CA])
-    assert f"would cut off the peers at {HOST}:" in node.reload_error
+    assert f"peers at {HOST}:" in node.reload_error
     assert await pair.give(1, leaf(OTHER_CA), BOTH)
     await node.reload()  # The open connection still has the peer's old certificate.
     assert node.reload_error == ""

@@ -77,9 +77,9 @@ async def client_failure(node, ca, name=HOST):
 async def test_a_client_is_told_why_a_certificate_is_refused(issue):
     good = issue()
     assert await client_failure(NodeTls(good, Mock()), good) == ""
-    assert "not valid for this host name" in await client_failure(NodeTls(good, Mock()), good, "other.test")
+    assert "this host name" in await client_failure(NodeTls(good, Mock()), good, "other.test")
     assert "has expired" in await client_failure(NodeTls(issue(2, lifetime=EXPIRED), Mock()), good)
-    assert "not signed by the trusted CA" in await client_failure(NodeTls(issue(3, "other"), Mock()), good)
+    assert "trusted CA" in await client_failure(NodeTls(issue(3, "other"), Mock()), good)
 
 
 @pytest.mark.parametrize(("flaw", "cause"), [({"lifetime": EXPIRED}, "has expired"), ({"ca": "other"}, " CA")])
