@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 from client.fake_node import FakeNode, Store
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import paxoskv
@@ -735,7 +735,7 @@ def _set_fault(node: FakeNode, switch: str) -> None:
 
 @pytest.mark.extended
 @given(st.lists(st.tuples(st.sampled_from(SWITCHES), st.sampled_from(SWITCHES)), min_size=1, max_size=6))
-@settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=25)
 def test_under_any_faults_a_write_applies_at_most_once_and_matches_its_reported_outcome(
     script: list[tuple[str, str]],
 ) -> None:

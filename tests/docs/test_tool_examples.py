@@ -39,7 +39,7 @@ def animate(command):
     assert "<script" in Path(command.split()[-1]).read_text(encoding="utf-8")
 
 
-def test_the_simulators_find_no_violation():
+def test_the_simulator_commands_run_and_write_their_files():
     engine = example(SIMULATION, "paxoskv simulate --seeds 0:100")
     for command in commands(engine + example("docs/internals/system-simulation.md", "paxoskv simulate --system")):
         assert "no violation" in invoke(command, "--seeds", 17, "--ops", 3, "--jobs", 1, "--change", "faults=")
@@ -47,7 +47,7 @@ def test_the_simulators_find_no_violation():
     assert Path("17.log").stat().st_size
 
 
-def test_the_model_checker_finds_no_violation():
+def test_the_model_checker_commands_start_a_search():
     move = example("docs/internals/sharding.md", "--move-to")
     for command in commands(example(SIMULATION, "paxoskv explore") + move):
         assert " transitions" in invoke(command, "--states", 30, codes=[0, UNDECIDED])

@@ -202,7 +202,7 @@ COMMANDS = st.one_of(
 
 
 @pytest.mark.extended
-@settings(deadline=None, suppress_health_check=list(HealthCheck))
+@settings(suppress_health_check=list(HealthCheck))
 @given(commands=st.lists(COMMANDS, max_size=40), protocol=st.sampled_from([b"2", b"3"]), at_once=st.booleans())
 def test_replies_to_random_commands_match_redis(
     both: tuple[RawConnection, RawConnection], commands: list[list[bytes]], protocol: bytes, at_once: bool
@@ -226,7 +226,7 @@ def can_be_queued(command: list[bytes]) -> bool:
 
 
 @pytest.mark.extended
-@settings(deadline=None, suppress_health_check=list(HealthCheck), max_examples=30)
+@settings(suppress_health_check=list(HealthCheck), max_examples=30)
 @given(transactions=st.lists(st.lists(COMMANDS.filter(can_be_queued), max_size=6), max_size=5))
 def test_random_transactions_match_redis(
     both: tuple[RawConnection, RawConnection], transactions: list[list[list[bytes]]]
@@ -304,7 +304,7 @@ GLOBS = st.lists(st.sampled_from((b"a", b"b", b"-", b"^", b"]", b"[", b"*", b"?"
 
 
 @pytest.mark.extended
-@settings(deadline=None, suppress_health_check=list(HealthCheck))
+@settings(suppress_health_check=list(HealthCheck))
 @given(keys=st.lists(NAMED, min_size=1, max_size=8), pattern=GLOBS.map(b"".join))
 def test_any_pattern_matches_the_same_keys_as_in_redis(
     both: tuple[RawConnection, RawConnection], keys: list[bytes], pattern: bytes

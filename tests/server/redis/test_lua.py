@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from paxoskv.server.redis import replies
@@ -54,7 +54,6 @@ FRAGMENTS = st.sampled_from([*'{}[],:"\\ \0-+.01exXpu', "true", "null", "inf", "
 
 
 @pytest.mark.extended
-@settings(deadline=None)
 @given(text=DOCUMENTS.map(json.dumps) | st.lists(FRAGMENTS, max_size=8).map("".join))
 def test_any_json_is_decoded_and_encoded_as_by_redis(port_of_7_0, text):
     for ending in (b"", b"\0"):  # Python's parser is not given a text with a NUL.
