@@ -23,7 +23,7 @@ from paxoskv.client.nodes.routing import Router
 from paxoskv.client.prefix_deletion import PrefixDeletion
 from paxoskv.client.requests.first_attempt import FirstAttempts, Operands, new_call
 from paxoskv.client.requests.kinds import Request, ScanPage
-from paxoskv.client.requests.retry import Call
+from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.client.results import Entry, Found
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.execution import read_snapshot
@@ -523,7 +523,7 @@ class Client(KeyOperations):
     async def _call(self, operands: Operands, timeout: float | None) -> Answered:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         loop = self._start()
-        waiter: asyncio.Future[Answered | Call] = loop.create_future()
+        waiter: asyncio.Future[Answered | RetryingRequest] = loop.create_future()
         attempt = self._first_attempts.send(operands, seconds, waiter)
         if attempt is None:
             return await new_call(self._router, loop, operands, seconds).run()
@@ -540,7 +540,7 @@ class Client(KeyOperations):
 
     def _send(self, request: Request, timeout: float | None) -> Awaitable[tuple[Any, ...]]:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
-        return Call(self._router, self._start(), request, seconds).run()
+        return RetryingRequest(self._router, self._start(), request, seconds).run()
 
 
 def connect(

@@ -17,7 +17,7 @@ from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.server.auth.login import Authenticator
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl, Session
-from paxoskv.server.clients.calls import Access, Call, Caller, CallTable
+from paxoskv.server.clients.calls import Access, CallHandler, CallTable
 from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of, refusal
 from paxoskv.server.clients.transactions import admit_transaction
 from paxoskv.server.context import NodeContext
@@ -104,7 +104,7 @@ class Dispatcher:
         """Build the cluster map for clients, with the addresses that the members have announced."""
         return self._context.client_addresses.apply(self.cluster_map)
 
-    async def _encoded_map(self, _caller: Caller, _request: None) -> bytes:
+    async def _encoded_map(self, _caller: Session, _request: None) -> bytes:
         return self.announced_map().encode()
 
     def reachable_nodes(self) -> set[int]:
@@ -291,7 +291,7 @@ class Dispatcher:
         """Whether the node has a quorum and is still exchanging large messages with a peer."""
         return any([link.is_transferring for link in self._peers.links.values()]) and self._peers.has_quorum()
 
-    def admit_call(self, name: str, payload: bytes, session: Session) -> Call:
+    def admit_call(self, name: str, payload: bytes, session: Session) -> CallHandler:
         """Look up a call, or raise the error that refuses it."""
         call = self.calls.by_name.get(name)
         if call is None:

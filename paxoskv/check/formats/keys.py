@@ -23,7 +23,7 @@ from paxoskv.check.diagnosis.observation import is_blind
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.ambiguity import Ambiguous, Converted, convert_valid, have_same_verdict
 from paxoskv.check.formats.jepsen import pairs
-from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
 from paxoskv.check.formats.jepsen.workloads import KIND_BY_FUNCTION
 from paxoskv.check.formats.missing_keys import MissingKey, settle_missing_keys
 from paxoskv.check.formats.source import Progress
@@ -85,7 +85,7 @@ class _Workload:
     """Whether the model is a subclass of a built-in one that looks at values itself."""
 
     @classmethod
-    def of(cls, model: Model[Any] | None, calls: list[Call]) -> "_Workload":
+    def of(cls, model: Model[Any] | None, calls: list[JepsenCall]) -> "_Workload":
         if model is None:
             return cls(_READS, _READS | _DELETES, any(call.function == "append" for call in calls))
         base = next((each for each in BUILT_IN.values() if isinstance(model, each)), None)
@@ -96,17 +96,17 @@ class _Workload:
         without_argument = frozenset(("acquire", "release") if base is Mutex else ("read", "dequeue"))
         return cls(frozenset(("read",)), without_argument, base is Set, is_customised=customised)
 
-    def matters(self, call: Call) -> bool:
+    def matters(self, call: JepsenCall) -> bool:
         """Whether the call may have changed or observed anything."""
         return call.outcome == OK or (call.outcome == UNKNOWN and call.function not in self.reads)
 
-    def requires_pairs(self, call: Call) -> bool:
+    def requires_pairs(self, call: JepsenCall) -> bool:
         """Whether the call is invoked with a key alone: [key nil], or [key [nil nil]] if values have versions."""
         if call.function not in self.without_argument or not pairs.is_wrapped(call):
             return False
         return call.argument[1] in (None, (None, None))
 
-    def suggests_pairs(self, call: Call) -> bool:
+    def suggests_pairs(self, call: JepsenCall) -> bool:
         """Whether a call makes no sense on one object that holds pairs, given that every value is a pair."""
         key, value = call.argument
         is_whole_read = self.reads_collections and call.function in self.reads and type(value) in _COLLECTIONS
@@ -124,7 +124,7 @@ class _Assigned:
     """What remains to be settled or reported once calls have their keys."""
 
     missing: MissingKey | None = None
-    doubtful: list[Call] = field(default_factory=list)
+    doubtful: list[JepsenCall] = field(default_factory=list)
     """Calls whose result may be [key value] or a bare value."""
     notes: list[str] = field(default_factory=list)
 
@@ -187,7 +187,7 @@ class _JepsenKeys(Generic[Converted]):
             return Keying("none", "no call is invoked with [key nil]")
         return None
 
-    def _doubt_single_object(self, calls: list[Call]) -> None:
+    def _doubt_single_object(self, calls: list[JepsenCall]) -> None:
         """Object if only some calls that need no argument are invoked with a pair: the others may have lost a key."""
         queries = [call for call in calls if call.function in self._workload.without_argument]
         wrapped = list(filter(pairs.is_wrapped, queries))
@@ -214,7 +214,7 @@ class _JepsenKeys(Generic[Converted]):
                 return printable(str(error))[:_ERROR_CHARACTERS_MAX]
         return ""
 
-    def _try_call(self, call: Call, source: str) -> Exception | None:
+    def _try_call(self, call: JepsenCall, source: str) -> Exception | None:
         try:
             recording = self._recording.copy([call])
             reader = _JepsenKeys(recording, source, self._model, self._convert, None)
@@ -353,10 +353,10 @@ class _JepsenKeys(Generic[Converted]):
             raise refusal
         return history
 
-    def _line(self, call: Call) -> int:
+    def _line(self, call: JepsenCall) -> int:
         return self._recording.lines[call.invoked]
 
-    def _describe(self, call: Call) -> str:
+    def _describe(self, call: JepsenCall) -> str:
         return f"line {self._line(call)} invokes :{name(call.function)} with {name(edn.show(call.argument))}"
 
 
@@ -365,5 +365,5 @@ def _origin(error: Exception) -> tuple[type, str]:
     return type(cause), locate_error(cause)
 
 
-def _first(calls: Iterable[Call]) -> Call | None:
+def _first(calls: Iterable[JepsenCall]) -> JepsenCall | None:
     return next(iter(calls), None)

@@ -38,7 +38,7 @@ _NULLABLE: Final = (("check", "value"), ("cas", "expected"))
 _BASE64: Final = "_base64"
 
 
-class _Step(NamedTuple):
+class _Action(NamedTuple):
     op: str
     arguments: dict[str, Any]
 
@@ -107,7 +107,7 @@ def _read(text: str | None, file: BinaryIO | None) -> bytes:
     return data
 
 
-def _parse(data: bytes) -> list[_Step]:
+def _parse(data: bytes) -> list[_Action]:
     """Decode and validate a transaction, so that bad input needs no connection."""
     if not data.strip():
         raise click.UsageError(
@@ -141,7 +141,7 @@ def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
-def _parse_action(action: object) -> _Step:
+def _parse_action(action: object) -> _Action:
     if not isinstance(action, dict) or type(op := action.get("op")) is not str or op not in _FIELDS:
         raise BadRequest(f'an action is an object whose "op" is one of {", ".join(_FIELDS)}')
     required, optional = ("key", *_FIELDS[op][0]), _FIELDS[op][1]
@@ -157,7 +157,7 @@ def _parse_action(action: object) -> _Step:
         arguments[name] = None if value is None and (op, name) in _NULLABLE else _parse_value(field, value)
     if missing := [name for name in required if name not in arguments]:
         raise BadRequest(f"{op} needs the field {missing[0]}")
-    return _Step(op, arguments)
+    return _Action(op, arguments)
 
 
 def _parse_value(field: str, value: object) -> object:
@@ -176,7 +176,7 @@ def _parse_value(field: str, value: object) -> object:
     return DURATION.convert(value, None, None) if field == "ttl" and isinstance(value, str) else value
 
 
-def _fields_of(step: _Step, result: ActionResult) -> dict[str, object]:
+def _fields_of(step: _Action, result: ActionResult) -> dict[str, object]:
     """Describe a result with the JSON keys of the command of the same name."""
     fields = {"op": step.op} | value_fields(step.arguments["key"], "key") | {"version": result.version}
     if step.op in ("get", "swap"):
@@ -186,7 +186,7 @@ def _fields_of(step: _Step, result: ActionResult) -> dict[str, object]:
     return fields | {{"incr": "value", "append": "length"}.get(step.op, "found"): result.value}
 
 
-def _line_of(step: _Step, result: ActionResult) -> str:
+def _line_of(step: _Action, result: ActionResult) -> str:
     columns = [step.op, escaped(step.arguments["key"]), str(result.version)]
     if type(result.value) is bytes:
         columns.append(escaped(result.value))

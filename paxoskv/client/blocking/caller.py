@@ -79,7 +79,7 @@ class _Socket:
             self.close()
 
 
-class Caller(KeyOperations):
+class BlockingCaller(KeyOperations):
     """Serves all threads of one process. Its coroutines block instead of suspending.
 
     The counters that decide on a loan are not synchronized, because a wrong decision only costs time.

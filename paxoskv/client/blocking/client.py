@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar, overload
 from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
-from paxoskv.client.blocking.caller import Caller
+from paxoskv.client.blocking.caller import BlockingCaller
 from paxoskv.client.blocking.lease import BlockingLease
 from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.blocking.loop_thread import LoopThread
@@ -69,7 +69,7 @@ class BlockingClient:
             user=user,
             password=password,
         )
-        self._callers = {os.getpid(): Caller(LoopThread(self._new_client()))}
+        self._callers = {os.getpid(): BlockingCaller(LoopThread(self._new_client()))}
         """By process. A child keeps its parent's entry, because finalizing it could disturb the shared sockets."""
         self._is_closed = False
         try:
@@ -79,7 +79,7 @@ class BlockingClient:
             raise
 
     @property
-    def _caller(self) -> Caller:
+    def _caller(self) -> BlockingCaller:
         caller = self._callers.get(os.getpid())
         if caller is None:
             if self._is_closed:
@@ -87,7 +87,7 @@ class BlockingClient:
             # A new asyncio client also has new operation ids.
             client = self._new_client()
             client._router.inherit(list(self._callers.values())[-1].thread.client._router)
-            started = Caller(LoopThread(client))
+            started = BlockingCaller(LoopThread(client))
             caller = self._callers.setdefault(os.getpid(), started)
             if caller is not started:
                 started.thread.begin_close()
@@ -335,7 +335,7 @@ class BlockingClient:
 
 
 def _complete(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine of `Caller`, which never suspends."""
+    """Run a coroutine of `BlockingCaller`, which never suspends."""
     try:
         coroutine.send(None)
     except StopIteration as stop:

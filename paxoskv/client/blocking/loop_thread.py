@@ -15,7 +15,7 @@ from paxoskv.client.green import Signal, native_thread_starter
 from paxoskv.client.locks.claim import RENEWER_NAME
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.requests.first_attempt import FirstAttempt, Operands, Waiter, new_call
-from paxoskv.client.requests.retry import Call
+from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
 T = TypeVar("T")
@@ -23,7 +23,7 @@ Resume = Callable[[Waiter], FirstAttempt]
 """Gives a waiter to an attempt that its caller has sent."""
 
 
-class _Call(Generic[T]):
+class _LoopWork(Generic[T]):
     """Work for the loop thread, during which the calling thread blocks.
 
     `concurrent.futures.Future` could deadlock here: the caller may hold the future's lock when the garbage collector
@@ -100,7 +100,7 @@ class _Call(Generic[T]):
         self._done.set()
 
 
-class _Operation(_Call[Answered]):
+class _Operation(_LoopWork[Answered]):
     """An operation on one key. It is the waiter of its first attempt, and needs a task only if that is promoted."""
 
     _attempt: FirstAttempt | None = None
@@ -129,7 +129,7 @@ class _Operation(_Call[Answered]):
     def done(self) -> bool:
         return self._given_up
 
-    def set_result(self, outcome: Answered | Call) -> None:
+    def set_result(self, outcome: Answered | RetryingRequest) -> None:
         if isinstance(outcome, tuple):
             self._result = outcome
             self._done.set()
@@ -159,8 +159,8 @@ class LoopThread:
         """The latest loan of the connections."""
         self.borrower = 0
         """The thread that is in a call on a lent connection, if any."""
-        self._calls: set[_Call[Any]] = set()
-        self._queue: deque[_Call[Any]] = deque()
+        self._calls: set[_LoopWork[Any]] = set()
+        self._queue: deque[_LoopWork[Any]] = deque()
         """The calls that the loop has yet to begin."""
         self._wakeup = _Wakeup()
         self._joiners: list[Signal] = []
@@ -202,7 +202,7 @@ class LoopThread:
         except PaxosKVError:
             coroutine.close()
             raise
-        return self._run(_Call(coroutine))
+        return self._run(_LoopWork(coroutine))
 
     def run_operation(self, operands: Operands, timeout: float, resume: Resume | None = None) -> Answered:
         """Run an operation, or `resume` it, and wait for it. The reply may be a failed condition.
@@ -211,7 +211,7 @@ class LoopThread:
         """
         return self._run(_Operation(self.client, operands, timeout, resume))
 
-    def _run(self, call: _Call[T]) -> T:
+    def _run(self, call: _LoopWork[T]) -> T:
         self._calls.add(call)
         try:
             if self.borrower:

@@ -1,9 +1,9 @@
 """The first attempt of an operation on one key. Most calls need nothing more.
 
 A first attempt is one small object in its connection's `in_flight`, and all of a client's share one timer. A prompt
-result completes it. An error, a lost connection or an overdue reply *promotes* it to a `Call` that has the same copy in
-flight, so every decision about another copy is made in `retry`. A call that cannot be sent at once starts as a `Call`.
-Halfway to being overdue, an attempt gets the probe by which `attempt` will judge it.
+result completes it. An error, a lost connection or an overdue reply *promotes* it to a `RetryingRequest` that has the
+same copy in flight, so every decision about another copy is made in `retry`. A call that cannot be sent at once starts
+as a `RetryingRequest`. Halfway to being overdue, an attempt gets the probe by which `attempt` will judge it.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.nodes.probes import Probe
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.kinds import KeyRequest
-from paxoskv.client.requests.retry import Call
+from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core.operations import ABSENT, GET, OK, Argument, Expiry
 from paxoskv.core.retry import WriteIds
 from paxoskv.wire.client import PING_KEYS_MAX
@@ -33,7 +33,7 @@ _SLACK_S: Final = 0.005
 
 
 class Waiter(Protocol):
-    """Like a future, it gets the reply, or else the `Call` that it must run."""
+    """Like a future, it gets the reply, or else the `RetryingRequest` that it must run."""
 
     def done(self) -> bool: ...
 
@@ -55,7 +55,7 @@ class FirstAttempt(Struct, eq=False):
     """When to probe, then when to hedge. If no other copy may be sent, when to time out."""
     waiter: Waiter | None = None
     identifier: int = 0
-    outcome: Answered | Call | None = None
+    outcome: Answered | RetryingRequest | None = None
     probe: Probe | None = None
     limit_s: float = 0.0
     """Set with `probe`. The usual latency rises after a failure, which must not delay this attempt's hedge."""
@@ -89,13 +89,13 @@ class FirstAttempt(Struct, eq=False):
 
     @property
     def awaits_probe(self) -> bool:
-        """Whether it is a small request that may be hedged and has no probe yet. `Call` probes for large ones."""
+        """Whether it is small, may be hedged and has no probe yet. `RetryingRequest` probes for large requests."""
         kind, _, argument, _, _, _ = self.operands
         is_large = type(argument) is bytes and len(argument) > SMALL_BYTES
         return self.probe is None and (kind == GET or bool(self.retry)) and not is_large
 
-    def promote(self) -> Call:
-        """Give the waiter a `Call`, which takes over this copy and its place in the key window."""
+    def promote(self) -> RetryingRequest:
+        """Give the waiter a `RetryingRequest`, which takes over this copy and its place in the key window."""
         call = self.outcome = new_call(self.router, self.connection.loop, self.operands, self.timeout)
         attempt = call.adopt(self.link, self.connection, self.identifier, self.retry, self.sent_at)
         if self.probe is not None:
@@ -108,7 +108,7 @@ class FirstAttempt(Struct, eq=False):
     def abandon(self) -> None:
         """Free what the attempt holds, because its caller has stopped waiting. This may be repeated."""
         self.waiter = None
-        if isinstance(self.outcome, Call):
+        if isinstance(self.outcome, RetryingRequest):
             self.outcome.abandon()
         elif self.connection.in_flight.get(self.identifier) is self:
             self.connection.forget(self.identifier)
@@ -121,9 +121,9 @@ class FirstAttempt(Struct, eq=False):
             window.release(self.operands[1])
 
 
-def new_call(router: Router, loop: asyncio.AbstractEventLoop, operands: Operands, timeout: float) -> Call:
+def new_call(router: Router, loop: asyncio.AbstractEventLoop, operands: Operands, timeout: float) -> RetryingRequest:
     """Create the general form of a call."""
-    return Call(router, loop, KeyRequest(READ if operands[0] == GET else WRITE, *operands), timeout)
+    return RetryingRequest(router, loop, KeyRequest(READ if operands[0] == GET else WRITE, *operands), timeout)
 
 
 def prepare(
@@ -147,7 +147,7 @@ def prepare(
         if (size := len(argument)) > hello.value_bytes_max:
             return None
         if size > SMALL_BYTES:
-            wait_s += transfer_s(size) - 2 * _SLACK_S  # Its `Call` must probe in time.
+            wait_s += transfer_s(size) - 2 * _SLACK_S  # Its `RetryingRequest` must probe in time.
     if type(condition) is bytes and len(condition) > hello.value_bytes_max:
         return None
     if not 0 < len(key) <= hello.key_bytes_max or 3 * wait_s >= timeout:
@@ -172,7 +172,7 @@ class FirstAttempts:
         """The timer is soon enough for the attempts that are due from this time on."""
 
     def send(self, operands: Operands, timeout: float, waiter: Waiter) -> FirstAttempt | None:
-        """Send a request, or return None if it must start as a `Call`."""
+        """Send a request, or return None if it must start as a `RetryingRequest`."""
         router = self.router
         kind, key, argument, condition, expiry, lifetime_ms = operands
         window = None if kind == GET else router.key_window

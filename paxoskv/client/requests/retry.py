@@ -45,7 +45,7 @@ _VALUE_S: Final = 1.0
 _NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
 
 
-class Call:
+class RetryingRequest:
     """The attempts of one request."""
 
     # Most calls never change these.

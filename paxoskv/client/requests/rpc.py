@@ -15,7 +15,7 @@ ResultT = TypeVar("ResultT")
 _BACKOFF_S_MAX: Final = 0.1
 
 
-class Caller(Protocol):
+class RpcClient(Protocol):
     """Implemented by `paxoskv.Client`."""
 
     _router: Router
@@ -25,7 +25,7 @@ class Caller(Protocol):
 
 
 async def call(
-    kv: Caller,
+    kv: RpcClient,
     name: str,
     request: object,
     result_type: type[ResultT],
@@ -50,7 +50,7 @@ async def call(
 
 
 async def _repeat(
-    kv: Caller,
+    kv: RpcClient,
     name: str,
     request: object,
     result_type: type[ResultT],

@@ -13,7 +13,7 @@ from paxoskv.client.arguments import key_text
 from paxoskv.client.fence import Fence
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.requests.kinds import TransactionRequest
-from paxoskv.client.requests.retry import Call
+from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
 from paxoskv.core import errors, operations, transaction
@@ -160,7 +160,7 @@ async def _send(client: Owner, request: Request, link: Link | None, timeout: flo
     carried = TransactionRequest(request)
     if request.begins_hold:
         carried.on_late_reply = functools.partial(_release_unused_hold, request)
-    call = Call(client._router, client._start(), carried, timeout)
+    call = RetryingRequest(client._router, client._start(), carried, timeout)
     status, encoded, *_ = await call.run(link)
     assert call.answered_by is not None
     if (answer := _decode(request, status, encoded)) is None:

@@ -9,7 +9,8 @@ from paxoskv.core.scan import ScanOperation, after
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
-from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.auth.session import Session
+from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
@@ -57,7 +58,7 @@ class BackupCalls:
         calls.register(wire.READ_PAGE, wire.ReadPage, self._read_page, Access.USER)
         calls.register(wire.READ_KEYS, wire.ReadKeys, self._read_keys, Access.USER)
 
-    async def _describe_source(self, caller: Caller, request: None) -> wire.Source:
+    async def _describe_source(self, caller: Session, request: None) -> wire.Source:
         _check_reads_all(caller)
         progress, _ = await self._restore.read()
         if progress and not progress.finished:
@@ -71,11 +72,11 @@ class BackupCalls:
 
     # Versions.
 
-    async def _read_versions(self, caller: Caller, start: bytes) -> wire.Versions:
+    async def _read_versions(self, caller: Session, start: bytes) -> wire.Versions:
         _check_reads_all(caller)
         return await read_versions(self._storage, start, self._context.cluster_map.version_floor)
 
-    async def _read_floor(self, caller: Caller, request: None) -> int:
+    async def _read_floor(self, caller: Session, request: None) -> int:
         """Bound the versions of the tombstones that this node has collected, for when `Source.collected` is missing."""
         _check_reads_all(caller)
         # No key is in this range, so the page's bound has nothing else to cover.
@@ -84,23 +85,23 @@ class BackupCalls:
 
     # Reports of commits (X18).
 
-    async def _has_transactions(self, caller: Caller, request: None) -> bool:
+    async def _has_transactions(self, caller: Session, request: None) -> bool:
         _check_reads_all(caller)
         return features.TRANSACTIONS in self._cluster.features
 
-    async def _open_report(self, caller: Caller, request: None) -> wire.OpenedReport:
+    async def _open_report(self, caller: Session, request: None) -> wire.OpenedReport:
         _check_reads_all(caller)
         # The node chooses the id, so that a repeated call cannot make a lost report look complete.
         report_id = self._context.machine.rng.getrandbits(63)
         self._reports.open(report_id, self._context.now())
         return wire.OpenedReport(report_id, self._describe_peers())
 
-    async def _take_report(self, caller: Caller, request: wire.TakeReport) -> wire.Taken:
+    async def _take_report(self, caller: Session, request: wire.TakeReport) -> wire.Taken:
         _check_reads_all(caller)
         part = self._reports.take(request.report, request.part, self._context.now(), request.delays)
         return wire.Taken(None if part is None else wire.ReportPart(*part, self._describe_peers()))
 
-    async def _close_report(self, caller: Caller, report_id: int) -> None:
+    async def _close_report(self, caller: Session, report_id: int) -> None:
         _check_reads_all(caller)
         self._reports.close(report_id)
 
@@ -111,7 +112,7 @@ class BackupCalls:
 
     # Reads that wait for undecided transactions (X19).
 
-    async def _read_page(self, caller: Caller, request: wire.ReadPage) -> wire.Page:
+    async def _read_page(self, caller: Session, request: wire.ReadPage) -> wire.Page:
         _check_reads_all(caller)
         if len(request.start) > max(self._dispatcher.key_bytes_max + 1, len(AFTER_SYSTEM_KEYS)):
             raise errors.BadRequest("the start of the page is longer than any key")
@@ -124,7 +125,7 @@ class BackupCalls:
         entries = [(item.key, item.value or b"", item.version, item.expires_at) for item in page.items]
         return wire.Page(entries, page.following, page.version_bound)
 
-    async def _read_keys(self, caller: Caller, request: wire.ReadKeys) -> list[wire.KeyValue]:
+    async def _read_keys(self, caller: Session, request: wire.ReadKeys) -> list[wire.KeyValue]:
         """Return the state of the first keys: at least one, and as many as fit into a reply."""
         _check_reads_all(caller)
         deadline = self._context.now() + request.timeout_ms / 1000
@@ -152,7 +153,7 @@ class BackupCalls:
         return future
 
 
-def _check_reads_all(caller: Caller) -> None:
+def _check_reads_all(caller: Session) -> None:
     # Only the empty prefix matches the empty key.
     if not caller.may_read(b""):
         raise errors.PermissionDenied("a backup needs the read right for all keys (the empty prefix)")

@@ -8,7 +8,8 @@ from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
-from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.auth.session import Session
+from paxoskv.server.clients.calls import Access, CallTable
 from paxoskv.server.config import RAFT_IS_NOT_SHARDED
 from paxoskv.server.context import NodeContext
 from paxoskv.server.membership import move_plan, standby
@@ -52,11 +53,11 @@ class MemberCalls:
         if self._storage.membership.joining and not self._cluster.id:
             raise Unavailable(f"node {self._context.id} has not joined its cluster")
 
-    async def _list(self, caller: Caller, request: None) -> wire.MemberList:
+    async def _list(self, caller: Session, request: None) -> wire.MemberList:
         self._check_informed()
         return self._members.describe()
 
-    async def _change(self, caller: Caller, request: wire.ChangeRequest) -> wire.ChangeReply:
+    async def _change(self, caller: Session, request: wire.ChangeRequest) -> wire.ChangeReply:
         self._check_informed()
         try:
             if isinstance(request.change, wire.Abort):
@@ -197,7 +198,7 @@ class MemberCalls:
                     ) from None
             await asyncio.sleep(_POLL_S)
 
-    async def _join(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
+    async def _join(self, caller: Session, request: wire.JoinRequest) -> wire.JoinReply:
         self._check_cluster(request)
         candidate = request.candidate
         if (admission := self._admission(candidate)) is not None:
@@ -214,7 +215,7 @@ class MemberCalls:
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))
 
-    async def _rejoin(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
+    async def _rejoin(self, caller: Session, request: wire.JoinRequest) -> wire.JoinReply:
         """Replace the member at the candidate's peer address, on the strength of the candidate's certificate."""
         candidate = request.candidate
         try:
@@ -242,7 +243,7 @@ class MemberCalls:
             await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
         return wire.JoinReply(self._admission(candidate))
 
-    async def _resume_join(self, caller: Caller, candidate: wire.Candidate) -> wire.JoinReply:
+    async def _resume_join(self, caller: Session, candidate: wire.Candidate) -> wire.JoinReply:
         """Repeat the admission of the node that the current move adds. Its random disk name is the credential.
 
         Checking a login needs a quorum, and a single node that is growing has none until the new node runs.

@@ -17,7 +17,8 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.server.admin.restore_state import RestoreState
-from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.auth.session import Session
+from paxoskv.server.clients.calls import Access
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.future_target import raise_if_error
 from paxoskv.wire import backup as wire
@@ -68,7 +69,7 @@ class RestoreCalls:
         calls.register(wire.ABANDON_RESTORE, type(None), self._abandon, Access.ADMIN)
         calls.register(wire.DRAIN_RESTORE, type(None), self._drain, Access.ADMIN)
 
-    async def _begin(self, caller: Caller, request: wire.BeginRestore) -> int:
+    async def _begin(self, caller: Session, request: wire.BeginRestore) -> int:
         """Claim the cluster, and return the number of entries that need not be sent again."""
         self._check_limits(request.longest_key, request.longest_value)
         progress, version = await self._state.read()
@@ -96,7 +97,7 @@ class RestoreCalls:
         await self._store(wire.RestoreProgress(request.digest, done, run=request.run), version)
         return done
 
-    async def _write_block(self, caller: Caller, request: wire.RestoreBlock) -> int:
+    async def _write_block(self, caller: Session, request: wire.RestoreBlock) -> int:
         """Create the keys, and return how many were skipped because they have expired."""
         # The deadline precedes the check of the claim, so that no put runs for longer after an abandon.
         now_ms, deadline = self._dispatcher.expiry_ms(), self._deadline()
@@ -120,7 +121,7 @@ class RestoreCalls:
             raise_if_error(await target.done)
         return len(request.entries) - len(puts)
 
-    async def _save_progress(self, caller: Caller, request: wire.RestoreProgress) -> int:
+    async def _save_progress(self, caller: Session, request: wire.RestoreProgress) -> int:
         """Advance the progress, and return the number of entries done."""
         progress, version = await self._read_claim(request.digest, request.run)
         if (request.finished, request.keys) > (progress.finished, progress.keys):
@@ -129,7 +130,7 @@ class RestoreCalls:
             await self._state.wait_for_peers()  # A health check may follow at once.
         return max(request.keys, progress.keys)
 
-    async def _abandon(self, caller: Caller, request: None) -> wire.RestoreProgress:
+    async def _abandon(self, caller: Session, request: None) -> wire.RestoreProgress:
         """End an unfinished restore. Return the last restore's record, or an empty finished one if there is none."""
         while True:
             progress, version = await self._state.read()
@@ -138,7 +139,7 @@ class RestoreCalls:
             if await self._state.replace(progress.abandon(), version):
                 return progress.abandon()
 
-    async def _drain(self, caller: Caller, request: None) -> None:
+    async def _drain(self, caller: Session, request: None) -> None:
         """Return once this node writes no more blocks of a restore that has been abandoned."""
         await self._state.read()  # This also stops blocks whose older read of the claim is still under way.
         if self._writing:

@@ -3,8 +3,9 @@
 import asyncio
 
 from paxoskv.core import errors
+from paxoskv.server.auth.session import Session
 from paxoskv.server.checkpointer import Checkpointer
-from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.clients.calls import Access, CallTable
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import backup as wire
@@ -23,7 +24,7 @@ class StorageCalls:
         """Add the calls to the table."""
         calls.register(wire.COMPACT, type(None), self._compact, Access.ADMIN)
 
-    async def _compact(self, caller: Caller, request: None) -> wire.Compacted:
+    async def _compact(self, caller: Session, request: None) -> wire.Compacted:
         async with self._compacting:
             if self._storage.disk_full:
                 raise errors.OutOfLimits("the disk is full, and compaction needs free space")

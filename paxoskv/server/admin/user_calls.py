@@ -3,8 +3,9 @@
 from collections.abc import Callable
 
 from paxoskv.core.errors import BadRequest, PermissionDenied
+from paxoskv.server.auth.session import Session
 from paxoskv.server.auth.user_store import UserStore
-from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import users as wire
@@ -35,16 +36,16 @@ class UserCalls:
         calls.register(wire.REQUIRE_LOGIN, type(None), self._require_login, Access.ADMIN)
         calls.register(wire.IS_LOGIN_REQUIRED, type(None), self._is_login_required, Access.ADMIN)
 
-    async def _log_in(self, caller: Caller, credentials: tuple[str, str]) -> None:
+    async def _log_in(self, caller: Session, credentials: tuple[str, str]) -> None:
         await self._dispatcher.log_in(caller, credentials[0], credentials[1].encode())
 
-    async def _list(self, _caller: Caller, _request: None) -> dict[str, ListedRights]:
+    async def _list(self, _caller: Session, _request: None) -> dict[str, ListedRights]:
         return {
             name: ListedRights(user.rights.admin, user.rights.read, user.rights.write, user.may_run_scripts)
             for name, user in sorted((await self._store.read()).users.items())
         }
 
-    async def _add(self, caller: Caller, request: UserChange) -> None:
+    async def _add(self, caller: Session, request: UserChange) -> None:
         password = await self._dispatcher.authenticator.hash_password(request.password.encode())
         await self._change(
             "user added",
@@ -53,33 +54,33 @@ class UserCalls:
             lambda users: users.add(request.name, password, request.rights, request.allow_anonymous),
         )
 
-    async def _require_login(self, caller: Caller, _request: None) -> None:
+    async def _require_login(self, caller: Session, _request: None) -> None:
         await self._change("anonymous access ended", caller, UserChange("anonymous"), UserTable.require_login)
 
-    async def _is_login_required(self, _caller: Caller, _request: None) -> bool:
+    async def _is_login_required(self, _caller: Session, _request: None) -> bool:
         table = await self._store.read()
         return bool(table.users) and not table.allows_anonymous
 
-    async def _remove(self, caller: Caller, request: UserChange) -> None:
+    async def _remove(self, caller: Session, request: UserChange) -> None:
         await self._change("user removed", caller, request, lambda users: users.remove(request.name))
 
-    async def _grant(self, caller: Caller, request: UserChange) -> None:
+    async def _grant(self, caller: Session, request: UserChange) -> None:
         await self._change("rights granted", caller, request, lambda users: users.grant(request.name, request.rights))
 
-    async def _revoke(self, caller: Caller, request: UserChange) -> None:
+    async def _revoke(self, caller: Session, request: UserChange) -> None:
         await self._change("rights revoked", caller, request, lambda users: users.revoke(request.name, request.rights))
 
-    async def _allow_scripts(self, caller: Caller, request: UserChange) -> None:
+    async def _allow_scripts(self, caller: Session, request: UserChange) -> None:
         await self._change(
             "scripts allowed", caller, request, lambda users: users.set_may_run_scripts(request.name, True)
         )
 
-    async def _deny_scripts(self, caller: Caller, request: UserChange) -> None:
+    async def _deny_scripts(self, caller: Session, request: UserChange) -> None:
         await self._change(
             "scripts denied", caller, request, lambda users: users.set_may_run_scripts(request.name, False)
         )
 
-    async def _set_password(self, caller: Caller, request: UserChange) -> None:
+    async def _set_password(self, caller: Session, request: UserChange) -> None:
         password = await self._dispatcher.authenticator.hash_password(request.password.encode())
         await self._change(
             "password changed",
@@ -92,7 +93,7 @@ class UserCalls:
     async def _change(
         self,
         event: str,
-        caller: Caller,
+        caller: Session,
         request: UserChange,
         change: Callable[[UserTable], UserTable],
         needs_admin: bool = True,

@@ -4,7 +4,7 @@ import contextlib
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -12,7 +12,6 @@ from paxoskv.server.auth.session import Session
 from paxoskv.wire import framing
 
 RequestT = TypeVar("RequestT")
-Caller: TypeAlias = Session
 
 
 class Access(enum.Enum):
@@ -26,11 +25,11 @@ class Access(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class CallHandler:
     """A registered handler."""
 
     request_type: type[Any]
-    handler: Callable[[Caller, Any], Awaitable[object]]
+    handler: Callable[[Session, Any], Awaitable[object]]
     access: Access
     is_recovery: Callable[[Any], bool] | None = None
     """Selects the requests of an admin call that restore a quorum, and so must work without one."""
@@ -48,13 +47,13 @@ class CallTable:
     """The calls that a node serves."""
 
     def __init__(self) -> None:
-        self.by_name: dict[str, Call] = {}
+        self.by_name: dict[str, CallHandler] = {}
 
     def register(
         self,
         name: str,
         request_type: type[RequestT],
-        handler: Callable[[Caller, RequestT], Awaitable[object]],
+        handler: Callable[[Session, RequestT], Awaitable[object]],
         access: Access,
         is_recovery: Callable[[RequestT], bool] | None = None,
     ) -> None:
@@ -63,4 +62,4 @@ class CallTable:
         A PaxosKVError raised by the handler reaches the client. The handler is cancelled if the client disconnects.
         """
         assert name not in self.by_name
-        self.by_name[name] = Call(request_type, handler, access, is_recovery)
+        self.by_name[name] = CallHandler(request_type, handler, access, is_recovery)

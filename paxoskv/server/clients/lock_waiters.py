@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.placement import Placement, home_index
-from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.auth.session import Session
+from paxoskv.server.clients.calls import Access, CallTable
 from paxoskv.server.clients.lock_queues import LockQueues
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.peers import Peers
@@ -47,7 +48,7 @@ class LockWaiters:
         """The number of waiters in the queues that this node keeps."""
         return len(self._queues)
 
-    async def _ask(self, caller: Caller, ask: Ask) -> Place:
+    async def _ask(self, caller: Session, ask: Ask) -> Place:
         self._check(caller, ask)
         if ask.leaves:
             self._send(self._queue_node_of(ask.name), ask)
@@ -56,7 +57,7 @@ class LockWaiters:
             pass
         return place
 
-    def _check(self, caller: Caller, ask: Ask) -> None:
+    def _check(self, caller: Session, ask: Ask) -> None:
         if len(ask.name) > (limit := self._context.config.limits.key_bytes_max):
             raise errors.BadRequest(f"a lock's name has at most {limit} bytes")
         if not (caller.may_read(ask.name) and caller.may_write(ask.name)):

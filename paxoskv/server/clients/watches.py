@@ -12,7 +12,8 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
 from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WATCH_CALL, Batch, Poll
-from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.auth.session import Session
+from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
@@ -51,7 +52,7 @@ class Watches:
         """The number of open watches."""
         return self._polling + len(self._idle)
 
-    async def _poll(self, caller: Caller, poll: Poll) -> object:
+    async def _poll(self, caller: Session, poll: Poll) -> object:
         name = poll.watch_id, poll.key, poll.is_prefix
         if poll.action == CLOSE:
             self._bookmarks.pop(name, None)
@@ -95,7 +96,7 @@ class Watches:
         except TimeoutError:
             raise errors.Unavailable("this node reaches no quorum for some of the watched keys") from None
 
-    def _check(self, caller: Caller, poll: Poll) -> None:
+    def _check(self, caller: Session, poll: Poll) -> None:
         limit = self._context.config.limits.key_bytes_max
         if len(poll.key) > limit or not (poll.key or poll.is_prefix) or len(poll.watch_id) != 16:
             raise errors.BadRequest(f"a watch needs a 16-byte id and a key or prefix of at most {limit} bytes")

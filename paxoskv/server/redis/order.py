@@ -22,7 +22,7 @@ from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.slots import hash_tag
 from paxoskv.server.redis.atomic.job import Job
-from paxoskv.server.redis.commands.table import Call, Plan, SingleCall
+from paxoskv.server.redis.commands.table import CommandCall, Plan, SingleCall
 from paxoskv.server.redis.host import Host
 
 OPERATION_S_MAX: Final = 3.0
@@ -36,7 +36,7 @@ IN_FLIGHT: Final = Operation(GET, b"")
 class Order:
     """Decides when each of `calls` starts. Results are addressed to `connection`."""
 
-    def __init__(self, connection: object, calls: deque[Call], host: Host) -> None:
+    def __init__(self, connection: object, calls: deque[CommandCall], host: Host) -> None:
         self.busy: dict[bytes, int] = {}
         """For each key in use, the number of unconditional writes in flight, or EXCLUSIVE."""
         self.blocked: dict[bytes, deque[SingleCall]] = {}

@@ -27,8 +27,8 @@ from paxoskv.server.redis.commands.expiry import TimeUnknown
 from paxoskv.server.redis.commands.strings import ok_reply, value_reply
 from paxoskv.server.redis.commands.table import (
     AsyncCall,
-    Call,
     Command,
+    CommandCall,
     CommandError,
     Plan,
     SingleCall,
@@ -98,7 +98,7 @@ class Pipeline:
         self._host = session.host
         self._driver: Driver | None = driver
         self._validator = Validator(session.host)
-        self._calls: deque[Call] = deque()
+        self._calls: deque[CommandCall] = deque()
         """Started commands whose replies have not been taken, oldest first."""
         self._calls_max = _CALLS_MAX
         self._order = Order(driver, self._calls, session.host)
@@ -247,7 +247,7 @@ class Pipeline:
         keys = spec.keys(command[spec.words :])
         self._validator.check_keys(keys)
         rights.check_writes(self._session, spec, keys)
-        self._add_call(Call(enqueue(self._session, spec, command, keys)))
+        self._add_call(CommandCall(enqueue(self._session, spec, command, keys)))
 
     def _refuse(self, command: list[bytes], reason: str) -> None:
         """Reply with an error. Some commands change the session when they fail, even before their handler runs."""
@@ -268,7 +268,7 @@ class Pipeline:
             # Cross-protocol scripting: the body of the HTTP request must not run as commands.
             self.ended = True
             reason = "ERR this port does not serve HTTP"
-        self._add_call(Call(replies.error(reason)))
+        self._add_call(CommandCall(replies.error(reason)))
 
     def _must_wait(self, spec: Command) -> bool:
         if self._exclusive is not None or self._plans_in_flight >= _PLANS_MAX:
@@ -299,7 +299,7 @@ class Pipeline:
             self._start_single(outcome, now)
         elif isinstance(outcome, bytes):
             self.ended = session.closing
-            self._add_call(Call(outcome))
+            self._add_call(CommandCall(outcome))
         elif isinstance(outcome, AsyncCall):
             self._add_call(outcome)
             self._task = asyncio.create_task(outcome.coroutine)
@@ -369,7 +369,7 @@ class Pipeline:
         self._start_step(plan, plan)
         return True
 
-    def _add_call(self, call: Call) -> None:
+    def _add_call(self, call: CommandCall) -> None:
         session = self._session
         call.protocol = session.protocol
         if session.replies != ON:
@@ -483,7 +483,7 @@ class Pipeline:
         return data
 
 
-def _may_have_effect(call: Call) -> bool:
+def _may_have_effect(call: CommandCall) -> bool:
     """False for a login, and for a call that still waits for an earlier one."""
     if isinstance(call, SingleCall):
         return call.operation is IN_FLIGHT or call.operation.reply is not None

@@ -14,7 +14,7 @@ from paxoskv.client.client import Client
 from paxoskv.client.key_operations import KeyOperations
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.requests.first_attempt import FirstAttempt, Operands
-from paxoskv.client.requests.retry import Call
+from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core.errors import OutcomeUnknown
 from paxoskv.core.operations import CONDITION_FAILED, GET
 from paxoskv.core.retry import WriteIds
@@ -129,7 +129,7 @@ class Borrower(KeyOperations):
                 return await kv._call(operands, timeout)
             self._marks["loan: call completed" if reply else "loan: call handed over"] += 1
             if reply is None:
-                waiter: asyncio.Future[Answered | Call] = loop.create_future()
+                waiter: asyncio.Future[Answered | RetryingRequest] = loop.create_future()
                 loan.take_over(lent, attempt, waiter)
                 outcome = await waiter
                 reply = outcome if isinstance(outcome, tuple) else await outcome.run()

@@ -253,13 +253,13 @@ def test_a_failing_scan_first_yields_all_items_it_received() -> None:
 
 
 def test_ctrl_c_at_the_end_of_connect_leaks_no_thread(threaded: ThreadedNodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    wait = loop_thread._Call.wait
+    wait = loop_thread._LoopWork.wait
 
-    def interrupted(call: loop_thread._Call[None]) -> None:
+    def interrupted(call: loop_thread._LoopWork[None]) -> None:
         wait(call)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(loop_thread._Call, "wait", interrupted)
+    monkeypatch.setattr(loop_thread._LoopWork, "wait", interrupted)
     before = set(threading.enumerate())
     with pytest.raises(KeyboardInterrupt):
         connect(threaded)
@@ -297,16 +297,16 @@ def test_a_signal_handler_may_close_the_client_in_the_middle_of_a_call(
 ) -> None:
     """The handler must not wait for a lock that the interrupted call holds."""
     kv = connect(threaded)
-    wait = loop_thread._Call.wait
+    wait = loop_thread._LoopWork.wait
 
-    def interrupted(call: loop_thread._Call[object]) -> None:
-        monkeypatch.setattr(loop_thread._Call, "wait", wait)
+    def interrupted(call: loop_thread._LoopWork[object]) -> None:
+        monkeypatch.setattr(loop_thread._LoopWork, "wait", wait)
         signal.raise_signal(signal.SIGUSR1)
         wait(call)
 
     former = signal.signal(signal.SIGUSR1, lambda *_: kv.close())
     try:
-        monkeypatch.setattr(loop_thread._Call, "wait", interrupted)
+        monkeypatch.setattr(loop_thread._LoopWork, "wait", interrupted)
         threaded.do(switch("hang", True))
         with pytest.raises(paxoskv.PaxosKVError):
             kv.get("k")

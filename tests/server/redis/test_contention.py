@@ -304,7 +304,7 @@ def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quoru
 EXPIRY_KEPT = Mutant(
     "expired_value_kept",
     "A transaction deletes the values that it has treated as expired.",
-    "paxoskv.server.redis.atomic.batch:Batch._evaluate",
+    "paxoskv.server.redis.atomic.batch:JobBatch._evaluate",
     "deletions | response.writes",
     "response.writes",
 )

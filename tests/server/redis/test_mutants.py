@@ -6,7 +6,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.operations import GET
 
 PIPELINE = "paxoskv.server.redis.pipeline:Pipeline."
-WRITE = "paxoskv.server.redis.atomic.batch:Batch._write"
+WRITE = "paxoskv.server.redis.atomic.batch:JobBatch._write"
 SELECT = "After a failed SELECT, no command reaches database 0."
 COMMIT = "A transaction commits only if its key is unchanged."
 WATCHED = "WATCH k;MULTI;{};EXEC"

@@ -84,8 +84,8 @@ RULE = "EXEC fails once its connection has seen a value in a key that was absent
 SEEN, BATCHED = check_that_a_seen_value_fails_exec, check_a_value_that_exists_only_within_a_batch
 MUTANTS = [
     (SEEN, "fast_path", "pipeline:Pipeline._allows_fast_path", "or session.transaction.keys", ""),
-    (SEEN, "only_writes_marked", "atomic.batch:Batch._evaluate", "states[key].value is not None or ", ""),
-    (SEEN, "only_reads_marked", "atomic.batch:Batch._evaluate", " or key in response.writes", ""),
+    (SEEN, "only_writes_marked", "atomic.batch:JobBatch._evaluate", "states[key].value is not None or ", ""),
+    (SEEN, "only_reads_marked", "atomic.batch:JobBatch._evaluate", " or key in response.writes", ""),
     (BATCHED, "batched", "atomic.executor:_next_batch", "job.watched is not None", "False"),
 ]
 

@@ -363,7 +363,7 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"server.redis.atomic.batch:Batch._write": write_unconditionally},
+        {"server.redis.atomic.batch:JobBatch._write": write_unconditionally},
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),

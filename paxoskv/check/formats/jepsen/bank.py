@@ -4,7 +4,7 @@ import re
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.calls import Call, Recording
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording
 from paxoskv.check.formats.jepsen.elle import from_calls, to_atom
 from paxoskv.check.history import FAILED, OK
 from paxoskv.check.transactions.history import BANK, Step, TransactionHistory
@@ -28,7 +28,7 @@ def to_account(name: Any) -> Any:
     return int(name) if type(name) is str and _INTEGER.fullmatch(name) else to_atom(name)
 
 
-def _to_steps(recording: Recording, call: Call) -> tuple[Step, ...]:
+def _to_steps(recording: Recording, call: JepsenCall) -> tuple[Step, ...]:
     if call.key is not None:
         raise recording.error(call.invoked, "the bank model has no keys; check each bank's history separately")
     if call.function not in ("transfer", "read"):

@@ -25,7 +25,7 @@ _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
 USE_FILE_ORDER: Final = "if the file is in chronological order, pass --order file"
 
 
-class Call(msgspec.Struct, gc=False):
+class JepsenCall(msgspec.Struct, gc=False):
     """An invocation and its completion. `invoked` and `completed` are entry indexes; see `Recording`."""
 
     client: int | str
@@ -60,7 +60,7 @@ class Call(msgspec.Struct, gc=False):
 class Recording:
     """The calls of a history in invocation order. `lines`, `numbers` and `times` are indexed by entry."""
 
-    calls: list[Call]
+    calls: list[JepsenCall]
     lines: Sequence[int]
     numbers: Sequence[int]
     """Line numbers, or positions from 1 if entries share a line."""
@@ -78,13 +78,13 @@ class Recording:
         """An error at the line of an entry."""
         return Unreadable(self.lines[entry], message)
 
-    def skip(self, calls: Iterable[Call], reason: str) -> None:
+    def skip(self, calls: Iterable[JepsenCall], reason: str) -> None:
         """Remove calls, and count them as ignored."""
         if skipped := {call.invoked for call in calls}:
             self.calls[:] = [call for call in self.calls if call.invoked not in skipped]
             self.ignored[reason] += len(skipped)
 
-    def copy(self, calls: Iterable[Call]) -> "Recording":
+    def copy(self, calls: Iterable[JepsenCall]) -> "Recording":
         """A recording of these calls that can be converted without changing this one."""
         copies = list(map(copy.copy, calls))
         return replace(self, calls=copies, ignored=self.ignored.copy(), warnings=self.warnings.copy())
@@ -100,8 +100,8 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
 
     If `order` is "file", :time is ignored. If `keys` is "none", :key is.
     """
-    calls: list[Call] = []
-    pending: dict[int | str, Call] = {}
+    calls: list[JepsenCall] = []
+    pending: dict[int | str, JepsenCall] = {}
     nemesis: list[tuple[int, str, Any]] = []
     strays: list[tuple[int, Any]] = []
     lines = array("q")
@@ -140,7 +140,7 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
             if call is not None:
                 earlier = f":{call.function} of line {lines[call.invoked]}"
                 raise Unreadable(line, f"process {process} invokes :{function} while its {earlier} is still open")
-            pending[process] = call = Call(process, function, key, value, index)
+            pending[process] = call = JepsenCall(process, function, key, value, index)
             calls.append(call)
             continue
         outcome = _OUTCOMES.get(type_)
@@ -176,7 +176,7 @@ def _to_name(value: Any, name: str, line: int) -> str:
     return printable(str(value) if isinstance(value, str) else edn.show(value))
 
 
-def key_mismatch(call: Call, completed: Any, invoked: Any, lines: Sequence[int]) -> Unreadable:
+def key_mismatch(call: JepsenCall, completed: Any, invoked: Any, lines: Sequence[int]) -> Unreadable:
     """The error for a completion that names another key than its invocation."""
     return Unreadable(
         lines[call.completed],

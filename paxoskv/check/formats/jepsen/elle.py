@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
 from paxoskv.check.formats.jepsen.entries import Entry
 from paxoskv.check.formats.keys import decide_by_field
 from paxoskv.check.formats.unreadable import Unreadable
@@ -189,7 +189,7 @@ class _Converter:
         keying = decide_by_field(self._keys, line, next(iter(others), 0))
         return Keying("pairs", f"line {line} is [key steps]") if self._keys == "auto" and forms[0][1] else keying
 
-    def call_steps(self, recording: Recording, call: Call) -> tuple[Step, ...]:
+    def call_steps(self, recording: Recording, call: JepsenCall) -> tuple[Step, ...]:
         invoked = recording.lines[call.invoked]
         if call.argument is None:
             if _has_steps(call.result):

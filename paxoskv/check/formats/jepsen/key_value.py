@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen import knossos, workloads
-from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
 from paxoskv.check.formats.jepsen.workloads import DECREMENTS, KIND_BY_FUNCTION, KINDS_BY_MODEL
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import (
@@ -78,7 +78,7 @@ def _skip_writes_of_unknown_values(recording: Recording) -> None:
         )
 
 
-def key_encoder(calls: list[Call]) -> Callable[[Any], Value]:
+def key_encoder(calls: list[JepsenCall]) -> Callable[[Any], Value]:
     """Keys are plain text if all are strings. Otherwise they are EDN, which keeps 1 and "1" apart."""
     return _encode_string if {type(call.key) for call in calls} <= {str, type(None)} else _encode_value
 
@@ -104,7 +104,7 @@ class _Converter:
             self._refuse_tests_for_absence()
         self._returning_totals = {call.function for call in calls if _returns_total(call)} if INCR in kinds else set()
 
-    def _swaps_to_nil(self, call: Call) -> bool:
+    def _swaps_to_nil(self, call: JepsenCall) -> bool:
         if call.function != "cas" or call.outcome == FAILED:
             return False
         value = call.written_value()
@@ -129,7 +129,7 @@ class _Converter:
                 0, f"the initial value is {shown}, expected one value in EDN: 1, [1 2], or text in double quotes"
             ) from None
 
-    def to_row(self, call: Call) -> Row:
+    def to_row(self, call: JepsenCall) -> Row:
         kind, outcome = KIND_BY_FUNCTION[call.function], call.outcome
         argument: Argument = None
         condition: Argument = None
@@ -171,7 +171,7 @@ class _Converter:
         encoded = self._encode(value)
         return self._unwritten if encoded is None else encoded
 
-    def _convert_cas(self, call: Call) -> tuple[Value, bytes]:
+    def _convert_cas(self, call: JepsenCall) -> tuple[Value, bytes]:
         value = call.written_value()
         if value is not False and not is_pair(value) and is_pair(call.argument):
             self._recording.ignored[":cas results that are not [old new]"] += 1
@@ -181,7 +181,7 @@ class _Converter:
         new = self._encode_state(value[1])
         return self._encode_state(value[0]), NIL if new is None else new
 
-    def _convert_increment(self, call: Call) -> tuple[int, int | None]:
+    def _convert_increment(self, call: JepsenCall) -> tuple[int, int | None]:
         if call.function in self._returning_totals:
             amount, total = call.argument, call.result if call.outcome == OK else None
         else:
@@ -192,26 +192,26 @@ class _Converter:
         amount = 1 if amount is None else amount
         return -amount if call.function in DECREMENTS else amount, total
 
-    def _convert_append(self, call: Call) -> bytes:
+    def _convert_append(self, call: JepsenCall) -> bytes:
         value = call.operand()
         if call.outcome == OK and call.result is not None and not is_same(value, call.result):
             self._recording.ignored[":append results that are not the appended value"] += 1
         text: str = value if self.notation == "edn-string" else edn.show(value) + " "
         return text.encode()
 
-    def _invalid(self, call: Call, value: Any, expected: str) -> Unreadable:
+    def _invalid(self, call: JepsenCall, value: Any, expected: str) -> Unreadable:
         entry = call.invoked if value == call.argument else call.completed
         return self._recording.error(entry, f"the :value of :{call.function} is {edn.show(value)}, expected {expected}")
 
 
-def _returns_total(call: Call) -> bool:
+def _returns_total(call: JepsenCall) -> bool:
     """Whether an increment completes with the counter's new value instead of repeating its amount."""
     if KIND_BY_FUNCTION[call.function] != INCR or call.outcome != OK or call.result in (None, call.argument):
         return False
     return call.argument is not None or call.function != "add"
 
 
-def _appends_strings(calls: list[Call]) -> bool:
+def _appends_strings(calls: list[JepsenCall]) -> bool:
     """Whether appends extend a string rather than add elements to a list."""
     if not all(type(call.operand()) is str for call in calls if call.function == "append"):
         return False

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Literal
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair, key_mismatch
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair, key_mismatch
 from paxoskv.check.history import OK
 from paxoskv.check.model.tagging import is_same
 
@@ -14,7 +14,7 @@ Form = Literal["wrapped", "bare", "either"]
 """Whether the completions of a function are [key value], the value alone, or fit both."""
 
 
-def is_wrapped(call: Call) -> bool:
+def is_wrapped(call: JepsenCall) -> bool:
     """Whether the call's argument could be [key value]."""
     value = call.argument
     if type(value) is not tuple or len(value) != 2 or value[0] is None:
@@ -22,12 +22,12 @@ def is_wrapped(call: Call) -> bool:
     return call.function != "cas" or is_pair(value[1])
 
 
-def unwrap(recording: Recording, calls: Sequence[Call], collection_reads: Collection[str]) -> dict[str, Form]:
+def unwrap(recording: Recording, calls: Sequence[JepsenCall], collection_reads: Collection[str]) -> dict[str, Form]:
     """Move the key of each call to its `inner_key`, and return the form of each function that has results.
 
     Results that fit either form are left as they are. `collection_reads` are the functions that return collections.
     """
-    answered: defaultdict[str, list[Call]] = defaultdict(list)
+    answered: defaultdict[str, list[JepsenCall]] = defaultdict(list)
     for call in calls:
         call.inner_key, call.argument = call.argument
         if call.outcome != OK:
@@ -42,7 +42,7 @@ def unwrap(recording: Recording, calls: Sequence[Call], collection_reads: Collec
     return forms
 
 
-def unwrap_results(recording: Recording, calls: Iterable[Call]) -> None:
+def unwrap_results(recording: Recording, calls: Iterable[JepsenCall]) -> None:
     """Remove the key from each result of two elements. Raises Unreadable if it is not the call's key."""
     for call in calls:
         if call.outcome == OK and is_pair(call.result):
@@ -54,11 +54,11 @@ def unwrap_results(recording: Recording, calls: Iterable[Call]) -> None:
 class _Answers:
     """Tells completions of the form [key value] from bare values that happen to have two elements."""
 
-    def __init__(self, calls: Sequence[Call], collection_reads: Collection[str]) -> None:
+    def __init__(self, calls: Sequence[JepsenCall], collection_reads: Collection[str]) -> None:
         self._calls = calls
         self._collection_reads = collection_reads
 
-    def find_form(self, calls: list[Call]) -> Form:
+    def find_form(self, calls: list[JepsenCall]) -> Form:
         """The form of one function's results."""
         doubtful = [call for call in calls if is_pair(call.result)]
         if not doubtful:
@@ -80,7 +80,7 @@ class _Answers:
             return "bare"
         return "either"
 
-    def _may_be_bare(self, call: Call) -> bool:
+    def _may_be_bare(self, call: JepsenCall) -> bool:
         """Whether the call's key was given its result as one value, or both elements of it."""
         if call.function == "cas":
             return is_same(call.result, call.argument)

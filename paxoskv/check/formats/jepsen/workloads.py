@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
 from paxoskv.check.history import APPEND, CAS, DELETE, FAILED, GET, INCR, OK, PUT, SWAP
 from paxoskv.check.model.tagging import is_same
 
@@ -57,7 +57,7 @@ def unwrap_steps(recording: Recording) -> None:
             raise recording.error(call.invoked, f":{call.function} belongs to {workload}")
 
 
-def _first_calls(calls: list[Call]) -> list[Call]:
+def _first_calls(calls: list[JepsenCall]) -> list[JepsenCall]:
     """The first call of each function."""
     return sorted({call.function: call for call in reversed(calls)}.values(), key=lambda call: call.invoked)
 
@@ -97,7 +97,7 @@ def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
     return kinds
 
 
-def _unwrap_transaction(recording: Recording, call: Call) -> None:
+def _unwrap_transaction(recording: Recording, call: JepsenCall) -> None:
     function, key, call.argument = _only_step(recording, call.invoked, call.argument)
     call.function = function if isinstance(function, str) else edn.show(function)
     call.inner_key = key
@@ -169,5 +169,5 @@ def split_versions(recording: Recording) -> None:
             call.result = call.result[1] if is_pair(call.result) else None
 
 
-def _is_read(call: Call) -> bool:
+def _is_read(call: JepsenCall) -> bool:
     return KIND_BY_FUNCTION.get(call.function) == GET

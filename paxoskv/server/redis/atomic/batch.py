@@ -49,7 +49,7 @@ def keys_of(jobs: list[Job]) -> tuple[bytes, ...]:
     return tuple(sorted({key for job in jobs for key in job.program.keys}))
 
 
-class Batch:
+class JobBatch:
     """Jobs that run in order and commit together. None may join later, or it could miss a write that preceded it.
 
     All must be MSETs, or none. The host checks their rights against the first job's session.

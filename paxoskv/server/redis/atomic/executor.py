@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 from paxoskv.core import errors
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import KEYS_MAX
-from paxoskv.server.redis.atomic.batch import Batch, keys_of
+from paxoskv.server.redis.atomic.batch import JobBatch, keys_of
 from paxoskv.server.redis.atomic.job import DEFERRED, Job
 from paxoskv.server.redis.atomic.messages import Refusal, Request, Response
 from paxoskv.server.redis.atomic.process import Worker, WorkerFailed, WorkerProcess
@@ -162,21 +162,21 @@ class Executor:
         jobs = _next_batch(queue.jobs)
         first = jobs[0]
         if len(first.program.keys) < 2:
-            return await Batch(host, worker, jobs, first.deadline).commit()
+            return await JobBatch(host, worker, jobs, first.deadline).commit()
         keys = keys_of(jobs)
         queue.register(keys)
         if len(keys) <= _SMALL_KEYS_MAX and not first.puts:
-            return await Batch(host, worker, jobs, first.deadline).commit()
+            return await JobBatch(host, worker, jobs, first.deadline).commit()
         await self._window.acquire(len(keys))
         try:
             # A bulk load must slow down and not fail, so the time in the queue does not count.
-            return await Batch(host, worker, jobs, host.now() + first.timeout_s).commit()
+            return await JobBatch(host, worker, jobs, host.now() + first.timeout_s).commit()
         finally:
             self._window.release(len(keys))
 
 
 def _next_batch(queue: deque[Job]) -> list[Job]:
-    """Return the oldest jobs that may form a `Batch`, and tell their programs which keys they may not write."""
+    """Return the oldest jobs that may form a `JobBatch`, and tell their programs which keys they may not write."""
     first = queue[0]
     jobs: list[Job] = []
     keys: set[bytes] = set()
@@ -187,7 +187,7 @@ def _next_batch(queue: deque[Job]) -> list[Job]:
         if jobs and (len(jobs) == _BATCH_MAX or size > _BATCH_BYTES or len(keys) > KEYS_MAX):
             break
         if jobs and job.watched is not None:
-            break  # It could see a value that exists only between two other jobs, which `Batch` would not mark.
+            break  # It could see a value that exists only between two other jobs, which `JobBatch` would not mark.
         has_same_rights = job.access.rights == first.access.rights
         if bool(job.puts) != bool(first.puts) or not (
             has_same_rights or job.rights_of(job.access) == job.rights_of(first.access)

@@ -23,14 +23,14 @@ class Script(Struct, frozen=True):
     compile_only: bool = False
 
 
-Step = Script | list[bytes] | bytes
+ProgramStep = Script | list[bytes] | bytes
 """A script, a command, or a reply that is already known."""
 
 
 class Program(Struct):
     """The steps of one EVAL, EXEC or other atomic command."""
 
-    steps: list[Step]
+    steps: list[ProgramStep]
     protocol: int
     keys: list[bytes]
     """The distinct keys that it watches or may use."""

@@ -25,11 +25,11 @@ from paxoskv.server.redis.atomic.messages import (
     HEADER_BYTES,
     KeyState,
     Program,
+    ProgramStep,
     Refusal,
     Request,
     Response,
     Script,
-    Step,
     frame,
 )
 from paxoskv.server.redis.commands.expiry import TimeUnknown
@@ -143,7 +143,7 @@ class Draft:
             raise Aborted(f"ERR the reply exceeds the limit of {REPLY_BYTES_MAX} bytes") from None
         return out.data.getvalue()
 
-    def _run_step(self, step: Step, program: Program, out: ReplyBuffer) -> None:
+    def _run_step(self, step: ProgramStep, program: Program, out: ReplyBuffer) -> None:
         if isinstance(step, bytes):
             out.write(step)
         elif isinstance(step, list):

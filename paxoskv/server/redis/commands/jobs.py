@@ -8,7 +8,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.transaction import KEYS_MAX, bytes_max
 from paxoskv.server.redis.atomic.job import Job
 from paxoskv.server.redis.atomic.limits import NOT_ENABLED, TOO_MANY_KEYS, write_bytes
-from paxoskv.server.redis.atomic.messages import Program, Script, Step
+from paxoskv.server.redis.atomic.messages import Program, ProgramStep, Script
 from paxoskv.server.redis.commands.table import Arguments, CommandError, Plan, SingleCall, failure, find
 from paxoskv.server.redis.session import Session
 
@@ -87,13 +87,13 @@ def _plan_of(job: Job, finish: Callable[[Result, int], bytes]) -> Plan:
     return Plan([job], lambda results, protocol: failure(results[0]) or finish(results[0], protocol))
 
 
-def _is_read_only(step: Step) -> bool:
+def _is_read_only(step: ProgramStep) -> bool:
     if isinstance(step, Script):
         return step.read_only or not step.keys
     return isinstance(step, bytes) or "write" not in find(step).flags
 
 
-def _keys_to_read(steps: list[Step]) -> list[bytes]:
+def _keys_to_read(steps: list[ProgramStep]) -> list[bytes]:
     """Return the keys whose stored values the steps may use. For any other key, the worker gets an empty value."""
     needed: dict[bytes, None] = {}
     replaced: set[bytes] = set()

@@ -41,7 +41,7 @@ class CommandError(Exception):
     """A command is refused. The message is the error reply, including its code."""
 
 
-class Call:
+class CommandCall:
     """A started command whose reply has not been sent."""
 
     __slots__ = ("deletes", "protocol", "reply", "silent")
@@ -56,7 +56,7 @@ class Call:
 
 
 @final
-class SingleCall(Call):
+class SingleCall(CommandCall):
     """A call with one operation. `finish` turns a successful result into the reply.
 
     `has_ttl` marks a relative expiry, which is extended by the time that the call is blocked.
@@ -75,7 +75,7 @@ class SingleCall(Call):
 
 
 @final
-class Plan(Call):
+class Plan(CommandCall):
     """A call that runs in one or more steps, each a list of concurrent operations."""
 
     __slots__ = ("finish", "job", "keys", "left", "operations", "results")
@@ -96,7 +96,7 @@ class Plan(Call):
 
 
 @final
-class AsyncCall(Call):
+class AsyncCall(CommandCall):
     """A call whose reply a coroutine computes, such as a login. Later commands wait for it."""
 
     __slots__ = ("coroutine",)

@@ -9,7 +9,7 @@ from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import Job
 from paxoskv.server.redis.atomic.limits import COVERS_ALL, REMEDY
-from paxoskv.server.redis.atomic.messages import Step
+from paxoskv.server.redis.atomic.messages import ProgramStep
 from paxoskv.server.redis.commands.jobs import check_key_count, size_of, start_program
 from paxoskv.server.redis.commands.table import (
     ALL_KEYS,
@@ -103,7 +103,7 @@ def exec_(session: Session, arguments: Arguments) -> SingleCall | Plan:
     return start_program(session, program, total)
 
 
-def _prepare(session: Session, words: list[bytes]) -> tuple[Step, int]:
+def _prepare(session: Session, words: list[bytes]) -> tuple[ProgramStep, int]:
     """Return a command's step and its size. This looks up scripts and runs the commands that have no key."""
     spec = find(words)
     if spec.first_key and not spec.has_movable_keys:
