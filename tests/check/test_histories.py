@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from check import oracle as model
+from check import oracle
 from paxoskv.check.checker import check
 from paxoskv.check.formats.reading import read
 from paxoskv.check.verdict import Verdict, Way
@@ -25,10 +25,10 @@ def test_each_file_gets_the_verdict_in_its_name(path: Path) -> None:
     assert result.verdict is (Verdict.OK if good else Verdict.ILLEGAL)
     for key in result.keys:
         operations = history.operations(key.key)
-        initial = model.initial_state(*history.initial.get(key.key, (None, None)))
-        assert model.has_order(operations, initial) is (key.verdict is Verdict.OK)
+        initial = oracle.initial_state(*history.initial.get(key.key, (None, None)))
+        assert oracle.has_order(operations, initial) is (key.verdict is Verdict.OK)
         if key.order is not None:
-            assert model.replay(operations, key.order, initial) == ""
+            assert oracle.replay(operations, key.order, initial) == ""
     assert all(key.sentence and 1 <= len(key.witness) <= 6 for key in result.violations)
 
 

@@ -2,7 +2,7 @@
 
 import random
 
-from check import oracle as model
+from check import oracle
 from check.generator import KEY, random_history, random_shape
 from paxoskv.check.checker import check
 from paxoskv.check.history import History
@@ -19,7 +19,7 @@ def compare_history(history: History, seed: int) -> tuple[str, str]:
     """Like `compare_seed`, for a given history. `seed` labels the message."""
     operations = history.operations(KEY)
     value, version = history.initial.get(KEY, (None, None))
-    initial = model.initial_state(value, version)
+    initial = oracle.initial_state(value, version)
     result = check(history, orders=True)
     if not result.keys:
         return "nothing", ""
@@ -28,10 +28,10 @@ def compare_history(history: History, seed: int) -> tuple[str, str]:
         return "unknown", f"seed {seed}: unknown"
     ok = found.verdict is Verdict.OK
     way = f"{found.way.value} {found.verdict.value}"
-    if ok != model.has_order(operations, initial):
+    if ok != oracle.has_order(operations, initial):
         return way, f"seed {seed}: {way}, but the oracle disagrees. {found.sentence}"
     if ok:
         assert found.order is not None
-        disagreement = model.replay(operations, found.order, initial)
+        disagreement = oracle.replay(operations, found.order, initial)
         return way, disagreement and f"seed {seed}: the order is invalid: {disagreement}"
     return way, ""

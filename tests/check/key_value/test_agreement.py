@@ -15,13 +15,13 @@ from typing import NoReturn
 
 import pytest
 
-from check import oracle as model
+from check import oracle
 from check.generator import KEY, KIND_SETS, Shape, arbitrary_history, random_history, random_shape
 from check.key_value.agreement import compare_history, compare_seed
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
 from paxoskv.check.history import History, Operation
-from paxoskv.check.key_value import checker as key_value
+from paxoskv.check.key_value import checker
 from paxoskv.check.key_value.gaps import transitions
 from paxoskv.check.key_value.gaps.walk import Walk
 from paxoskv.check.key_value.normal import NormalForm
@@ -52,12 +52,12 @@ def test_arbitrary_responses_match_brute_force(seeds: int) -> None:
         assert not disagreement, disagreement
 
 
-def has_order_by_permutation(operations: list[Operation], initial: model.State) -> bool:
+def has_order_by_permutation(operations: list[Operation], initial: oracle.State) -> bool:
     """Apply the definition: try every permutation of the answered operations with every subset of the unknown ones."""
     answered = [each.number for each in operations if each.outcome not in ("failed", "unknown")]
     unknown = [each.number for each in operations if each.outcome == "unknown"]
     return any(
-        not model.replay(operations, order, initial)
+        not oracle.replay(operations, order, initial)
         for count in range(len(unknown) + 1)
         for used in itertools.combinations(unknown, count)
         for order in itertools.permutations([*answered, *used])
@@ -70,8 +70,8 @@ def test_the_oracle_matches_the_definition_of_linearizability() -> None:
         rng = random.Random(f"definition {seed}")
         history = random_history(rng, random_shape(rng, 5))
         operations = history.operations(KEY)
-        initial = model.initial_state(*history.initial.get(KEY, (None, None)))
-        found = model.has_order(operations, initial)
+        initial = oracle.initial_state(*history.initial.get(KEY, (None, None)))
+        found = oracle.has_order(operations, initial)
         assert found == has_order_by_permutation(operations, initial), seed
         verdicts[found] += 1
     assert min(verdicts.values()) > 100, verdicts
@@ -99,7 +99,7 @@ def test_verdicts_on_longer_histories_match_the_general_search() -> None:
         searched = Search(form, RowFormatter(columns), 5_000, lambda _: None).run()
         assert searched.verdict in (found.verdict, Verdict.UNKNOWN), f"seed {seed}: {found.sentence}"
         if found.order is not None:
-            assert model.replay(history.operations(KEY), found.order, model.initial_state(*initial)) == "", seed
+            assert oracle.replay(history.operations(KEY), found.order, oracle.initial_state(*initial)) == "", seed
         verdicts[found.way, searched.verdict] += 1
     assert min(verdicts[Way.CHAIN, Verdict.OK], verdicts[Way.CHAIN, Verdict.ILLEGAL]) > 20, verdicts
 
@@ -164,7 +164,7 @@ def test_a_delete_without_a_result_may_observe_another_deletes_version() -> None
     ):
         [found] = check(History(operations), orders=True).keys
         assert found.order is not None, found.sentence
-        assert model.replay(operations, found.order, model.initial_state(None, None)) == ""
+        assert oracle.replay(operations, found.order, oracle.initial_state(None, None)) == ""
     [found] = check(History([put, *(replace(each, result=True) for each in deletes)])).keys
     assert found.verdict is Verdict.ILLEGAL
     before = History([deletes[0]])
@@ -256,7 +256,7 @@ def test_later_reads_identify_the_unanswered_appends_that_took_effect() -> None:
     ]
     [found] = check(History(operations), budget=1000, orders=True).keys
     assert found.order is not None, found.sentence
-    assert model.replay(operations, found.order, model.initial_state(None, None)) == ""
+    assert oracle.replay(operations, found.order, oracle.initial_state(None, None)) == ""
     corrupted = [*operations[:-1], replace(operations[-1], result=value[2:4] + value[:2] + value[4:-2] + b"no")]
     assert check(History(corrupted), budget=1000).verdict is not Verdict.OK
 
@@ -279,7 +279,7 @@ def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
         history = after_unanswered_writes(*answered)
         [found] = check(history, budget=3_000, orders=True).keys
         assert found.order is not None, found.sentence
-        assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
+        assert oracle.replay(history.operations(KEY), found.order, oracle.initial_state(None, None)) == ""
     [found] = check(after_unanswered_writes(put, delete, replace(append, result=8)), budget=3_000).keys
     assert found.verdict is Verdict.ILLEGAL
 
@@ -312,7 +312,7 @@ def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
         history = after_unanswered_writes(*valid, kinds=("put",))
         [found] = check(history, budget=100, orders=True).keys
         assert found.order is not None, found.sentence
-        assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
+        assert oracle.replay(history.operations(KEY), found.order, oracle.initial_state(None, None)) == ""
 
 
 def test_a_version_expected_only_by_an_unanswered_put_can_exist() -> None:
@@ -324,7 +324,7 @@ def test_a_version_expected_only_by_an_unanswered_put_can_exist() -> None:
     [found] = check(history, budget=3_000, orders=True).keys
     assert (found.way, found.verdict) == (Way.CHAIN, Verdict.OK)
     assert found.order is not None
-    assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
+    assert oracle.replay(history.operations(KEY), found.order, oracle.initial_state(None, None)) == ""
     [found] = check(after_unanswered_writes(first, replace(unanswered, condition=7), get), budget=3_000).keys
     assert found.verdict is Verdict.ILLEGAL
     # Other unanswered writes do not explain a stale read.
@@ -408,7 +408,7 @@ def test_an_order_is_found_despite_hundreds_of_unanswered_mutations(
     history = crowded_history(kinds, clients, seed)
     [found] = check(history, budget=4000, orders=True).keys
     assert found.order is not None, found.sentence
-    assert model.replay(list(history), found.order, model.initial_state(None, None)) == ""
+    assert oracle.replay(list(history), found.order, oracle.initial_state(None, None)) == ""
 
 
 @pytest.mark.extended
@@ -472,7 +472,7 @@ def test_running_out_of_memory_gives_an_unknown_verdict(monkeypatch: pytest.Monk
     def fail(*_: object) -> NoReturn:
         raise MemoryError
 
-    monkeypatch.setattr(key_value, "_decide", fail)
+    monkeypatch.setattr(checker, "_decide", fail)
     assert check(History([Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a")])).verdict is Verdict.UNKNOWN
 
 
@@ -481,8 +481,8 @@ def test_the_comparison_detects_a_disagreement() -> None:
     history.add(Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, None))
     history.add(Operation(2, 1, "get", KEY, 2.0, 3.0, "ok", None, None, None, None))
     operations = history.operations(KEY)
-    assert not model.has_order(operations, model.initial_state(None, None))
-    assert model.replay(operations, [1, 2], model.initial_state(None, None))
+    assert not oracle.has_order(operations, oracle.initial_state(None, None))
+    assert oracle.replay(operations, [1, 2], oracle.initial_state(None, None))
 
 
 def main() -> None:

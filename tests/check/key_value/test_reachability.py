@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from check import oracle as model
+from check import oracle
 from check.generator import KEY, random_history, random_shape
 from paxoskv.check import History, Operation, Verdict, check
 from paxoskv.check.key_value.normal import NormalForm
@@ -59,7 +59,7 @@ def test_the_search_over_appends_matches_brute_force(seeds: int) -> None:
         form = NormalForm(history.columns(KEY), *initial)
         if form.impossible is None:
             found = Search(form, RowFormatter(form.columns), 10**6, lambda _: None, form.named_versions()).run()
-            expected = model.has_order(history.operations(KEY), model.initial_state(*initial))
+            expected = oracle.has_order(history.operations(KEY), oracle.initial_state(*initial))
             assert (found.verdict is Verdict.OK) == expected, seed
             verdicts[expected] += 1
     assert min(verdicts[True], verdicts[False]) > seeds // 10

@@ -11,7 +11,7 @@ from harness.mutants import Mutant, planted
 
 from check.model.histories import sequence
 from paxoskv.check import FrozenMap, Model, ModelError, ModelHistory, Verdict, check
-from paxoskv.check.model import state_guard as model_states
+from paxoskv.check.model import state_guard
 from paxoskv.check.models import Queue
 
 
@@ -140,9 +140,9 @@ def test_caches_cycles_and_unchanged_objects_are_not_changes():
 
 @pytest.mark.parametrize(("state", "limit"), [(1, 0), ((1, "a"), 0), (((1,), 2), 100), (Frozen(1), 200)])
 def test_immutable_states_are_rarely_inspected(state, limit, monkeypatch):
-    snapshots, original = [], model_states._Snapshot
-    monkeypatch.setattr(model_states, "_Snapshot", lambda state: snapshots.append(state) or original(state))
-    step, [operation] = model_states.guard_step(Scripted(state, lambda *_: None)), sequence(("f", None, None))
+    snapshots, original = [], state_guard._Snapshot
+    monkeypatch.setattr(state_guard, "_Snapshot", lambda state: snapshots.append(state) or original(state))
+    step, [operation] = state_guard.guard_step(Scripted(state, lambda *_: None)), sequence(("f", None, None))
     assert all(list(step(state, operation)) == [state] for _ in range(5000))
     assert len(snapshots) <= limit
 

@@ -10,8 +10,7 @@ from harness.mutants import Mutant, planted
 
 from check.model.histories import sequence
 from paxoskv.check import Model, ModelError, ModelHistory, ModelOperation, Verdict, check
-from paxoskv.check.model import search as model_search
-from paxoskv.check.model import state_cache as search_states
+from paxoskv.check.model import search, state_cache
 from paxoskv.check.models import Set
 
 
@@ -83,9 +82,9 @@ def compare(seed):
 @pytest.fixture
 def eager(monkeypatch):
     """Even small searches complete the transition table and drop states."""
-    monkeypatch.setattr(model_search, "_STEPS_PER_DETOUR", 1000)
+    monkeypatch.setattr(search, "_STEPS_PER_DETOUR", 1000)
     for name, value in {"_LARGE_BYTES": 1, "_HELD_BYTES": 0, "_CHECKPOINT_SPACING": 2, "_HELD_MIN": 1}.items():
-        monkeypatch.setattr(search_states, name, value)
+        monkeypatch.setattr(state_cache, name, value)
 
 
 @pytest.mark.parametrize("is_eager", [False, True])
@@ -97,7 +96,7 @@ def test_random_automata_match_brute_force(is_eager, seeds, request):
     assert min(verdicts[Verdict.OK], verdicts[Verdict.ILLEGAL]) >= seeds // 10, verdicts
 
 
-SEARCH, TABLE, STATES = "model_search:_Search.", "model_hints:TransitionTable.", "search_states:States."
+SEARCH, TABLE, STATES = "model.search:_Search.", "model.hints:TransitionTable.", "model.state_cache:States."
 
 
 @pytest.mark.parametrize(
@@ -114,7 +113,7 @@ SEARCH, TABLE, STATES = "model_search:_Search.", "model_hints:TransitionTable.",
             "bits and ~bits >> number & 1",
         ),
         ("calls are compared in one state", TABLE + "_hints", "column if any", "column[0] if any"),
-        ("equal hashes are equal states", "search_states:_Handle.__eq__", "self.states.value(self) ==", "True or"),
+        ("equal hashes are equal states", "model.state_cache:_Handle.__eq__", "self.states.value(self) ==", "True or"),
         (
             "a repeated step takes its first result",
             STATES + "_repeat_step",
@@ -202,7 +201,7 @@ class CountedSet(Set):
 
 @pytest.mark.parametrize(("clients", "lost"), [(1, 0), (3, 0), (1, 1), (2, 1)])
 def test_a_long_history_holds_few_of_its_large_states(clients, lost, monkeypatch):
-    monkeypatch.setattr(search_states, "_HELD_BYTES", 100_000)
+    monkeypatch.setattr(state_cache, "_HELD_BYTES", 100_000)
     adds = [ModelOperation(at, at % clients, "add", at, at + clients - 0.5, "ok", at) for at in range(600)]
     read = ModelOperation(600, 0, "read", 700, 701, "ok", None, frozenset(range(lost, 600)))
     model = CountedSet()
