@@ -3,13 +3,16 @@
 import itertools
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, BinaryIO, Final, NamedTuple
 
-from paxoskv.check.formats import jsonl, jsonl_transactions, transactions
+from paxoskv.check.formats import edn, jsonl, jsonl_transactions
 from paxoskv.check.formats.ambiguity import Converted
 from paxoskv.check.formats.jepsen import bank, clocks, elle, entries, generic, key_value, knossos, workloads
+from paxoskv.check.formats.jepsen.bank import to_account
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
+from paxoskv.check.formats.jepsen.elle import to_atom, to_state
+from paxoskv.check.formats.jepsen.model_values import parse_initial
 from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
 from paxoskv.check.formats.keys import convert_with_keys
 from paxoskv.check.formats.missing_keys import settle_missing_keys
@@ -21,6 +24,8 @@ from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
 from paxoskv.check.model.model import Model, ModelHistory
 from paxoskv.check.models import MultiRegister
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS, TransactionHistory
+from paxoskv.check.transactions.text import show
+from paxoskv.check.transactions.validation import InvalidTransaction, check_history, index_writes
 
 FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-json", "jepsen-log")
 MODELS: Final = ("auto", *KINDS_BY_MODEL)
@@ -195,7 +200,7 @@ def _to_transactions(
         raise Unreadable(0, _EMPTY)
     # A transaction's number is its line, unless entries share lines.
     lines = {} if isinstance(parsed, Iterator) else dict(zip(parsed.numbers, parsed.lines, strict=True))
-    transactions.complete(history, initial, lines)
+    _complete_transactions(history, initial, lines)
     return history
 
 
@@ -344,3 +349,39 @@ def _check_kinds(history: History, model: str) -> None:
         for number, kind in zip(columns.numbers, columns.kinds, strict=True):
             if kind not in KINDS_BY_MODEL[model]:
                 raise Unreadable(number, f"the {model} model has no {KINDS[kind]} operation")
+
+
+def _complete_transactions(history: TransactionHistory, initial: str | bytes | None, lines: Mapping[int, int]) -> None:
+    """Apply `initial` and validate. `lines` maps transaction numbers to line numbers. Raises Unreadable."""
+    try:
+        check_history(history, history)
+        if initial is not None:
+            history.initial = _parse_initial(history, initial) | history.initial
+            check_history(history, ())
+        if history.model != BANK:
+            index_writes(history, history)
+    except InvalidTransaction as error:
+        raise Unreadable(lines.get(error.number, error.number), error.problem) from None
+
+
+def _parse_initial(history: TransactionHistory, text: str | bytes) -> dict[Any, Any]:
+    """A map gives each key its own state. Any other value is the state of every key."""
+    steps = (step for transaction in history for step in transaction.steps)
+    keys = dict.fromkeys(each for action, key, _ in steps for each in (key if action == "transfer" else (key,)))
+    value = parse_initial(text)
+    if not isinstance(value, dict):
+        return dict.fromkeys(keys, _to_initial_state(history.model, value))
+    initial = {}
+    for name, state in value.items():
+        # JSON can only have strings as names.
+        key = next((each for each in (to_atom(name), to_account(name)) if each in keys), None)
+        if key is None:
+            raise Unreadable(0, f"--initial has the key {show(to_atom(name))}, which no transaction uses")
+        initial[key] = _to_initial_state(history.model, state)
+    return initial
+
+
+def _to_initial_state(model: str, value: Any) -> Any:
+    if type(value) is edn.Symbol:
+        raise Unreadable(0, f"--initial has the symbol {value}; write text in double quotes")
+    return to_state(model, value)

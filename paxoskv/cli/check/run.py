@@ -1,15 +1,16 @@
 """Reads and checks one file, and writes the reports that were asked for."""
 
 import contextlib
+import errno
 import math
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from paxoskv.check import History, KeyVerdict, Result, TransactionHistory, check, check_transactions, write_html
 from paxoskv.check.diagnosis.initial_registers import suggest_registers
@@ -26,9 +27,8 @@ from paxoskv.check.running.stopping import Stopped, interruptible, interrupts_af
 from paxoskv.check.transactions.checker import BANK_NEEDS_SNAPSHOTS
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS
 from paxoskv.check.transactions.result import READ_COMMITTED, STRICT_SERIALIZABLE
-from paxoskv.cli.check.model_output import write_in_time
+from paxoskv.cli import make_console
 from paxoskv.cli.check.outcome import ERROR, Outcome
-from paxoskv.cli.check.progress import ShowProgress, progress_bar
 from paxoskv.cli.check.transactions import to_outcome
 
 _SUGGESTION_S: Final = 5.0
@@ -37,6 +37,29 @@ _REPORT_S: Final = 0.5
 """The time that a model's report gets even after the time limit."""
 
 _AnyHistory = History | ModelHistory | TransactionHistory
+
+
+class _ShowProgress(Protocol):
+    def __call__(self, text: str, completed: int, total: int | None) -> None: ...
+
+
+@contextlib.contextmanager
+def _progress_bar(enabled: bool) -> Iterator[_ShowProgress]:
+    """Show a transient bar on standard error, if that is a terminal."""
+    if not enabled or not sys.stderr.isatty():
+        yield lambda text, completed, total: None
+        return
+    from rich.progress import BarColumn, Progress, TimeElapsedColumn
+
+    columns = ("{task.description}", BarColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=make_console(stderr=True), transient=True) as bar:
+        task = bar.add_task("reading", total=None)
+
+        def show(text: str, completed: int, total: int | None) -> None:
+            # One step is held back, because rich stops the clock of a task that has once been complete.
+            bar.update(task, description=text, completed=completed, total=None if total is None else total + 1)
+
+        yield show
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +86,7 @@ def check_file(file: str, options: Options) -> Outcome:
     try:
         with (
             contextlib.redirect_stdout(sys.stderr),  # A model may print.
-            progress_bar(options.progress) as show,
+            _progress_bar(options.progress) as show,
             interrupts_after(options.timeout or math.inf),
         ):
             return _FileCheck(file, options, show).run()
@@ -81,7 +104,7 @@ def check_file(file: str, options: Options) -> Outcome:
 
 
 class _FileCheck:
-    def __init__(self, file: str, options: Options, show: ShowProgress) -> None:
+    def __init__(self, file: str, options: Options, show: _ShowProgress) -> None:
         self._file = file
         self._options = options
         self._show = show
@@ -161,7 +184,7 @@ class _FileCheck:
             return
         try:
             with interrupts_after(max(self._remaining_s(), _REPORT_S)):
-                write_in_time(history, partial(write, path, "" if self._file == "-" else self._file))
+                _write_in_time(history, partial(write, path, "" if self._file == "-" else self._file))
             outcome.fields["report"] = str(path)
         except (OSError, MemoryError) as error:
             reason = error.strerror if isinstance(error, OSError) else "out of memory"
@@ -213,7 +236,7 @@ class _FileCheck:
             on_states(0)
             if orders is not None and self._orders_error is None:
                 try:
-                    write_in_time(history, partial(write_order, orders, history, verdict))
+                    _write_in_time(history, partial(write_order, orders, history, verdict))
                 except TimeoutError as error:
                     self._orders_error = error.strerror
             verdict.order = None
@@ -231,3 +254,14 @@ class _FileCheck:
                 jobs=options.jobs,
                 exhaustive=options.exhaustive,
             )
+
+
+def _write_in_time(history: _AnyHistory, write: Callable[[], None]) -> None:
+    """Write a report or an order. Raises TimeoutError if the history has a model and the time limit interrupts it."""
+    if not isinstance(history, ModelHistory):
+        write()
+        return
+    try:
+        interruptible(write)
+    except Stopped:
+        raise TimeoutError(errno.ETIMEDOUT, "timed out; raise --timeout") from None

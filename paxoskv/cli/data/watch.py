@@ -6,8 +6,9 @@ import json
 import os
 import signal
 import tempfile
+import threading
 from collections.abc import Iterator
-from typing import IO, Any
+from typing import IO, Any, Final, Protocol
 
 import click
 
@@ -15,11 +16,15 @@ import paxoskv
 from paxoskv import sync
 from paxoskv.cli import INTERRUPTED, value_fields
 from paxoskv.cli.data.keys import connection_options, escaped
-from paxoskv.cli.data.watch_health import reporting_health
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.job.job import CannotRun, Job, handle_signals
 from paxoskv.cli.job.keeper import EXIT_S, USER_SIGNALS
-from paxoskv.cli.streams import warn
+from paxoskv.cli.streams import say, warn
+
+_CHECK_S: Final = 0.25
+# A state is reported once this many checks in a row have found it, so that a change of node passes in silence.
+_CHECKS: Final = 4
+_HEALTHY: Final = ""
 
 
 class _WatchCommand(click.Command):
@@ -89,7 +94,7 @@ def _print_events(watched: dict[str, Any], options: dict[str, Any]) -> None:
     with (
         sync.connect(options["endpoints"], prefer=options["prefer"], timeout=options["timeout"]) as kv,
         kv.watch(**watched) as events,
-        reporting_health(events),
+        _reporting_health(events),
     ):
         for event in events:
             if options["as_json"]:
@@ -107,7 +112,7 @@ async def _run_on_events(command: tuple[str, ...], watched: dict[str, Any], opti
         paxoskv.connect(options["endpoints"], prefer=options["prefer"], timeout=options["timeout"]) as kv,
         kv.watch(**watched) as events,
     ):
-        with reporting_health(events):
+        with _reporting_health(events):
             async for event in events:
                 is_first = job is None
                 try:
@@ -147,3 +152,43 @@ def _describe(program: str, status: int) -> str:
     if status > 0:
         return f"{program!r} exited with code {status}"
     return f"{program!r} was ended by signal {-status} ({signal.strsignal(-status)})"
+
+
+class _Watch(Protocol):
+    """The watch of either client."""
+
+    @property
+    def is_connected(self) -> bool: ...
+
+    @property
+    def error(self) -> BaseException | None: ...
+
+
+@contextlib.contextmanager
+def _reporting_health(watch: _Watch) -> Iterator[None]:
+    """Report when the watch loses or regains the cluster. A thread checks, since the caller may be busy for long."""
+    is_done = threading.Event()
+    thread = threading.Thread(target=_report_changes, args=(watch, is_done), daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_done.set()
+        thread.join(_CHECK_S)  # It may be blocked on standard error.
+
+
+def _report_changes(watch: _Watch, is_done: threading.Event) -> None:
+    reported, previous, count = _HEALTHY, _HEALTHY, 0
+    while not is_done.wait(_CHECK_S):
+        error = watch.error
+        if not watch.is_connected:
+            state = "the watch has no connection to a quorum, and keeps trying"
+        else:
+            state = _HEALTHY if error is None else "the watch cannot read some of its keys, and keeps trying"
+        count, previous = count + 1 if state == previous else 1, state
+        if state != reported and count >= _CHECKS:
+            if state == _HEALTHY:
+                say("the watch is connected, and can read all its keys", err=True)
+            else:
+                warn(state if error is None else f"{state}: {error}")
+            reported = state

@@ -1,5 +1,6 @@
 """The thread-safe blocking client, for code without an event loop."""
 
+import inspect
 import os
 import sys
 import warnings
@@ -16,7 +17,6 @@ from paxoskv.client.blocking.caller import BlockingCaller
 from paxoskv.client.blocking.lease import BlockingLease
 from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.blocking.loop_thread import LoopThread
-from paxoskv.client.blocking.transact import run_blocking
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.fence import Holder
 from paxoskv.client.nodes.credentials import Credentials, Tls
@@ -26,7 +26,7 @@ from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.transactions.atomic import BlockingAtomic
 from paxoskv.client.transactions.transact import LeaseKey, Transact, names_of
 from paxoskv.client.transactions.workspace import BlockingTransaction
-from paxoskv.core.errors import ClientClosed, PaxosKVError
+from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
 T = TypeVar("T")
 # Number of scan results passed between threads at a time.
@@ -303,7 +303,7 @@ class BlockingClient:
         function: an async one raises `BadRequest`.
         """
         thread = self._thread
-        return run_blocking(thread, Transact(thread.client, keys, lock, lease, timeout), function)
+        return _run_transaction(thread, Transact(thread.client, keys, lock, lease, timeout), function)
 
     def watch(
         self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False
@@ -389,3 +389,27 @@ def connect(
         user=user,
         password=password,
     )
+
+
+def _run_transaction(thread: LoopThread, steps: Transact, function: Callable[[BlockingTransaction], T]) -> T:
+    """The counterpart of `run_async`. The function runs on the calling thread, and the requests on the loop thread."""
+    workspace = None
+    try:
+        while True:
+            workspace = thread.run(steps.begin())
+            try:
+                result = function(BlockingTransaction(workspace, lambda key: thread.run(steps.read(key))))
+            except Exception as error:
+                if thread.run(steps.validate(error)):
+                    raise
+            else:
+                if inspect.iscoroutine(result):
+                    result.close()
+                    raise BadRequest("the blocking client cannot run an async function; use def, or paxoskv.connect")
+                if thread.run(steps.commit()):
+                    return result
+    finally:
+        if workspace is not None:
+            workspace.is_open = False
+        if os.getpid() == thread.process:
+            thread.post(steps.end)

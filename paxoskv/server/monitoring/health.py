@@ -1,14 +1,15 @@
 """Turns a view of the cluster into a verdict: whether every slot has a quorum, with what margin, and what is wrong."""
 
-from collections.abc import Collection
+from collections import Counter
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.map import Range
+from paxoskv.core.cluster.quorum import spare_votes
 from paxoskv.server.monitoring.findings import KINDS, UNCHECKED_KINDS, Finding, list_findings, name_nodes
-from paxoskv.server.monitoring.tolerance import spare_connected_nodes, spare_nodes
 from paxoskv.server.monitoring.view import DOWN, PARTITIONED, REJECTED, UNCHECKED, Report, View
 from paxoskv.wire.vitals import Condition
 
@@ -21,6 +22,10 @@ UNKNOWN: Final = "unknown"
 # The count of available nodes in the summary already reflects these.
 _COUNTED: Final = ("node-down", "node-joining", "node-refused", "disk-full", "disk-hangs", *UNCHECKED_KINDS.values())
 _SUMMARIZED_MAX: Final = 3
+Link = tuple[int, int]
+
+# Finding the best fully connected group is NP-hard. A search that is cut short still returns a lower bound.
+_GROUP_SEARCH_STEPS_MAX: Final = 200
 
 
 class MemberHealth(Struct, frozen=True):
@@ -184,3 +189,39 @@ def _describe_member(report: Report, problem: str | None) -> MemberHealth:
         condition.disk_available_bytes,
         condition.certificate_expires_at,
     )
+
+
+def spare_nodes(nodes: Collection[int], replica_sets: Sequence[Sequence[int]]) -> int:
+    """Return how many of `nodes` the weakest replica set can lose. Negative if it has no majority among them."""
+    return min(spare_votes(each, nodes) for each in replica_sets)
+
+
+def spare_connected_nodes(
+    working: Collection[int], broken: Collection[Link], replica_sets: Sequence[Sequence[int]], is_moving: bool
+) -> int:
+    """Like `spare_nodes`, for the best fully connected group of `working`. Returns -1 if none has a quorum.
+
+    One node that reaches a majority is enough to serve, but everything then depends on that node, and Raft may be
+    unable to elect it. Only a group whose members all reach each other is sure to keep serving, whichever of them fail.
+    The result is a lower bound: the cluster may survive more failures, but never fewer.
+    """
+    if broken and not is_moving:
+        # Nodes that share no keys do not need each other. During a move, a write needs two replica sets at once.
+        together = {(one, other) for each in replica_sets for one in each for other in each}
+        broken = [link for link in broken if link in together]
+    best, groups = -1, [frozenset(working)]
+    for _ in range(_GROUP_SEARCH_STEPS_MAX):
+        if not groups:
+            break
+        group = groups.pop()
+        if (spare := spare_nodes(group, replica_sets)) <= best:
+            continue
+        inside = [link for link in broken if group.issuperset(link)]
+        if not inside:
+            best = spare
+            continue
+        # Either the worst-connected node leaves the group, or all nodes that it cannot reach do.
+        [(worst, _)] = Counter([node for link in inside for node in link]).most_common(1)
+        cut_off = {node for link in inside if worst in link for node in link} - {worst}
+        groups += [group - cut_off, group - {worst}]
+    return best

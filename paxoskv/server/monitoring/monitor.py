@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -10,7 +11,6 @@ from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.monitoring.findings import CRITICAL, DAY_S, check_expiry
-from paxoskv.server.monitoring.follower_lag import FollowerLag
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
@@ -31,6 +31,28 @@ _NO_QUORUM_CHECKS: Final = 3
 # Fractions of an incarnation's operation numbers: when to reserve the next range, and when that must be durable.
 _RESERVE_AT: Final = 0.5
 _RESERVED_BY: Final = 0.9
+# Samples are taken twice a second, so a follower may be up to two seconds behind.
+_LAG_SAMPLES: Final = 4
+
+
+class _FollowerLag:
+    """Finds the Raft followers that are catching up. A write that needs one of them waits until it has caught up.
+
+    It compares their logs with an earlier commit index, because entries vary too much in size to be a useful unit.
+    """
+
+    def __init__(self) -> None:
+        # Followers keep samples too, so that a new leader can judge at once.
+        self._committed: deque[int] = deque(maxlen=_LAG_SAMPLES)
+
+    def sample(self, raft: dict[str, Any]) -> None:
+        """Record the `raft` section of the engine's status."""
+        self._committed.append(raft["commit_index"])
+
+    def find_lagging(self, raft: dict[str, Any]) -> tuple[int, ...]:
+        """Return the followers that lack entries from before the oldest sample. Only a leader has followers."""
+        needed = self._committed[0] if self._committed else raft["commit_index"]
+        return tuple([int(node) for node, follower in raft["followers"].items() if follower["match"] < needed])
 
 
 class Monitor:
@@ -45,7 +67,7 @@ class Monitor:
         self._driver = driver
         self._peers = peers
         self._restore = restore
-        self._follower_lag = FollowerLag()
+        self._follower_lag = _FollowerLag()
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""

@@ -4,9 +4,8 @@ Source: the RESP specification. Error messages match Redis 7's networking.c (`pr
 `processInlineBuffer`). hiredis is not used because it parses replies, not requests.
 """
 
+import re
 from typing import Final
-
-from paxoskv.server.redis.splitting import UnbalancedQuotes, split
 
 ARRAY_ELEMENTS_MAX: Final = 2**31 - 1
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -21,6 +20,15 @@ _LENGTHS: Final = {header: length for length, header in enumerate(_HEADERS)}
 _ELEMENT_BYTES: Final = 48
 DISCARDED: Final = [b""]
 """Sentinel for a discarded command, compared by identity."""
+# The syntax of inline commands.
+_ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+_PLAIN: Final = re.compile(rb"[^ \n\r\t\0\"']+")
+_ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
+_QUOTED: Final = re.compile(rb'"((?:[^"\\]|\\.)*)"(?=\s|\Z)', re.DOTALL)
+_VERBATIM: Final = re.compile(rb"'((?:\\'|[^'])*+)'(?=\s|\Z)", re.DOTALL)
+_WHITE: Final = b" \n\r\t\v\f\0"
+# Vertical tab and form feed do not end an argument.
+_ENDS: Final = b" \n\r\t\0"
 
 
 class RespError(Exception):
@@ -197,7 +205,7 @@ class Parser:
             return 0
         text = data[at:line]
         try:
-            command = split(text.removesuffix(b"\r"))
+            command = split_inline(text.removesuffix(b"\r"))
         except UnbalancedQuotes:
             raise RespError("Protocol error: unbalanced quotes in request") from None
         if command:
@@ -238,3 +246,50 @@ def _integer(text: bytes, largest: int, error_text: str) -> int:
     if not digits.isdigit() or len(digits) > 19 or (digits[:1] == b"0" and text != b"0") or int(text) > largest:
         raise RespError(error_text)
     return int(text)
+
+
+class UnbalancedQuotes(ValueError):
+    """A quote is not closed, or its closing mark is not followed by whitespace."""
+
+
+def split_inline(line: bytes) -> list[bytes]:
+    """Split an inline command into arguments, as Redis does (sds.c, `sdssplitargs`). Raises UnbalancedQuotes.
+
+    "..." allows escapes such as \\n and \\x41, '...' only \\'.
+    """
+    arguments: list[bytes] = []
+    at, size = 0, len(line)
+    while True:
+        while at < size and line[at] in _WHITE:
+            at += 1
+        if at == size:
+            return arguments
+        argument = b""
+        is_quoted = False
+        # A closing quote also ends the argument.
+        while not is_quoted and at < size and line[at] not in _ENDS:
+            if line[at] == 34:
+                match = _QUOTED.match(line, at)
+                if match is None:
+                    raise UnbalancedQuotes
+                argument += _ESCAPE.sub(_unescape, match[1])
+                is_quoted = True
+            elif line[at] == 39:
+                match = _VERBATIM.match(line, at)
+                if match is None:
+                    raise UnbalancedQuotes
+                argument += match[1].replace(b"\\'", b"'")
+                is_quoted = True
+            else:
+                match = _PLAIN.match(line, at)
+                assert match is not None
+                argument += match[0]
+            at = match.end()
+        arguments.append(argument)
+
+
+def _unescape(match: re.Match[bytes]) -> bytes:
+    escaped = match[1]
+    if len(escaped) == 3:
+        return bytes.fromhex(escaped[1:].decode())
+    return _ESCAPES.get(escaped, escaped)

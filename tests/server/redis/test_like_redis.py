@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from paxoskv.server.redis.splitting import split
+from paxoskv.server.redis.parser import split_inline
 
 
 def encoded(arguments: Sequence[bytes]) -> bytes:
@@ -74,7 +74,7 @@ def groups() -> dict[str, list[list[bytes]]]:
         if line.startswith("["):
             commands = found[line.strip("[]")] = []
         elif line and not line.startswith("#"):
-            commands.append(split(line.encode()))
+            commands.append(split_inline(line.encode()))
     return found
 
 
@@ -269,7 +269,7 @@ FORMS = {
 
 
 def aborts(watcher, other, state, commands):
-    pipelined(watcher, [[b"SET", b"other", b"1"], [b"DEL", b"none"], split(state.encode()), [b"WATCH", b"k"]])
+    pipelined(watcher, [[b"SET", b"other", b"1"], [b"DEL", b"none"], split_inline(state.encode()), [b"WATCH", b"k"]])
     pipelined(other, commands)
     return pipelined(watcher, [[b"MULTI"], [b"EXEC"]])[-1] == b"*-1\r\n"
 
@@ -284,7 +284,7 @@ def abort_differences(ports, real_port, forms, commands):
             for command in commands
             for form in forms
             for name, state in WATCHED_STATES.items()
-            for sent in [FORMS[form](split(command.encode()))]
+            for sent in [FORMS[form](split_inline(command.encode()))]
             if (ours := aborts(*lines[:2], state, sent)) != aborts(*lines[2:], state, sent)
         ]
 

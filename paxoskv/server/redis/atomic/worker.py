@@ -1,6 +1,7 @@
 """The worker process. It evaluates programs on a copy of their keys, and exits when its node does."""
 
 import contextlib
+import ctypes
 import os
 import resource
 import signal
@@ -18,7 +19,6 @@ from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import bytes_max
 from paxoskv.server.redis import replies
-from paxoskv.server.redis.atomic import heap
 from paxoskv.server.redis.atomic.limits import COVERS_ALL, too_many_bytes, write_bytes
 from paxoskv.server.redis.atomic.messages import (
     CPU_S_MAX,
@@ -57,6 +57,9 @@ _BATCH_CPU_S: Final = 0.02
 _BATCH_REPLY_BYTES: Final = 1024 * 1024
 """Likewise after this many bytes of replies."""
 _KEYLESS_IN_SCRIPTS: Final = frozenset(("ping", "echo", "time"))
+_TRIM_CPU_S_MIN: Final = 0.005
+"""Shorter work cannot have allocated enough small blocks to matter."""
+_MALLOC_TRIM: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
 
 
 class _FrozenHost:
@@ -155,7 +158,7 @@ class Draft:
             declared = frozenset(step.keys if len(program.keys) > 1 else program.keys)
             call = partial(self._call_from_script, step, declared, program)
             trial = partial(self._trial, self._changes.copy())
-            with heap.trimmed():
+            with _trimming_heap():
                 run_script(step.source, step.keys, step.arguments, call, trial, program.protocol, out)
 
     @contextlib.contextmanager
@@ -256,7 +259,7 @@ def main() -> None:
     with contextlib.suppress(ConnectionError), socket.socket(fileno=0) as node, node.makefile("rb") as requests:
         while size := int.from_bytes(requests.read(HEADER_BYTES), "big"):
             try:
-                with heap.trimmed():
+                with _trimming_heap():
                     _serve(node, requests, size)
             except msgspec.DecodeError:
                 break  # The node has exited in the middle of a request.
@@ -269,10 +272,21 @@ def main() -> None:
 
 
 def _serve(node: socket.socket, requests: BinaryIO, size: int) -> None:
-    with heap.trimmed():
+    with _trimming_heap():
         request = msgspec.msgpack.decode(requests.read(size), type=Request)
     signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
     response = respond(request)
     signal.setitimer(signal.ITIMER_PROF, 0)
     del request  # Either message can be 64 MiB.
     node.sendall(frame(response))
+
+
+@contextlib.contextmanager
+def _trimming_heap() -> Iterator[None]:
+    """Release the free part of the heap after long work. By itself, glibc keeps small blocks for reuse."""
+    started = time.process_time()
+    try:
+        yield
+    finally:
+        if _MALLOC_TRIM is not None and time.process_time() - started > _TRIM_CPU_S_MIN:
+            _MALLOC_TRIM(ctypes.c_size_t(0))
