@@ -1,5 +1,6 @@
 """The commands with which Redis Cluster clients discover nodes. No reply is ever MOVED or ASK."""
 
+from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core.address import Address
@@ -13,14 +14,14 @@ from paxoskv.server.redis.topology import assign_primaries
 _WILDCARD_HOSTS: Final = ("0.0.0.0", "::")
 
 
+@dataclass(frozen=True, slots=True)
 class _Primary:
     """A node that clients should use, and its slots."""
 
-    def __init__(self, node: int, host: str, port: int, slots: list[tuple[int, int]]) -> None:
-        self.node = node
-        self.host = host
-        self.port = port
-        self.slots = slots
+    node: int
+    host: str
+    port: int
+    slots: list[tuple[int, int]]
 
 
 def _name(node: int) -> bytes:
