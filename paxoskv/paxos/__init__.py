@@ -11,7 +11,7 @@ implement it with batching and storage. docs/internals/architecture.md follows o
     apply                        propose.evaluate                 expiry, result tables
     Proposer._ask, is_chosen     propose.rounds                   batches, retransmission
     results by version           propose.evaluations              results that another node computed
-    Proposer.read                read.reader, write_back          versions instead of registers, scans
+    Proposer.read                read.reader, repair              versions instead of registers, scans
 
 `engine` wires these together for the driver. The reference has no counterpart for `forward` (contended writes go to
 the key's owner), `admission` (flow control), `maintain` (repair and garbage collection), `move` and `feed` (watches).

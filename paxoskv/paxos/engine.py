@@ -234,7 +234,7 @@ class PaxosEngine:
             Reads: self.service.on_reads,
             Versions: self._on_versions,
             Fetches: self.service.on_fetches,
-            Registers: self.reader.on_registers,
+            Registers: self.reader.repair.on_registers,
             Forwards: self.proposer.receiver.on_forwards,
             ForwardReplies: self.proposer.forwarder.on_answers,
             Evaluations: self.proposer.result_cache.on_evaluations,

@@ -195,7 +195,7 @@ PAXOS = (
     Mutant(
         "read without finishing the write it saw",
         "section 4",
-        _READER + "proceed",
+        "paxoskv.paxos.read.repair:ReadRepair.proceed",
         "if key_read.holders.has_quorum():",
         "if True:",
     ),
@@ -389,7 +389,7 @@ PAXOS = (
     Mutant(
         "expiry deletes a newer value",
         "B8",
-        _READER + "_propose_expiry",
+        "paxoskv.paxos.read.expiry:ExpiredReads.propose",
         "self._propose_read(operation)",
         "operation.kind = operations.DELETE\n            self._propose_read(operation)",
     ),

@@ -47,7 +47,9 @@ from paxoskv.paxos.propose.batch import Batch
 from paxoskv.paxos.propose.evaluate import ForwardedRequest
 from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.propose.rounds import Rounds
-from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
+from paxoskv.paxos.read.batch import KeyRead, ReadBatch
+from paxoskv.paxos.read.reader import Reader
+from paxoskv.paxos.read.repair import ReadRepair
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.vote_store import VoteStore
@@ -319,7 +321,7 @@ def _own_numbers(engine: PaxosEngine) -> Iterable[int]:
     yield from proposer.rounds.batches
     yield from proposer.forwarder.numbers
     yield from reader._batches
-    yield from reader._fetches
+    yield from reader.repair.fetches
     yield from engine.write_back._sent
     if engine.mover.abort.request is not None:
         yield engine.mover.abort.request.number
@@ -451,7 +453,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (ResultCache, "kept"): _kept,
     (Reader, "_batches"): _batches,
     (Reader, "_without_own"): _batches,
-    (Reader, "_fetches"): _batches,
+    (ReadRepair, "fetches"): _batches,
     (WriteBack, "_sent"): _sent,
     (Batch, "number"): _batch,
     (ReadBatch, "number"): _batch,

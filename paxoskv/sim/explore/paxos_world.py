@@ -41,7 +41,7 @@ class PaxosWorld(World):
         )
         engine.counters = engine.service.counters = Ignored()
         engine.proposer.counters = Ignored()
-        engine.reader.counters = Ignored()
+        engine.reader.counters = engine.reader.repair.counters = Ignored()
         engine.handoff.counters = Ignored()
         return engine
 

@@ -193,7 +193,7 @@ def test_a_message_carries_as_many_items_as_fit_and_at_least_one(sizes: list[int
 def test_fetches_of_many_long_keys_are_split() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
-    engine.reader.fetch_items[2] = [Fetch(number, b"%04d" % number + b"k" * 1020) for number in range(3200)]
+    engine.reader.repair.fetch_items[2] = [Fetch(number, b"%04d" % number + b"k" * 1020) for number in range(3200)]
     sent = sizes(engine.take_effects().sends[2], Fetches)
     assert max(sent) < FRAME_BYTES_MAX
     assert sum(sent) > 3200 * 1024
@@ -313,7 +313,7 @@ def test_the_readers_set_of_expired_keys_is_bounded_under_continuous_reads() -> 
             for node in cluster.nodes:
                 cluster.commit(node)
         cluster.tick(10.0)
-    assert len(engine.reader._expired) < 3
+    assert len(engine.reader.expiry._expired) < 3
 
 
 def test_few_large_records_are_prepared_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
