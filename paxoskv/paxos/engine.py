@@ -1,15 +1,14 @@
-"""Wires the Paxos components together behind the `core.engine.Engine` interface."""
+"""The `core.engine.Engine` interface: builds the Paxos components, and routes calls and messages to them."""
 
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from paxoskv.core import errors, operations
+from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
-from paxoskv.core.cluster.quorum import is_quorum
 from paxoskv.core.cluster.reconfiguration import MoveProgress
-from paxoskv.core.engine import Effects, EngineHealth, Scan
+from paxoskv.core.engine import Effects, EngineHealth
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
@@ -18,7 +17,6 @@ from paxoskv.core.records.cache import NEGATIVE_MAX
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, LocalPages, ScanOperation
 from paxoskv.core.scan_budget import ScanBudget
-from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.acceptor_service import AcceptorService
@@ -34,10 +32,8 @@ from paxoskv.paxos.feed.subscriber import Subscriber
 from paxoskv.paxos.forward.owner_service import OwnerService
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
-from paxoskv.paxos.maintain.gc_scheduler import GcScheduler
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
-from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
-from paxoskv.paxos.maintain.table_trimmer import TableTrimmer
+from paxoskv.paxos.maintain.sweeps import Sweeps
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
     FENCED,
@@ -72,6 +68,7 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.move.coordinator import MoveCoordinator
 from paxoskv.paxos.move.fence import Fence
 from paxoskv.paxos.move.purge import Purge
+from paxoskv.paxos.move.refresh import MapRefresh
 from paxoskv.paxos.move.requests import PageRequests
 from paxoskv.paxos.move.source import PageSource
 from paxoskv.paxos.move.store import MapStore
@@ -82,9 +79,10 @@ from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.recovery import FLOOR_KEY, Recovery
+from paxoskv.paxos.storage_reads import StorageReads
+from paxoskv.paxos.tick_schedule import TickSchedule
 from paxoskv.paxos.transit import Transit
 
-_NEVER: Final = float("inf")
 _PREEMPTED: Final = Result(errors.Unavailable.status, b"the identity write was preempted", 0)
 
 
@@ -116,64 +114,68 @@ class PaxosEngine:
         """
         self.node = node
         capacity = capacity or Capacity()
-        placement = Placement(cluster_map)
-        self.context = Context(node, incarnation, placement, rng, timing or Timing(), value_bytes_max, capacity)
-        self.context.founding, self.context.joining = founding, joining
-        self.detector = FailureDetector(self.context)
-        self.transit = Transit(self.context)
-        self.page_requests = PageRequests(self.context, self.detector, self.transit)
-        ownership = EvictedOwnership(node, self.context.last_operation_number, capacity.disowned_bytes)
-        self.records = Records(cache_bytes, stored, ownership)
-        self.acceptor = Acceptor(self.records)
-        self.durability = Durability(self.context, self.acceptor.store, self._deliver_locally)
-        self.maps = MapStore(self.context, self.acceptor, self.durability)
-        self.recovery = Recovery(self.context, self.acceptor, self.maps, stored)
-        self.pending_loads = PendingLoads(self.acceptor, capacity, self._load)
-        self.write_back = WriteBack(self.context, self.detector, self._vote)
-        self.reader = Reader(
-            self.context, self.detector, self.acceptor, self.write_back, self._propose_read, self._load
-        )
-        self.handoff = HintedHandoff(self.context, self.acceptor, self.write_back, self._load, self._renew)
-        self.proposer = Proposer(
-            self.context, self.detector, self.acceptor, self.durability, self._vote, self._read, self.handoff.add
-        )
-        ownership.proposing = self.proposer.states
-        self.pages = LocalPages(self.records, self._ask, capacity)
-        self.scanner = Scanner(self.context, self.acceptor, self.pages, self.transit, self._get)
-        self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._deliver_locally, self._renew)
-        self.bootstrap = Bootstrap(
-            self.context,
-            self.acceptor,
-            self.page_requests,
-            self.durability.journal,
-            self._install_page,
-            self._propose_read,
-        )
-        self.orphan_promises = OrphanPromises(self.context, self.records, self._load, self._take_promised, sweep_pace)
-        self.gc_scheduler = (
-            GcScheduler(
-                self.context,
-                self.acceptor,
-                self.pages,
-                self.tombstone_gc,
-                self.orphan_promises,
-                self._expire,
-                sweep_pace,
-            )
-            if sweeps
-            else None
-        )
-        self.trimmer = TableTrimmer(self.context, self.records, self._renew) if sweeps else None
-        self.intake = Intake(self.context, self.records, self.reader, self.proposer, self._load)
-        self.anti_entropy = (
-            AntiEntropy(self.context, self.scanner.read, self.handoff, self.transit, self.maps, sweep_pace)
-            if sweeps
-            else None
-        )
+        context = Context(node, incarnation, Placement(cluster_map), rng, timing or Timing(), value_bytes_max, capacity)
+        context.founding, context.joining = founding, joining
+        self.context = context
         self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
-        self.owner_service = OwnerService(self.context, self.records, self.pending_loads, self.proposer)
+        self._incarnations: dict[int, int] = {}
+        self.detector = FailureDetector(context)
+        self.transit = Transit(context)
+        self._build_storage(cache_bytes, stored)
+        self._build_coordinator()
+        self._build_maintenance(sweep_pace if sweeps else None)
+        self._build_services()
+        self._build_moves()
+        self._components = self._list_components()
+        self._handlers = self._list_handlers()
+        self._ticks = TickSchedule(context, self._components)
+
+    # Construction. Each group uses only earlier ones directly, and later ones through methods of the engine.
+
+    def _build_storage(self, cache_bytes: int, stored: int | None) -> None:
+        """The acceptor's records, and their way to and from the disk."""
+        context, capacity = self.context, self.context.capacity
+        self._ownership = EvictedOwnership(self.node, context.last_operation_number, capacity.disowned_bytes)
+        self.records = Records(cache_bytes, stored, self._ownership)
+        self.storage = StorageReads(context, self.records)
+        self.acceptor = Acceptor(self.records)
+        self.durability = Durability(context, self.acceptor.store, self._deliver_locally)
+        self.maps = MapStore(context, self.acceptor, self.durability)
+        self.recovery = Recovery(context, self.acceptor, self.maps, stored)
+        self.pending_loads = PendingLoads(self.acceptor, capacity, self.storage.load)
+        self.pages = LocalPages(self.records, self.storage.scan, capacity)
+
+    def _build_coordinator(self) -> None:
+        """The parts that run operations."""
+        context, detector, acceptor, load = self.context, self.detector, self.acceptor, self.storage.load
+        self.write_back = WriteBack(context, detector, self._vote)
+        self.reader = Reader(context, detector, acceptor, self.write_back, self._propose_read, load)
+        self.handoff = HintedHandoff(context, acceptor, self.write_back, load, self._renew)
+        self.proposer = Proposer(context, detector, acceptor, self.durability, self._vote, self._read, self.handoff.add)
+        self._ownership.proposing = self.proposer.states
+        self.intake = Intake(context, self.records, self.reader, self.proposer, load)
+        self.scanner = Scanner(context, acceptor, self.pages, self.transit, self.intake.read_internal)
+
+    def _build_maintenance(self, sweep_pace: float | None) -> None:
+        """Tombstone collection, the bootstrap of a new disk, and the background sweeps unless the pace is None."""
+        context, acceptor = self.context, self.acceptor
+        self.tombstone_gc = TombstoneCollector(context, acceptor, self._deliver_locally, self._renew)
+        self.page_requests = PageRequests(context, self.detector, self.transit)
+        self.bootstrap = Bootstrap(
+            context, acceptor, self.page_requests, self.durability.journal, self._install_page, self._propose_read
+        )
+        self.sweeps: Sweeps | None = None
+        if sweep_pace is not None:
+            audit = AntiEntropy(context, self.scanner.read, self.handoff, self.transit, self.maps, sweep_pace)
+            storage = (acceptor, self.durability, self.pages, self.storage.load)
+            self.sweeps = Sweeps(context, *storage, self.intake, self.proposer, self.tombstone_gc, audit, sweep_pace)
+
+    def _build_services(self) -> None:
+        """The parts that answer peers' requests, and the feed of changes for watches."""
+        context = self.context
+        self.owner_service = OwnerService(context, self.records, self.pending_loads, self.proposer)
         self.service = AcceptorService(
-            self.context,
+            context,
             self.acceptor,
             self.durability,
             self.pending_loads,
@@ -182,21 +184,25 @@ class PaxosEngine:
             self.owner_service.recent,
             self.counters,
         )
-        self.page_source = PageSource(
-            self.context, self.acceptor, self.pages, self.transit, self._load, self._deliver_locally
-        )
-        storage = (self.context, self.maps, self.acceptor, self.durability, self.pending_loads)
-        self.sync = Sync(*storage, self.page_source, self.page_requests, self._deliver_locally, self._propose_read)
+        self.publisher = Publisher(context)
+        self.subscriber = Subscriber(context, self.detector)
+
+    def _build_moves(self) -> None:
+        """The parts that change the cluster map and copy keys to their new replicas."""
+        context, load, deliver = self.context, self.storage.load, self._deliver_locally
+        self.page_source = PageSource(context, self.acceptor, self.pages, self.transit, load, deliver)
+        storage = (context, self.maps, self.acceptor, self.durability, self.pending_loads)
+        self.sync = Sync(*storage, self.page_source, self.page_requests, deliver, self._propose_read)
         self.purge = Purge(*storage, self.pages)
-        self.mover = MoveCoordinator(
-            self.context, self.maps, self.sync, self._submit_internal, self._install_map, self._vote
-        )
-        self.fence = Fence(self.context, self.mover.exchange_maps)
-        self.publisher = Publisher(self.context)
-        self.subscriber = Subscriber(self.context, self.detector)
+        submit = self.intake.submit_internal
+        self.mover = MoveCoordinator(context, self.maps, self.sync, submit, self._install_map, self._vote)
+        self.fence = Fence(context, self.mover.exchange_maps)
+        self.map_refresh = MapRefresh(context, self.records, self.mover, None if self.sweeps is None else load)
+
+    def _list_components(self) -> list[Component]:
         # Components that only hold messages come first. They must drop stale ones before the others send new ones.
         # The proposer precedes the intake, so that writes that a new map releases find their key's new replicas.
-        self._components: list[Component] = [
+        return [
             self.durability,
             self.fence,
             self.transit,
@@ -216,17 +222,11 @@ class PaxosEngine:
             self.purge,
             self.mover,
             self.subscriber,
-            *[each for each in (self.gc_scheduler, self.trimmer, self.anti_entropy) if each is not None],
+            *([] if self.sweeps is None else self.sweeps.components),
         ]
-        self._effects: Effects[Message] = Effects()
-        self._tick_at = _NEVER
-        """When the next tick is due, apart from requests through `Context.wake_by`."""
-        self._polled_at = -_NEVER
-        """When the components were asked for their deadlines, if they have been since the last tick."""
-        self._is_loading_map = False
-        self._must_refresh_map = False
-        self._incarnations: dict[int, int] = {}
-        self._handlers: dict[type, Callable[[int, Any], None]] = {
+
+    def _list_handlers(self) -> dict[type, Callable[[int, Any], None]]:
+        return {
             Proposals: self.service.on_proposals,
             Accepted: self._on_accepted,
             Promised: self._on_promised,
@@ -257,10 +257,10 @@ class PaxosEngine:
 
     # Client and internal requests.
 
-    def submit(self, operations_: Sequence[Operation], now: float) -> None:
+    def submit(self, operations: Sequence[Operation], now: float) -> None:
         self.context.advance(now)
-        self.counters["operations"] += len(operations_)
-        self.intake.submit(self.context.admit_all(operations_))
+        self.counters["operations"] += len(operations)
+        self.intake.submit(self.context.admit_all(operations))
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         context = self.context
@@ -274,42 +274,28 @@ class PaxosEngine:
         self.context.interests.update(interest, is_watched)
         self.subscriber.updates[interest] = is_watched
 
-    def _get(self, operation: Operation) -> None:
-        """Start an internal get."""
-        self.context.begin_internal_read()
-        self.intake.read(operation)
+    def _propose_read(self, operation: Operation) -> None:
+        """Hand a get from the reader to the proposer."""
+        key = operation.key
+        self.proposer.submit(operation, self.records.get(key) if self.context.is_local(key) else None)
 
-    def _submit_internal(self, operation: Operation) -> None:
-        """Start an operation of the engine itself. It is exempt from admission control."""
-        self.context.begin_internal_read()
-        self.context.in_flight_bytes += operations.value_bytes(operation.argument, operation.condition)
-        self.intake.submit((operation,))
+    def _read(self, operation: Operation) -> None:
+        """Hand a get from the proposer to the reader, unless only an Accept would do."""
+        reply = operation.reply
+        if type(reply) is InternalReply and reply.needs_accept:
+            self.context.answer(operation, _PREEMPTED)
+        else:
+            self.reader.submit(operation, self.records.has((operation.key,)))
 
-    def _load(self, keys: Iterable[bytes]) -> None:
-        loading = self.records.loading
-        for key in keys:
-            # Never load a resident record: it could change and be evicted before the stale copy arrives. Loads are
-            # bounded in case the disk hangs; `Intake.tick` lets operations proceed without them.
-            if key not in loading and key not in self.records.resident and len(loading) < self.context.capacity.loads:
-                loading.add(key)
-                self._effects.loads.append(key)
+    def _renew(self, key: bytes, version: int, above: int = 0) -> None:
+        self.proposer.renew(key, version, above)
+
+    # Reads from storage.
 
     def keys_to_load(
-        self, received: Sequence[tuple[int, Sequence[Message]]], operations_: Sequence[Operation]
+        self, received: Sequence[tuple[int, Sequence[Message]]], operations: Sequence[Operation]
     ) -> list[bytes]:
-        records, context = self.records, self.context
-        if records.complete:
-            return []
-        keys = [operation.key for operation in operations_]
-        for _, messages in received:
-            for message in messages:
-                if type(message) is Proposals:
-                    keys += message.accept_keys + message.prepare_keys
-                elif type(message) is Reads:
-                    keys += message.keys
-        if context.is_partial:
-            keys = [key for key in keys if context.is_local(key)]
-        return [key for key in records.missing(keys) if key not in records.loading]
+        return self.storage.keys_to_load(received, operations)
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
@@ -322,10 +308,9 @@ class PaxosEngine:
             self.intake.loaded(self.records.admit(key, blob))
         self.reader.loaded()
         self.handoff.loaded()
-        if self._is_loading_map and MAP_KEY in records:
-            self._is_loading_map = False
-            self._refresh_map()
-        self.orphan_promises.loaded(records)
+        self.map_refresh.loaded(records)
+        if self.sweeps is not None:
+            self.sweeps.orphan_promises.loaded(records)
         for waited in self.pending_loads.loaded(records):
             if isinstance(waited.message, Reads):
                 versions = tuple([waited.versions[key] for key in waited.message.keys])
@@ -341,40 +326,9 @@ class PaxosEngine:
     def scan_budget(self) -> ScanBudget:
         return self.context.scan_budget
 
-    def _expire(self, operation: Operation) -> None:
-        """Start an internal get of an expired key. The key's owner skips the quorum read."""
-        record = self.records.resident.get(operation.key)
-        if record is not None and record.owned and self.context.is_local(operation.key):
-            self.context.begin_internal_read()
-            self.proposer.submit(operation, record)
-        else:
-            self._get(operation)
-
-    def _renew(self, key: bytes, version: int, above: int = 0) -> None:
-        self.proposer.renew(key, version, above)
-
-    def _take_promised(self, key: bytes) -> None:
-        # Without the local vote the promise would remain, and every sweep would find it again.
-        if not self.durability.is_stalled:
-            self._renew(key, 0)
-
-    def _ask(self, scan: Scan) -> None:
-        self._effects.scans.append(scan)
-
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
         self.context.advance(now)
         self.pages.scanned(number, records, after)
-
-    def _propose_read(self, operation: Operation) -> None:
-        key = operation.key
-        self.proposer.submit(operation, self.records.get(key) if self.context.is_local(key) else None)
-
-    def _read(self, operation: Operation) -> None:
-        reply = operation.reply
-        if type(reply) is InternalReply and reply.needs_accept:
-            self.context.answer(operation, _PREEMPTED)
-        else:
-            self.reader.submit(operation, self.records.has((operation.key,)))
 
     # The cluster map.
 
@@ -409,15 +363,6 @@ class PaxosEngine:
             self.records.disown_all()
         for component in self._components:
             component.map_changed()
-
-    def _refresh_map(self) -> None:
-        """Look for a map that a failed node may have got chosen, if this node has voted for one."""
-        record = self.records.resident.get(MAP_KEY)
-        if record is not None and record.accepted:
-            self.mover.refresh()
-        elif record is None and self.gc_scheduler is not None and not self.records.stored.lacks(MAP_KEY):
-            self._is_loading_map = True
-            self._load([MAP_KEY])
 
     # Peer messages.
 
@@ -472,7 +417,7 @@ class PaxosEngine:
             self.scanner.on_pages(sender, message)
 
     def _on_page(self, sender: int, message: Page) -> None:
-        if self.anti_entropy is None or not self.anti_entropy.on_page(sender, message):
+        if self.sweeps is None or not self.sweeps.anti_entropy.on_page(sender, message):
             self.scanner.on_page(sender, message)
 
     def _on_sync_page(self, sender: int, message: SyncPage) -> None:
@@ -519,16 +464,16 @@ class PaxosEngine:
         self.context.peer_up(peer)
         for component in self._components:
             component.peer_up(peer)
-        self._refresh_map()
+        self.map_refresh.start()
 
     def peer_lost(self, peer: int, now: float) -> None:
         self.context.advance(now)
         self.context.peer_lost(peer)
         for component in self._components:
             component.peer_lost(peer)
-        self._refresh_map()
+        self.map_refresh.start()
 
-    # Storage.
+    # The clock, commits and checkpoints.
 
     def wall(self, milliseconds: int) -> None:
         # A time before 1970 cannot be encoded.
@@ -550,11 +495,7 @@ class PaxosEngine:
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
         missing = self.recovery.replay(journal)
         self.sync.map_changed()
-        # The node may have crashed between choosing a map and installing it (M14). If it needs peers to find that out,
-        # it looks when they connect.
-        self._must_refresh_map = is_quorum(self.context.placement.replicas(MAP_KEY), [self.node])
-        if self._must_refresh_map:
-            self.context.wake_by(self.context.now)
+        self.map_refresh.recovered()
         return missing
 
     def begin_checkpoint(self, sequence: int) -> int:
@@ -588,11 +529,8 @@ class PaxosEngine:
 
     def tick(self, now: float) -> None:
         self.context.advance(now)
-        self._tick_at = self.context.wake_at = _NEVER
-        self._polled_at = -_NEVER
-        if self._must_refresh_map:
-            self._must_refresh_map = False
-            self._refresh_map()
+        self._ticks.reset()
+        self.map_refresh.tick()
         for component in self._components:
             component.tick()
 
@@ -615,23 +553,7 @@ class PaxosEngine:
         return f"unknown command {name!r}; the leaderless engine takes none"
 
     def deadline(self) -> float | None:
-        # Asking every component costs more than the rest of a small iteration. A busy engine therefore ticks whether
-        # or not it needs to, and asks only after each tick.
-        context = self.context
-        latest = context.now + context.timing.tick_s
-        if self._tick_at > latest:
-            is_busy = 0 < context.now - self._polled_at < context.timing.tick_s
-            self._tick_at = latest if is_busy else self._next_tick()
-        soonest = self._tick_at if self._tick_at < context.wake_at else context.wake_at
-        return None if soonest == _NEVER else soonest
-
-    def _next_tick(self) -> float:
-        """Return when timeouts must next be checked."""
-        now = self._polled_at = self.context.now
-        soonest = min([component.deadline() for component in self._components])
-        if any([component.waiting for component in self._components]):
-            soonest = min(soonest, now + self.context.timing.tick_s)
-        return max(soonest, now)
+        return self._ticks.deadline()
 
     def take_effects(self) -> Effects[Message]:
         context = self.context
@@ -655,12 +577,13 @@ class PaxosEngine:
             self.owner_service.flush()
         if proposer.forward_outbox.items or proposer.forward_outbox.answers:
             proposer.forward_outbox.flush()
-        effects = self._effects
-        self._effects = Effects()
+        effects: Effects[Message] = Effects()
+        if self.storage.loads or self.storage.scans:
+            effects.loads, effects.scans = self.storage.take_requests()
         context.end_iteration(effects)
         if self.durability.entries:
-            if self.acceptor.store.deleted_or_expiring and self.gc_scheduler is not None:
-                self.gc_scheduler.accepted(self.acceptor.store.deleted_or_expiring)
+            if self.acceptor.store.deleted_or_expiring and self.sweeps is not None:
+                self.sweeps.gc_scheduler.accepted(self.acceptor.store.deleted_or_expiring)
             self.durability.seal_row(effects)
         if (
             self.records.bytes > self.records.cache_bytes

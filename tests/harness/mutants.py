@@ -564,7 +564,7 @@ PAXOS_MEMORY = (
     Mutant(
         "record preloaded during its load",
         "(A1)",
-        "paxoskv.paxos.engine:PaxosEngine.keys_to_load",
+        "paxoskv.paxos.storage_reads:StorageReads.keys_to_load",
         " if key not in records.loading",
         "",
     ),

@@ -16,6 +16,7 @@ from paxoskv.paxos import register as registers
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Promised, Proposals
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.tick_schedule import TickSchedule
 
 LARGE = bytes(300_000)
 
@@ -173,8 +174,8 @@ def test_a_busy_engine_asks_for_deadlines_once_per_tick(monkeypatch: pytest.Monk
     engine = cluster.engine(2)
     tick_s = engine.context.timing.tick_s
     polls: list[float] = []
-    next_tick = PaxosEngine._next_tick
-    monkeypatch.setattr(PaxosEngine, "_next_tick", lambda self: polls.append(self.context.now) or next_tick(self))
+    poll = TickSchedule._poll_components
+    monkeypatch.setattr(TickSchedule, "_poll_components", lambda self: polls.append(engine.context.now) or poll(self))
     start = cluster.now + 1
     deadlines = []
     for step in range(5):

@@ -743,7 +743,7 @@ async def test_loads_are_batched_while_storage_is_busy(node: Node, monkeypatch: 
     monkeypatch.setattr(node._storage, "load", load)
     assert isinstance(node.driver.engine, PaxosEngine)
     for keys in ([b"a", b"b"], [b"c"], [b"d"]):
-        node.driver.engine._load(keys)
+        node.driver.engine.storage.load(keys)
         node.driver.receive(2, [])
         await turns()
     assert asked == [[b"a", b"b"]]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from paxoskv.core import errors
-from paxoskv.core.operations import GET, Operation
+from paxoskv.core.operations import GET, Operation, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.paxos.admission.large_values import Window
 from paxoskv.paxos.component import Component
@@ -82,6 +82,17 @@ class Intake(Component):
                 self._park(operation)
         if gets:
             self._reader.submit_all(gets, True)
+
+    def submit_internal(self, operation: Operation) -> None:
+        """Start an operation of the engine itself. It is exempt from admission control."""
+        self._context.begin_internal_read()
+        self._context.in_flight_bytes += value_bytes(operation.argument, operation.condition)
+        self.submit((operation,))
+
+    def read_internal(self, operation: Operation) -> None:
+        """Start a get of the engine itself."""
+        self._context.begin_internal_read()
+        self.read(operation)
 
     def _divert(self, operations: Iterable[Operation]) -> list[Operation]:
         """Refuse operations on unreachable slots, start those on other nodes' slots, and return the rest."""

@@ -2,4 +2,5 @@
 
 `store` keeps the installed cluster map, and `fence` rejects requests made under any other. `coordinator` spreads maps
 and finishes moves, `sync` copies the data that `source` serves, and `purge` deletes what a node has given away.
+`refresh` finds a map whose proposer crashed.
 """

@@ -67,6 +67,10 @@ _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardRepl
 _IGNORED: Final = frozenset(
     (
         "_acceptor",
+        "_mover",
+        "_ticks",
+        "storage",
+        "sweeps",
         "_agreed",
         "_backlog",
         "_backlog_bytes",

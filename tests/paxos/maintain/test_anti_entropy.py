@@ -263,6 +263,6 @@ def test_a_pass_over_equal_replicas_slows_down_when_the_cpu_budget_is_spent() ->
         for _ in range(40):
             cluster.engine(1).scan_budget.charge(cpu_share * 5.0, 5.0)
             cluster.run_among(seconds=0.05)
-        return cluster.engine(1).anti_entropy.counters["audited_keys"]
+        return cluster.engine(1).sweeps.anti_entropy.counters["audited_keys"]
 
     assert 0 < 2 * audited_keys(0.2) < audited_keys(0.04) == audited_keys(0.0)

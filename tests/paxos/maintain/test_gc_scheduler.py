@@ -181,7 +181,7 @@ def test_a_key_written_and_evicted_after_its_promise_was_found_is_not_collected(
     engine = cluster.engine(1)
     cluster.end_iteration(1)
     key = next(key for key in cluster.nodes[1].disk.records if key and key not in engine.records.resident)
-    assert engine.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+    assert engine.sweeps.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     before = counted(cluster, "proposed_steps")
     cluster.settle(30)
     assert counted(cluster, "proposed_steps") == before
@@ -200,7 +200,7 @@ def test_crossing_the_threshold_collects_all_orphaned_promises() -> None:
 def test_a_wave_does_not_wait_for_loads_that_the_load_limit_prevented() -> None:
     cluster = started_with_promises(30, (1,), tombstones=0, loads=4)
     for key in cluster.nodes[1].disk.records:
-        cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+        cluster.engine(1).sweeps.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
 
@@ -222,7 +222,7 @@ def test_an_orphaned_promise_is_collected_only_after_a_grace_period(promiser: in
 def test_orphaned_promises_are_collected_despite_slow_loads() -> None:
     cluster = started_with_promises(400, (1,), cache_bytes=2000, tombstones=0)
     for key in cluster.nodes[1].disk.records:
-        cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+        cluster.engine(1).sweeps.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     wait(cluster, 4)
     for _ in range(20):
         for _ in range(3):
@@ -235,7 +235,7 @@ def test_orphaned_promises_are_collected_despite_slow_loads() -> None:
 def test_a_wave_of_orphaned_promises_waits_for_the_previous_one() -> None:
     cluster = started_with_promises(1000, (1,), tombstones=0)
     for key in cluster.nodes[1].disk.records:
-        cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+        cluster.engine(1).sweeps.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     wait(cluster, 4)
     for _ in range(100):
         cluster.tick(STEP_S)

@@ -195,6 +195,6 @@ def test_a_single_node_remembers_a_move_that_it_chose_just_before_a_crash(mode):
 
 @pytest.mark.interpreted
 def test_the_crash_catches_a_node_that_does_not_read_its_map_at_startup():
-    mutant = Mutant("no refresh", "M14", "paxoskv.paxos.engine:PaxosEngine.tick", "self._refresh_map()", "pass")
+    mutant = Mutant("no refresh", "M14", "paxoskv.paxos.engine:PaxosEngine.tick", "self.map_refresh.tick()", "pass")
     with planted(mutant), pytest.raises(AssertionError, match="the move is forgotten"):
         restart_after_choosing_a_move("paxos")

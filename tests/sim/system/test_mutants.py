@@ -312,7 +312,7 @@ CASES = [
     Case(
         "a single node forgets a chosen move (M14)",
         {
-            "paxos.engine:PaxosEngine.tick": ("self._refresh_map()", "pass"),
+            "paxos.engine:PaxosEngine.tick": ("self.map_refresh.tick()", "pass"),
             "server.membership.members:Members.confirm_map": lambda self, execute: asyncio.sleep(0),
         },
         ("liveness",),

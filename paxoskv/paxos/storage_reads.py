@@ -1,0 +1,57 @@
+"""Collects the records and key ranges that the components ask storage for."""
+
+from collections.abc import Iterable, Sequence
+
+from paxoskv.core.engine import Scan
+from paxoskv.core.operations import Operation
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.messages import Message, Proposals, Reads
+from paxoskv.paxos.records import Records
+
+
+class StorageReads:
+    """`loads` and `scans` become the effects of the current iteration."""
+
+    def __init__(self, context: Context, records: Records) -> None:
+        self.loads: list[bytes] = []
+        self.scans: list[Scan] = []
+        self._context = context
+        self._records = records
+
+    def load(self, keys: Iterable[bytes]) -> None:
+        """Request the records of these keys, except those that are in memory or already requested."""
+        loading = self._records.loading
+        for key in keys:
+            # Never load a resident record: it could change and be evicted before the stale copy arrives. Loads are
+            # bounded in case the disk hangs; `Intake.tick` lets operations proceed without them.
+            if key not in loading and key not in self._records.resident and len(loading) < self._context.capacity.loads:
+                loading.add(key)
+                self.loads.append(key)
+
+    def scan(self, scan: Scan) -> None:
+        """Request a page of a key range."""
+        self.scans.append(scan)
+
+    def take_requests(self) -> tuple[list[bytes], list[Scan]]:
+        """Remove and return the loads and the scans."""
+        requests = self.loads, self.scans
+        self.loads, self.scans = [], []
+        return requests
+
+    def keys_to_load(
+        self, received: Sequence[tuple[int, Sequence[Message]]], operations: Sequence[Operation]
+    ) -> list[bytes]:
+        """Return the keys that this input needs and that are neither in memory nor requested."""
+        records, context = self._records, self._context
+        if records.complete:
+            return []
+        keys = [operation.key for operation in operations]
+        for _, messages in received:
+            for message in messages:
+                if type(message) is Proposals:
+                    keys += message.accept_keys + message.prepare_keys
+                elif type(message) is Reads:
+                    keys += message.keys
+        if context.is_partial:
+            keys = [key for key in keys if context.is_local(key)]
+        return [key for key in records.missing(keys) if key not in records.loading]
