@@ -16,7 +16,7 @@ from harness.manual import code_blocks, example, read_page
 from harness.monitoring import require_program
 from harness.processes import running_cluster
 from harness.waiting import eventually
-from server.peers.test_clocks import set_clock  # noqa: F401
+from harness.wrong_clocks import adjustable_clocks
 
 import paxoskv.sync
 from paxoskv.server.modes import MODES
@@ -38,12 +38,13 @@ def wait_until_shown(block, run):
 
 
 @pytest.mark.extended
-def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch, set_clock):  # noqa: F811
+def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch):
     def run(command):
         printed = without_disk_warnings(invoke(command, codes=[0, 1, 3], cluster=cluster))
         printed = re.sub(r"28,(79|80)\d\.\d s", "28,800.0 s", printed)  # The offset is an estimate.
         return printed.replace(cluster.endpoints[2], "127.0.0.1:7403")
 
+    set_clock = adjustable_clocks(tmp_path, monkeypatch)
     monkeypatch.chdir(tmp_path)
     with running_cluster(tmp_path / "cluster") as cluster:
         with paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:

@@ -1,7 +1,6 @@
-"""Real clusters that share a name: side by side, and rebuilt on the same addresses."""
+"""Real clusters that share a name. tests/sim/system/test_amnesia.py rebuilds one on the same addresses."""
 
 import contextlib
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,9 +15,9 @@ from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @contextlib.contextmanager
-def orders_cluster(folder: Path, nodes: int, mode: str = "paxos") -> Iterator[LocalCluster]:
-    """Run a cluster named "orders" that holds one key, "ready"."""
-    generated = prepare(folder, nodes, free_base_port(nodes), mode)
+def orders_cluster(folder: Path) -> Iterator[LocalCluster]:
+    """Run a one-node cluster named "orders" that holds one key, "ready"."""
+    generated = prepare(folder, 1, free_base_port(1), None)
     generated.path.write_text(generated.path.read_text().replace(generated.cluster, "orders"))
     cluster = LocalCluster(config.load(generated.path))
     cluster.start_all()
@@ -35,7 +34,7 @@ def test_mixed_endpoints_are_refused_before_any_write(tmp_path: Path, monkeypatc
     # Wait for both handshakes even on a busy machine. A foreign node that responds late is only skipped.
     monkeypatch.setattr(routing, "_GRACE_S_MIN", 30)
     monkeypatch.setattr(routing, "_GRACE_S_MAX", 30)
-    with orders_cluster(tmp_path / "a", 1) as first, orders_cluster(tmp_path / "b", 1) as second:
+    with orders_cluster(tmp_path / "a") as first, orders_cluster(tmp_path / "b") as second:
         mixed = ",".join(first.endpoints + second.endpoints)
         with pytest.raises(paxoskv.BadRequest, match=r"belongs to cluster 'orders' \(id \w+\)"):
             paxoskv.sync.connect(mixed).close()
@@ -46,23 +45,3 @@ def test_mixed_endpoints_are_refused_before_any_write(tmp_path: Path, monkeypatc
         for cluster in (first, second):
             with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
                 assert [found.key for found in kv.scan()] == [b"ready"]
-
-
-@pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.slow
-def test_a_client_survives_a_restart_but_refuses_a_rebuilt_cluster(tmp_path: Path, mode: str) -> None:
-    with orders_cluster(tmp_path, 3, mode) as cluster, paxoskv.sync.connect(cluster.endpoints, timeout=30) as old:
-        version = old.put("lock", "first holder", if_version=0)
-        cluster.stop_all()
-        cluster.start_all()
-        assert old.get("lock").version == version
-
-        cluster.stop_all()
-        for node in cluster.config.nodes.values():
-            shutil.rmtree(node.data)
-        cluster.start_all()
-        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as new:
-            new.put("lock", "second holder", if_version=0)
-            with pytest.raises(paxoskv.BadRequest, match="rebuilt"):
-                old.delete("lock", if_version=version)
-            assert new.get("lock").value == b"second holder"

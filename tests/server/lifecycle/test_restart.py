@@ -1,41 +1,36 @@
-"""Rolling restarts under load."""
+"""A rolling restart with SIGTERM, under load. tests/sim/system/test_failover.py has it in both modes."""
 
 import asyncio
+from collections import Counter
 from pathlib import Path
 
 import pytest
 from harness.processes import running_cluster
+from harness.waiting import eventually_async
 
 import paxoskv
 
 
-@pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.slow
-async def test_a_rolling_restart_leaves_no_outcome_unknown(tmp_path: Path, mode: str) -> None:
-    done = 0
-    is_running = True
-    wanted = 0
-    enough = asyncio.Event()
+async def test_a_rolling_restart_leaves_no_outcome_unknown(tmp_path: Path) -> None:
+    counts: Counter[str] = Counter()
+    done = asyncio.Event()
 
     async def work(kv: paxoskv.Client, key: str) -> None:
-        nonlocal done
-        while is_running:
-            await kv.incr(key)
-            done += 1
-            if done >= wanted:
-                enough.set()
+        while not done.is_set():
+            counts[key] += 1
+            assert (await kv.incr(key)).value == counts[key]
 
-    with running_cluster(tmp_path, 3, mode=mode) as cluster:
+    with running_cluster(tmp_path) as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
-            workers = [asyncio.create_task(work(kv, f"k{number}")) for number in range(48)]
-            for number in cluster.config.nodes:
-                wanted = done + 1000
-                enough.clear()
-                assert await asyncio.to_thread(cluster.stop, number) == 0
-                cluster.start(number)
-                await asyncio.to_thread(cluster.wait_ready, number)
-                await enough.wait()
-            is_running = False
-            await asyncio.gather(*workers)
-            values = [(await kv.get(f"k{number}")).value for number in range(48)]
-            assert sum(int(value or 0) for value in values) == done
+            async with asyncio.TaskGroup() as workers:
+                for number in range(48):
+                    workers.create_task(work(kv, f"k{number}"))
+                for number in cluster.config.nodes:
+                    wanted = counts.total() + 1000
+                    assert await asyncio.to_thread(cluster.stop, number) == 0
+                    cluster.start(number)
+                    await asyncio.to_thread(cluster.wait_ready, number)
+                    await eventually_async(lambda wanted=wanted: counts.total() >= wanted)
+                done.set()
+            assert {key: int((await kv.get(key)).value) for key in counts} == counts

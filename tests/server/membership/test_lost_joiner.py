@@ -1,23 +1,26 @@
-"""A node that is lost while it joins, on real processes: docs/guides/scale.md."""
+"""A node that is lost while it joins, on real processes: docs/guides/scale.md.
+
+tests/sim/system/test_lost_joiner.py has the other remedies, in both modes.
+"""
 
 import asyncio
-import shutil
+import json
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from harness.joiners import lose_joiner
 from harness.members import (
     growable_cluster,
     member_command,
     read_keys,
     settled,
-    until_logged,
     until_members,
     write_keys,
 )
 from harness.monitoring import fetch, http_address
 from harness.native import node_in_thread
-from server.membership.test_members import MODES, admit_without_starting
+from harness.waiting import eventually_async
 
 import paxoskv
 from paxoskv.client.admin import members
@@ -26,99 +29,29 @@ from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.server.admin import member_calls
 from paxoskv.server.admin.member_calls import MemberCalls
 from paxoskv.server.clients.calls import CallTable
-from paxoskv.server.monitoring.survey import assess
 from paxoskv.wire import users
 from paxoskv.wire.members import CHANGE, Abort, Candidate, ChangeRequest, Remove, Replace
 from paxoskv.wire.security.users import Rights
 
 
-async def lose_joiner(kv, cluster, number):
-    await admit_without_starting(kv, cluster, number)
-    shutil.rmtree(cluster.config.node(1).data.with_name(f"node-{number}"))
-
-
-async def succeed(cluster, *arguments):
-    done = await member_command(cluster, *arguments)
-    assert done.returncode == 0, done.stderr
-
-
 @pytest.mark.extended
-@MODES
-async def test_a_single_node_aborts_the_join_of_a_lost_node(tmp_path, mode):
-    with growable_cluster(tmp_path, 1, mode) as cluster:
+async def test_a_single_node_is_not_ready_until_it_aborts_the_join_of_a_lost_node(tmp_path):
+    with growable_cluster(tmp_path, 1, http=True) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
             expected = await write_keys(kv, 10)
             await lose_joiner(kv, cluster, 2)
-            await succeed(cluster, "abort")
-            await settled(kv, 1)
+            assert fetch(http_address(cluster, 1), "/readyz")[0] == 503
+            aborted = await member_command(cluster, "abort", "--json")
+            assert aborted.returncode == 0, aborted.stderr
+            assert [member["id"] for member in json.loads(aborted.stdout)["members"]] == [1]
+            await eventually_async(lambda: fetch(http_address(cluster, 1), "/readyz")[0] == 200)
             assert await read_keys(kv) == expected
 
 
-@pytest.mark.extended
-@MODES
-async def test_health_shows_whether_a_single_node_serves_without_its_lost_joiner(tmp_path, mode):
-    with growable_cluster(tmp_path, 1, mode, http=True) as cluster:
-        async with paxoskv.connect(cluster.endpoints) as kv:
-            await lose_joiner(kv, cluster, 2)
-            serves = mode == "raft"
-            assert assess(await kv.status()).quorum == serves
-            assert (await members.list_members(kv)).tolerated_failures == (0 if serves else -1)
-            assert fetch(http_address(cluster, 1), "/readyz")[0] == (200 if serves else 503)
-
-
-@MODES
-@pytest.mark.slow
-async def test_a_lost_joiner_is_removed_or_replaced(tmp_path, mode):
-    with growable_cluster(tmp_path, 1, mode) as cluster:
-        async with paxoskv.connect(cluster.endpoints) as kv:
-            expected = await write_keys(kv, 10)
-            await lose_joiner(kv, cluster, 2)
-            await succeed(cluster, "remove", "2")
-            await settled(kv, 1)
-
-            await lose_joiner(kv, cluster, 3)
-            cluster.join(3, "--standby")
-            await until_logged(cluster, 3, "paxoskv member replace")
-            await succeed(cluster, "replace", "3")
-            await settled(kv, 1, 4)
-            await succeed(cluster, "remove", "4")
-
-            await lose_joiner(kv, cluster, 5)
-            cluster.join(6, "--replace", "5")
-            await settled(kv, 1, 6)
-            assert await read_keys(kv) == expected
-
-
-@MODES
-@pytest.mark.slow
-async def test_a_degraded_cluster_aborts_a_join_and_then_admits_only_a_replacement(tmp_path, mode):
-    with growable_cluster(tmp_path, 3, mode) as cluster:
-        async with paxoskv.connect(cluster.endpoints) as kv:
-            await settled(kv, 1, 2, 3)
-            expected = await write_keys(kv)
-            await lose_joiner(kv, cluster, 4)
-            cluster.kill(3)
-            await succeed(cluster, "remove", "4")
-            await settled(kv, 1, 2)
-            assert await read_keys(kv) == expected
-
-            cluster.join(5)
-            await until_logged(cluster, 5, "--replace 3")
-            cluster.kill(5)
-            cluster.join(5, "--replace", "3")
-            await settled(kv, 1, 2, 5)
-            cluster.kill(1)
-            assert await read_keys(kv) == expected
-
-
-async def until_refused_for_unconfirmed_users(kv):
-    async with asyncio.timeout(60):
-        while True:
-            with pytest.raises(paxoskv.PaxosKVError) as refusal:
-                await members.begin_change(kv, Remove((9,)))
-            if "confirm users" in str(refusal.value):
-                return
-            await asyncio.sleep(0.2)
+async def is_refused_for_unconfirmed_users(kv):
+    with pytest.raises(paxoskv.PaxosKVError) as refusal:
+        await members.begin_change(kv, Remove((9,)))
+    return "confirm users" in str(refusal.value)
 
 
 @pytest.mark.slow
@@ -130,7 +63,7 @@ async def test_only_an_admin_aborts_while_the_users_cannot_be_confirmed(tmp_path
             await call(kv, users.ADD, users.UserChange("guest", "guest-secret", Rights()), type(None))
             await lose_joiner(kv, cluster, 2)
             epoch = (await until_members(kv, lambda found: found.moving)).epoch
-            await until_refused_for_unconfirmed_users(kv)
+            await eventually_async(lambda: is_refused_for_unconfirmed_users(kv), interval_s=0.2)
         async with paxoskv.connect(cluster.endpoints, user="guest", password="guest-secret") as kv:
             with pytest.raises(paxoskv.PermissionDenied):
                 await members.begin_change(kv, Abort(epoch))

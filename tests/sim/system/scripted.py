@@ -2,8 +2,12 @@
 
 import asyncio
 import contextlib
+import re
 from dataclasses import replace
 
+from harness.waiting import eventually_async
+
+from paxoskv.core.address import Address
 from paxoskv.core.limits import Capacity
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.scenario import draw
@@ -20,17 +24,47 @@ ROOMY = {
     "page_rows": 64,
     "window_bytes": 1 << 20,
 }
+_SCRIPT_S_MAX = 600
 
 
 class Stage:
     """The script runs on the host `here`. `remote` acts from another host."""
 
-    def __init__(self, world, cluster):
+    def __init__(self, world, cluster, lines):
         self.world, self.cluster = world, cluster
+        self._lines = lines
         self.here, self._there = world.add_host("here"), world.add_host("there")
 
     def connect(self, **options):
         return new_client(self.cluster.first_endpoints, **options)
+
+    def through(self, node, **options):
+        """Return a client that uses only this node."""
+        return new_client([self.server(node).client_address], discover=False, **options)
+
+    async def redis(self, node, command):
+        """Send one inline Redis command to a node, and return the lines of its reply."""
+        reader, writer = await asyncio.open_connection(*Address.parse(self.server(node).client_address))
+        with contextlib.closing(writer):
+            writer.write(f"{command}\r\nQUIT\r\n".encode())
+            return (await reader.read()).decode().splitlines()[:-1]
+
+    @property
+    def now(self):
+        """The true time in seconds."""
+        return self.world.scheduler.now
+
+    async def until(self, check, within_s=10):
+        """Wait until `check` holds, and fail if that takes longer in virtual time."""
+        return await eventually_async(check, timeout_s=within_s, interval_s=0.01)
+
+    def log(self, node):
+        """Return all that the nodes on one machine have logged."""
+        source = f"{self.server(node).host.name}:"
+        return "\n".join([line for line in self._lines if line.split(maxsplit=2)[1] == source])
+
+    async def until_logged(self, node, text, within_s=10):
+        assert await self.world.wait_until(lambda: text in self.log(node), within_s), self.log(node)
 
     async def remote(self, action):
         """Return `await action(kv)`, run in a new process on another host."""
@@ -46,6 +80,33 @@ class Stage:
 
     async def read(self, key):
         return (await self.remote(lambda kv: kv.get(key))).value
+
+    def server(self, node):
+        """Return a server, given either itself or its position from 1, which for a founder is its id."""
+        return self.cluster.servers[node - 1] if isinstance(node, int) else node
+
+    async def start(self, *nodes):
+        """Start nodes, and wait until they are ready or refused."""
+        servers = [self.server(node) for node in nodes]
+
+        def count_reports(server):
+            return len(re.findall(r"event=(ready|refused)\b", self.log(server)))
+
+        before = {server: count_reports(server) for server in servers}
+        for server in servers:
+            server.start()
+        await self.until(lambda: all(count_reports(server) > before[server] for server in servers))
+
+    async def stop(self, *nodes):
+        """Shut nodes down gracefully, and wait until they have exited."""
+        servers = [self.server(node) for node in nodes]
+        for server in servers:
+            server.request_stop()
+        await self.until(lambda: not any(server.is_running for server in servers))
+
+    async def restart(self, *nodes):
+        await self.stop(*nodes)
+        await self.start(*nodes)
 
     def host(self, node=None):
         """Return a node's machine, or by default the script's. In all methods below, `node` may also be a machine."""
@@ -95,7 +156,7 @@ class Stage:
 
     @contextlib.contextmanager
     def killed(self, *nodes):
-        servers = [self.cluster.servers[node - 1] for node in nodes]
+        servers = [self.server(node) for node in nodes]
         for server in servers:
             server.kill()
         try:
@@ -104,11 +165,23 @@ class Stage:
             for server in servers:
                 server.start()
 
+    @contextlib.contextmanager
+    def paused(self, *nodes):
+        loops = [self.server(node).process.loop for node in nodes]
+        for loop in loops:
+            loop.pause(_SCRIPT_S_MAX)
+        try:
+            yield
+        finally:
+            for loop in loops:
+                loop.pause(0)
+
 
 def run(script, mode="paxos", nodes=3, replicas=0, is_formed=True, **options):
     """Run `script(stage, kv)`. `options` are those of the client. Unless `is_formed`, the script starts the nodes."""
-    world = World(replace(draw(0, mode, nodes=nodes, replicas=replicas), **ROOMY), None)
-    stage, finished = Stage(world, Cluster(world)), []
+    lines, finished = [], []
+    world = World(replace(draw(0, mode, nodes=nodes, replicas=replicas), **ROOMY), lines.append)
+    stage = Stage(world, Cluster(world), lines)
 
     async def main(loop):
         if is_formed:
@@ -116,7 +189,8 @@ def run(script, mode="paxos", nodes=3, replicas=0, is_formed=True, **options):
                 server.start()
             assert await world.wait_until(stage.cluster.has_formed, 10)
             await asyncio.sleep(2)
-        async with asyncio.timeout(600), stage.connect(**options) if is_formed else contextlib.nullcontext() as kv:
+        client = stage.connect(**options) if is_formed else contextlib.nullcontext()
+        async with asyncio.timeout(_SCRIPT_S_MAX), client as kv:
             await script(stage, kv)
         finished.append(True)
         world.scheduler.is_stopped = True

@@ -1,0 +1,129 @@
+"""Nodes that have lost durable state must not vote, and clients must not take a rebuilt cluster for the old one."""
+
+import asyncio
+import copy
+
+import pytest
+
+from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.server.monitoring.survey import assess
+from sim.system.scripted import run
+
+pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
+
+
+def copy_disk(stage, node):
+    drive = stage.server(node).drive
+    return copy.deepcopy((drive.files, drive.database, drive.key_filter))
+
+
+def restore_disk(stage, node, contents):
+    drive = stage.server(node).drive
+    drive.files, drive.database, drive.key_filter = contents
+
+
+def erase_disks(stage, *nodes):
+    for node in nodes:
+        stage.server(node).drive.files.clear()
+        stage.server(node).drive.discard_database()
+
+
+async def refused_nodes(stage):
+    async with stage.connect() as kv:
+        return [each.node for each in assess(await kv.status()).findings if each.kind == "node-refused"]
+
+
+@pytest.mark.extended
+def test_a_disk_that_was_restored_from_a_copy_is_refused(mode):
+    async def script(stage, kv):
+        keys = [f"k{number}" for number in range(20)]
+        await kv.put_many(dict.fromkeys(keys, "1"))
+        stage.server(1).kill()
+        old_copy = copy_disk(stage, 1)
+        await stage.start(1)
+        for key in keys:
+            await kv.put(key, "2")
+        await asyncio.sleep(1)  # A heartbeat tells the peers how far node 1's disk has advanced.
+        stage.server(1).kill()
+        restore_disk(stage, 1, old_copy)
+        await stage.start(1)
+        assert [(await kv.swap(key, "3")).old for key in keys] == [b"2"] * len(keys)
+        await stage.until_logged(2, "node 1 has lost votes")
+        assert await refused_nodes(stage) == [1]
+        assert all(server.is_running for server in stage.cluster.servers)
+
+    run(script, mode)
+
+
+@pytest.mark.extended
+def test_two_empty_disks_of_three_do_not_form_a_new_cluster(mode):
+    """This happens when volumes fail to mount after a power cut."""
+
+    async def script(stage, kv):
+        await kv.put("k", "v")
+        await stage.stop(1, 2, 3)
+        erase_disks(stage, 2, 3)
+        await stage.start(1, 2, 3)
+        async with stage.connect() as fresh:
+            with pytest.raises(Unavailable):
+                await fresh.get("k", timeout=2.0)
+            assert [node["joining"] for node in await fresh.status()] == [False, True, True]
+        assert "node 2 has a different disk from the one this cluster knows" in stage.log(1)
+
+    run(script, mode)
+
+
+def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(mode):
+    async def script(stage, kv):
+        await stage.stop(3)
+        disk, earlier = copy_disk(stage, 3), stage.log(3)
+        erase_disks(stage, 3)
+        await stage.start(3)
+        assert await refused_nodes(stage) == [3]
+        await stage.stop(3)
+        log = stage.log(3).removeprefix(earlier)
+        assert "event=refused" in log
+        assert "replace-a-node.md" in log
+        assert "event=ready" not in log
+
+        restore_disk(stage, 3, disk)
+        await stage.start(3)
+        assert "event=ready" in stage.log(3).removeprefix(earlier)
+        await asyncio.sleep(1)
+        assert await refused_nodes(stage) == []
+
+    run(script, mode)
+
+
+@pytest.mark.extended
+def test_a_cluster_forms_although_two_nodes_cannot_reach_each_other(mode):
+    async def script(stage, _):
+        with stage.cut_link(2, 3):
+            await stage.start(1, 2, 3)
+            await stage.until(stage.cluster.has_formed)
+            async with stage.connect() as kv:
+                assert not any(node["joining"] for node in await kv.status())
+                for number in range(30):
+                    await kv.put(f"k{number}", "v")
+                assert [(await kv.get(f"k{number}")).value for number in range(30)] == [b"v"] * 30
+
+    run(script, mode, is_formed=False)
+
+
+@pytest.mark.extended
+def test_a_client_survives_a_restart_but_refuses_a_rebuilt_cluster(mode):
+    async def script(stage, old):
+        version = await old.put("lock", "first holder", if_version=0)
+        await stage.restart(1, 2, 3)
+        assert (await old.get("lock")).version == version
+
+        await stage.stop(1, 2, 3)
+        erase_disks(stage, 1, 2, 3)
+        await stage.start(1, 2, 3)
+        async with stage.connect() as new:
+            await new.put("lock", "second holder", if_version=0)
+            with pytest.raises(BadRequest, match="rebuilt"):
+                await old.delete("lock", if_version=version)
+            assert (await new.get("lock")).value == b"second holder"
+
+    run(script, mode)
