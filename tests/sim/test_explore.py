@@ -14,7 +14,7 @@ from harness.raft_mutants import RAFT, RAFT_RARE
 from paxoskv.core import operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.results import Result
-from paxoskv.sim.explore.canonical import Naming
+from paxoskv.sim.explore.canonical import Naming, attribute_names
 from paxoskv.sim.explore.search import begin, explore, steps
 from paxoskv.sim.explore.world import Bounds, World
 
@@ -229,6 +229,20 @@ def test_memoized_steps_match_executed_steps(bounds: Bounds) -> None:
             assert [node.rows for node in world.nodes.values()] == [node.rows for node in run.nodes.values()]
             world.seal()
     assert remembered > 100
+
+
+def test_an_ignored_attribute_belongs_to_one_class_and_must_exist() -> None:
+    class Parent:
+        def __init__(self) -> None:
+            self.count = self.state = 0
+
+    class Child(Parent):
+        pass
+
+    assert attribute_names(Child, Child(), {Parent: "count"}) == ["state"]
+    assert attribute_names(Parent, Parent(), {Child: "count"}) == ["count", "state"]
+    with pytest.raises(ValueError, match="renamed"):
+        attribute_names(Parent, Parent(), {Parent: "count renamed"})
 
 
 def test_a_copied_state_is_independent() -> None:

@@ -9,7 +9,7 @@ import itertools
 import marshal
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from types import MethodType
 from typing import Any, Final
 
@@ -91,10 +91,16 @@ class Walk(ABC):
         return (kind.__name__, *self.attributes(kind, value))
 
 
-def attribute_names(kind: type, value: Any, ignored: frozenset[str]) -> list[str]:
-    """Return the sorted attribute names of `value`, an instance of `kind`, excluding `ignored`."""
-    names = {name for parent in kind.__mro__ for name in getattr(parent, "__slots__", ())}
-    return sorted((names or set(value.__dict__)) - ignored)
+def attribute_names(kind: type, value: Any, ignored: Mapping[type, str]) -> list[str]:
+    """Return the sorted attribute names of `value`, an instance of `kind`, without the ignored ones.
+
+    `ignored` has the names for a class and its subclasses, separated by spaces. Each must exist.
+    """
+    names = {name for parent in kind.__mro__ for name in getattr(parent, "__slots__", ())} or set(value.__dict__)
+    omitted = {name for parent in kind.__mro__ for name in ignored.get(parent, "").split()}
+    if unknown := omitted - names:
+        raise ValueError(f"{kind.__name__} has no attributes {sorted(unknown)} to ignore")
+    return sorted(names - omitted)
 
 
 def history(events: Iterable[tuple[int, Any]]) -> tuple[Any, ...]:

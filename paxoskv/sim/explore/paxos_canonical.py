@@ -17,12 +17,18 @@ from msgspec.structs import astuple
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import Tally
+from paxoskv.core.context import EngineContext
+from paxoskv.core.records.cache import RecordCache
+from paxoskv.paxos.admission.pending_loads import Parked, PendingLoads
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.failure_detector import FailureDetector
+from paxoskv.paxos.forward.outbox import ForwardOutbox
+from paxoskv.paxos.forward.receiver import ForwardReceiver
 from paxoskv.paxos.forward.result_cache import ResultCache
 from paxoskv.paxos.forward.sender import ForwardSender
+from paxoskv.paxos.maintain.bootstrap import Bootstrap
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
@@ -43,15 +49,22 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
-from paxoskv.paxos.propose.batch import Batch
+from paxoskv.paxos.move.refresh import MapRefresh
+from paxoskv.paxos.propose.ballot_history import BallotHistory
+from paxoskv.paxos.propose.batch import Batch, Outbox
 from paxoskv.paxos.propose.evaluate import ForwardedRequest
+from paxoskv.paxos.propose.fast_path import FastPath
+from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState
+from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.propose.rounds import Rounds
 from paxoskv.paxos.read.batch import KeyRead, ReadBatch
+from paxoskv.paxos.read.expiry import ExpiredReads
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.read.repair import ReadRepair
 from paxoskv.paxos.read.write_back import WriteBack
-from paxoskv.paxos.records import Record
+from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.recovery import Recovery
 from paxoskv.paxos.vote_store import VoteStore
 from paxoskv.sim.explore.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
@@ -64,106 +77,47 @@ _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardRepl
 
 # References between components, and attributes that cannot affect an exploration: it has one range, small values,
 # and no evictions, scans or checkpoints.
-_IGNORED: Final = frozenset(
-    (
-        "_acceptor",
-        "_mover",
-        "_ticks",
-        "storage",
-        "sweeps",
-        "_agreed",
-        "_backlog",
-        "_backlog_bytes",
-        "_batch_number",
-        "_changed",
-        "_host",
-        "_changes",
-        "_checkpoint_at",
-        "_checkpoint_due",
-        "_cleared",
-        "_clock",
-        "_components",
-        "_context",
-        "_durability",
-        "_store",
-        "_counters",
-        "_detector",
-        "_write_back",
-        "_dropped",
-        "_effects",
-        "_accepts_by_key",
-        "_flushing",
-        "_handlers",
-        "_just_loaded",
-        "_last_sent",
-        "_load",
-        "_open",
-        "_own",
-        "_ownership",
-        "_parked_bytes",
-        "_preparing_by_key",
-        "_probes",
-        "_read",
-        "_records",
-        "_relayed",
-        "_renew",
-        "_rounds",
-        "_runs",
-        "_propose_read",
-        "_states",
-        "_tick_at",
-        "_polled_at",
-        "_iteration_bytes",
-        "_unordered",
-        "_vote",
-        "busy_at",
-        "bytes",
-        "counters",
-        "dirty",
-        "dropped",
-        "encoded",
-        "evictions",
-        "fetched_at",
-        "_maps",
-        "fence",
-        "maps",
-        "owner_service",
-        "owners",
-        "page_requests",
-        "page_source",
-        "transit",
-        "_transit",
-        "_catch_up",
-        "_page_requests",
-        "purge",
-        "publisher",
-        "subscriber",
-        "interests",
-        "requests",
-        "sync",
-        "unreachable",
-        "group",
-        "intake",
-        "loads",
-        "order",
-        "pages",
-        "placement",
-        "gc_scheduler",
-        "forward_sent_at",
-        "resent_at",
-        "rng",
-        "scan_budget",
-        "scanner",
-        "service",
-        "sizes",
-        "stored",
-        "timing",
-        "tombstones",
-        "orphan_promises",
-        "used",
-        "writing",
-    )
-)
+_IGNORED: Final[dict[type, str]] = {
+    BallotHistory: "_context",
+    Batch: "_accepts_by_key _preparing_by_key bytes group resent_at",
+    Bootstrap: "_acceptor _context _page_requests counters",
+    Context: "_batch_number placement requests timing unreachable",
+    Durability: "_backlog _backlog_bytes _context _iteration_bytes _store",
+    EngineContext: "interests rng scan_budget",
+    ExpiredReads: "_context _propose_read",
+    FailureDetector: "_cleared _context _probes busy_at",
+    FastPath: "_context _host _open _rounds",
+    ForwardOutbox: "_context",
+    ForwardReceiver: "_context _host _records",
+    ForwardSender: "_context _detector _host _read",
+    HintedHandoff: "_acceptor _context _load _renew _write_back counters",
+    InitialBallots: "_acceptor _context _durability",
+    KeyRead: "fetched_at",
+    KeyState: "forward_sent_at group",
+    MapRefresh: "_context _load _mover _records",
+    Outbox: "bytes group",
+    Parked: "bytes",
+    PaxosEngine: (
+        "_components _handlers _ownership _ticks counters fence intake maps owner_service page_requests "
+        "page_source pages publisher purge scanner service storage subscriber sweeps sync transit"
+    ),
+    PendingLoads: "_acceptor _load _records counters",
+    Proposals: "encoded",
+    Proposer: "_context _read _records counters owners",
+    ReadBatch: "group",
+    ReadRepair: "_context _detector _write_back counters",
+    Reader: "_acceptor _context _just_loaded _load _propose_read counters",
+    Record: "used",
+    RecordCache: "_clock _flushing _runs _unordered bytes dirty evictions loads order sizes stored writing",
+    Records: "_ownership",
+    Recovery: "_acceptor _context _maps _records",
+    ResultCache: "_context _states bytes",
+    Rounds: "_context _detector _durability _host _records _vote",
+    Tally: "group",
+    TombstoneCollector: "_acceptor _agreed _checkpoint_at _checkpoint_due _context _own _renew",
+    VoteStore: "_changed _changes _dropped _records dropped tombstones",
+    WriteBack: "_context _detector _last_sent _vote",
+}
 
 
 class Form:

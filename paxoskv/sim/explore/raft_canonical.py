@@ -13,10 +13,23 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.records.cache import RecordCache
 from paxoskv.raft import messages
+from paxoskv.raft.applier import Applier
+from paxoskv.raft.checkpoint import Checkpointer
 from paxoskv.raft.election import CANDIDATE, PRE_CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.follower import Follower
+from paxoskv.raft.journal import Journal
+from paxoskv.raft.leader import Leader, Round
+from paxoskv.raft.log import Log
+from paxoskv.raft.machine import StateMachine
+from paxoskv.raft.origin import Origin, Pending, Request
+from paxoskv.raft.progress import Progress
+from paxoskv.raft.records import Record, Records
+from paxoskv.raft.recovery import Recovery
+from paxoskv.raft.snapshot import Sender
 from paxoskv.sim.engine.raft_invariants import Properties
 from paxoskv.sim.explore.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.sim.explore.world import FIRST
@@ -42,77 +55,29 @@ _TERM_BOUND: Final = (
 # Fields that cannot affect the search: references between components, counters, and effects, which are empty between
 # iterations. The search has no memory pressure, scans, checkpoints, snapshots or disconnections. A follower's `sent_at`
 # is at least a heartbeat old whenever it is read, because time advances first.
-_IGNORED: Final = frozenset(
-    (
-        "_backlog",
-        "_backlog_bytes",
-        "_base_index",
-        "_built",
-        "_clock",
-        "_context",
-        "_counters",
-        "earliest",
-        "_effects",
-        "_election",
-        "_flushing",
-        "_follower",
-        "_handlers",
-        "_journal",
-        "_lag",
-        "interests",
-        "_load",
-        "_loads",
-        "_log",
-        "_sampled_at",
-        "_machine",
-        "_on_change",
-        "_origin",
-        "_past",
-        "_resend_timer",
-        "_pending_bytes",
-        "_probes",
-        "_purge",
-        "recovered_index",
-        "_runs",
-        "_scratch",
-        "_stuck_since",
-        "_ticked_at",
-        "_pre_candidate_since",
-        "_row_bytes",
-        "_unordered",
-        "absent_at",
-        "applied_operations",
-        "bytes",
-        "bytes_left",
-        "context",
-        "counters",
-        "dirty",
-        "evictions",
-        "full_s",
-        "loads",
-        "membership",
-        "_membership",
-        "node",
-        "on_scan",
-        "order",
-        "pages",
-        "purge",
-        "cleanup",
-        "rebased_at",
-        "scan_budget",
-        "scanner",
-        "sent_at",
-        "sizes",
-        "stored",
-        "transit",
-        "is_delivered",
-        "truncations",
-        "may_trim",
-        "unapplied_bytes",
-        "used",
-        "writing",
-    )
-)
+_IGNORED: Final[dict[type, str]] = {
+    Applier: "_context _journal _loads _log _machine _origin counters",
+    Checkpointer: "_base_index _context _election _journal _log _machine _purge may_trim",
+    Election: "_context _log _on_change _pre_candidate_since counters",
+    Follower: "_context _election _journal _lag _loads _log _machine _origin counters",
+    Journal: "_backlog _backlog_bytes _context _row_bytes _sampled_at _stuck_since full_s",
+    Leader: "_built _context _log _machine _origin counters",
+    Log: "bytes truncations unapplied_bytes",
+    Origin: "_context _load _machine _pending_bytes _probes _resend_timer counters earliest on_scan",
+    Pending: "is_delivered transit",
+    Progress: "sent_at",
+    RaftEngine: (
+        "_counters _effects _handlers _past _ticked_at cleanup context loads membership node pages purge scanner"
+    ),
+    Record: "used",
+    RecordCache: "_clock _flushing _runs _unordered bytes dirty evictions loads order sizes stored writing",
+    Records: "bytes",
+    Recovery: "_context _election _follower _log _machine _membership _purge recovered_index",
+    Request: "sent_at",
+    Round: "sent_at",
+    Sender: "_context _resend_timer transit",
+    StateMachine: "_origin _scratch absent_at applied_operations bytes_left rebased_at",
+}
 _TIMES: Final = frozenset(
     (
         "_campaign_sent_at",
