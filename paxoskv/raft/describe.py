@@ -9,7 +9,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.text import shown, text, words
 from paxoskv.raft import messages
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import Batch, Entry, decode_entry
+from paxoskv.raft.entry import Entry, OperationBatch, decode_entry
 from paxoskv.raft.messages import Message
 
 Description = dict[str, Any]
@@ -111,17 +111,17 @@ def _entry(index: int, entry: Entry) -> Description:
     }
 
 
-def _batches(entry: Entry) -> Sequence[Batch]:
+def _batches(entry: Entry) -> Sequence[OperationBatch]:
     # Applied entries keep only their encoded form.
     return entry.batches or decode_entry(entry.encoded).batches
 
 
-def _keys(batches: Sequence[Batch]) -> Iterator[bytes]:
+def _keys(batches: Sequence[OperationBatch]) -> Iterator[bytes]:
     for batch in batches:
         yield from batch.keys
 
 
-def _operations(batch: Batch) -> Iterator[str]:
+def _operations(batch: OperationBatch) -> Iterator[str]:
     conditions = batch.conditions or repeat(None)
     for kind, key, argument, condition in zip(batch.kinds, batch.keys, batch.arguments, conditions, strict=False):
         name, described = describe.operation(kind, argument)

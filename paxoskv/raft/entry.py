@@ -34,7 +34,7 @@ _KINDS: Final = bytes([*range(operations.TRANSACTION), operations.GUARD])
 _BYTES: Final = frozenset((bytes,))
 
 
-class Batch:
+class OperationBatch:
     """Operations from one origin, in columnar and in encoded form."""
 
     __slots__ = (
@@ -91,14 +91,14 @@ class Entry:
         term: int,
         value_bytes_max: int,
         wall_ms: int,
-        batches: Sequence[Batch],
+        batches: Sequence[OperationBatch],
         encoded: bytes = b"",
         configuration: Configuration | None = None,
     ) -> None:
         self.term = term
         self.value_bytes_max = value_bytes_max
         self.wall_ms = wall_ms
-        self.batches: Sequence[Batch] = batches
+        self.batches: Sequence[OperationBatch] = batches
         self.configuration = configuration
         if configuration is not None and not encoded:
             encoded = _PACKER.pack((term, value_bytes_max, wall_ms, (configuration.encode(),)))
@@ -110,7 +110,7 @@ class Entry:
         return f"<entry of term {self.term}: {list(self.batches)}>"
 
 
-def decode_batch(encoded: bytes) -> Batch:
+def decode_batch(encoded: bytes) -> OperationBatch:
     """Decode an untrusted batch. Raises ValueError if it is malformed."""
     body = unpack(encoded)
     if len(body) not in (8, 9):
@@ -141,7 +141,7 @@ def decode_batch(encoded: bytes) -> Batch:
         ):
             if not operations.is_well_formed(kind, argument, condition, expiry):
                 raise ValueError(f"wrong argument or condition for {operations.KIND_NAMES[kind]}")
-    return Batch(origin, incarnation, number, kinds, keys, arguments, conditions, expiries, encoded, retries)
+    return OperationBatch(origin, incarnation, number, kinds, keys, arguments, conditions, expiries, encoded, retries)
 
 
 def decode_entry(encoded: bytes) -> Entry:

@@ -15,7 +15,7 @@ from paxoskv.core.cluster.quorum import is_quorum, majority
 from paxoskv.core.engine import Scan
 from paxoskv.raft.configuration import Configuration
 from paxoskv.raft.context import Context
-from paxoskv.raft.entry import ENTRY_OPERATIONS_MAX, Batch, Entry
+from paxoskv.raft.entry import ENTRY_OPERATIONS_MAX, Entry, OperationBatch
 from paxoskv.raft.log import Log
 from paxoskv.raft.machine import Session, StateMachine, advance_session, expected
 from paxoskv.raft.messages import (
@@ -88,7 +88,7 @@ class Leader:
         for index in range(machine.applied + 1, self.first):
             for batch in log.at(index).batches:
                 advance_session(self._sessions, batch)
-        self._incoming: list[Batch] = []
+        self._incoming: list[OperationBatch] = []
         self._open: deque[tuple[int, int]] = deque()
         """(index, bytes) of entries that are not committed."""
         self._open_bytes = 0
@@ -191,7 +191,7 @@ class Leader:
             before += len(entries)
         return journal
 
-    def _take_batches(self) -> list[Batch]:
+    def _take_batches(self) -> list[OperationBatch]:
         batches, self._incoming = self._incoming, []
         node = self._context.node
         for batch in self._origin.batches(expected(self._sessions, node, self._origin.incarnation)):
@@ -199,9 +199,9 @@ class Leader:
             batches.append(batch)
         return batches
 
-    def _append(self, batches: list[Batch]) -> None:
+    def _append(self, batches: list[OperationBatch]) -> None:
         bytes_max = self._context.flow.append_bytes
-        part: list[Batch] = []
+        part: list[OperationBatch] = []
         size = count = 0
         for batch in batches:
             if part and (size + len(batch.encoded) > bytes_max or count + len(batch.keys) > ENTRY_OPERATIONS_MAX):
@@ -212,7 +212,7 @@ class Leader:
             count += len(batch.keys)
         self._append_entry(part)
 
-    def _append_entry(self, batches: list[Batch], configuration: Configuration | None = None) -> None:
+    def _append_entry(self, batches: list[OperationBatch], configuration: Configuration | None = None) -> None:
         entry = Entry(self.term, self._value_bytes_max, self._context.wall_ms, batches, configuration=configuration)
         index = self._log.append(entry)
         self._open.append((index, len(entry.encoded)))

@@ -22,7 +22,7 @@ from paxoskv.core.records.cache import DIRTY
 from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
 from paxoskv.raft.configuration import POSITION_BITS, Configuration
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.records import Guarded, Record, Records
 from paxoskv.raft.retries import RESULT_LOST, Retries
 
@@ -149,7 +149,7 @@ class StateMachine:
         entry.batches = ()
         return found
 
-    def _reach(self, batch: Batch) -> int:
+    def _reach(self, batch: OperationBatch) -> int:
         """Return the position of the next operation whose record must be loaded, or the batch's length."""
         resident = self.records.resident
         keys = batch.keys
@@ -173,7 +173,7 @@ class StateMachine:
         return bool(self._batches or self._operations)
 
     def _evaluate(
-        self, batch: Batch, version: int, entry: Entry, results: list[Result] | None, begin: int, end: int
+        self, batch: OperationBatch, version: int, entry: Entry, results: list[Result] | None, begin: int, end: int
     ) -> int:
         """Evaluate operations `begin` to `end` and return the position reached. The batch starts at `version` + 1.
 
@@ -324,7 +324,7 @@ def _expire(cell: guard.Cell, wall_ms: int) -> None:
         cell.value, cell.expires_at = None, 0
 
 
-def advance_session(sessions: dict[int, Session], batch: Batch) -> None:
+def advance_session(sessions: dict[int, Session], batch: OperationBatch) -> None:
     """Record `batch` as the latest from its origin."""
     assert batch.number == expected(sessions, batch.origin, batch.incarnation), "(L10)"
     sessions[batch.origin] = Session(batch.incarnation, batch.number)

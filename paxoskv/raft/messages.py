@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from paxoskv.core.message import Fields, Key
 from paxoskv.raft.configuration import INDEX_MAX
-from paxoskv.raft.entry import NODE_MAX, NUMBER_MAX, Batch, Entry
+from paxoskv.raft.entry import NODE_MAX, NUMBER_MAX, Entry, OperationBatch
 from paxoskv.raft.machine import Base
 
 # The engine also limits how far a term may be ahead of its own (`TERMS_AHEAD_MAX`).
@@ -87,7 +87,7 @@ class Forward(Fields):
     """Batches of the sender's clients, with consecutive numbers, for the leader to append."""
 
     term: Term
-    batches: Sequence[Batch]
+    batches: Sequence[OperationBatch]
 
 
 class Expected(Fields, tag=7):

@@ -18,7 +18,7 @@ from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.raft.context import Context, ResendTimer, Transit
-from paxoskv.raft.entry import Batch
+from paxoskv.raft.entry import OperationBatch
 from paxoskv.raft.machine import ALREADY_APPLIED, Session, StateMachine
 from paxoskv.raft.messages import Forward
 from paxoskv.raft.records import Record, is_locked
@@ -37,7 +37,7 @@ class Pending:
 
     __slots__ = ("batch", "is_delivered", "operations", "transit")
 
-    def __init__(self, batch: Batch, operations_: list[Operation]) -> None:
+    def __init__(self, batch: OperationBatch, operations_: list[Operation]) -> None:
         self.batch = batch
         self.operations = operations_
         self.transit: Transit | None = None
@@ -127,7 +127,7 @@ class Origin:
 
     # Writes.
 
-    def batches(self, number: int) -> list[Batch]:
+    def batches(self, number: int) -> list[OperationBatch]:
         """Return the unsent batches from `number` on and mark them as sent."""
         self._fill()
         self._next = max(self._next, number)
@@ -142,7 +142,7 @@ class Origin:
 
     def forward(self, leader: int, term: int) -> None:
         """Send all unsent batches to the leader."""
-        batches: list[Batch] = []
+        batches: list[OperationBatch] = []
         size = 0
         for batch in self.batches(0):
             if batches and size + len(batch.encoded) > self._context.capacity.batch_bytes:
@@ -172,7 +172,7 @@ class Origin:
             conditions: list[Any] = [operation.condition for operation in operations_]
             expiries: list[Any] = [operation.expiry for operation in operations_]
             retries = [operation.retry for operation in operations_]
-            batch = Batch(
+            batch = OperationBatch(
                 self._context.node,
                 self.incarnation,
                 self._number + 1,

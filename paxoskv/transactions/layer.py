@@ -21,7 +21,7 @@ from paxoskv.transactions.probes import Probes
 from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
-from paxoskv.transactions.scheduler import Batch, Scheduler
+from paxoskv.transactions.scheduler import PendingResults, Scheduler
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.transactions.writes import IsSameStream, Writes
@@ -141,7 +141,7 @@ class TransactionLayer:
         scheduler.now, scheduler.wall_ms = now, wall_ms
         for answer in answers:
             operation, result = answer
-            if type(operation.reply) is Batch:
+            if type(operation.reply) is PendingResults:
                 scheduler.record_result(operation.reply, operation, result)
             elif LOCKED <= result.status < ERROR_STATUS_MIN:
                 self._take_over(operation, result)

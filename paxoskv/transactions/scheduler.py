@@ -45,7 +45,7 @@ class Task:
         return task.busy_since
 
 
-class Batch:
+class PendingResults:
     """The `reply` of operations that one task waits for."""
 
     __slots__ = ("results", "size", "task")
@@ -158,28 +158,28 @@ class Scheduler:
         if not operations:
             return []
         task, began = self.current, self.now
-        batch = Batch(task, len(operations))
+        pending = PendingResults(task, len(operations))
         for operation in operations:
-            operation.reply = batch
+            operation.reply = pending
         self.operations += operations
         task.busy_since = began
-        while len(batch.results) < batch.size:
+        while len(pending.results) < pending.size:
             yield NEVER
         task.busy_since = NEVER
         # One pause must not dominate the average.
         self.latency_s += (min(self.now - began, 4 * self.latency_s + 0.01) - self.latency_s) / 8
-        results, batch.results = batch.results, {}  # Breaks a reference cycle.
+        results, pending.results = pending.results, {}  # Breaks a reference cycle.
         return [results[operation] for operation in operations]
 
     def execute(self, operation: Operation) -> Routine[Result]:
         """Submit one operation, and wait for its result."""
         return (yield from self.execute_all((operation,)))[0]
 
-    def record_result(self, batch: Batch, operation: Operation, result: Result) -> None:
+    def record_result(self, pending: PendingResults, operation: Operation, result: Result) -> None:
         """Take the engine's answer to an operation of the layer."""
-        batch.results[operation] = result
-        if len(batch.results) == batch.size:
-            self.wake(batch.task)
+        pending.results[operation] = result
+        if len(pending.results) == pending.size:
+            self.wake(pending.task)
 
     def retain(self, read_bytes: int) -> None:
         """Set the size of the values that the current task keeps."""

@@ -32,7 +32,7 @@ DEFINITIONS = {
     "Outcome": transaction.Answer.__struct_fields__,
     "Result": Result.__struct_fields__,
     "Poll": watch.Poll._fields,
-    "Batch": watch.Batch._fields,
+    "Batch": watch.WatchBatch._fields,
     "Map": cluster_map.ClusterMap.__struct_fields__[:4],
     "Member": cluster_map.Member.__struct_fields__[:2],
     "Range": cluster_map.Range.__struct_fields__[:3],

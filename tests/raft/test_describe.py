@@ -8,10 +8,10 @@ import pytest
 from paxoskv.core import operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.raft import describe, messages
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.machine import Base
 
-BATCH = Batch(
+BATCH = OperationBatch(
     2,
     1,
     7,

@@ -3,7 +3,7 @@
 from paxoskv.core import operations
 from paxoskv.core.results import Result
 from paxoskv.raft.configuration import POSITION_BITS
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.machine import ALREADY_APPLIED, StateMachine
 from paxoskv.raft.records import Record, Records
 
@@ -17,8 +17,8 @@ def create_machine(node: int = 1) -> StateMachine:
     return StateMachine(node, 1, records)
 
 
-def deletes(number: int, origin: int = 1) -> Batch:
-    return Batch(origin, 1, number, bytes([operations.DELETE]) * 3, KEYS, (None,) * 3, (), ())
+def deletes(number: int, origin: int = 1) -> OperationBatch:
+    return OperationBatch(origin, 1, number, bytes([operations.DELETE]) * 3, KEYS, (None,) * 3, (), ())
 
 
 def test_entry_resumes_after_a_missing_record_loads() -> None:

@@ -14,7 +14,7 @@ from paxoskv.raft import messages
 from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.machine import Base
 from paxoskv.raft.records import Record
 
@@ -43,7 +43,7 @@ def test_term_vote_and_log_are_recovered() -> None:
 def test_recovery_applies_the_log_before_an_incremental_snapshot() -> None:
     """The snapshot holds only changes after entry 2, whose commit was announced by a heartbeat and never journaled."""
     engine = RaftEngine(2, 2, ClusterMap.of((1, 2, 3)), random.Random(1), stored=0)
-    batch = Batch(1, 1, 1, bytes([operations.INCR]), [b"k"], [5], (), ())
+    batch = OperationBatch(1, 1, 1, bytes([operations.INCR]), [b"k"], [5], (), ())
     log = [Entry(1, 1 << 20, 0, ()), Entry(1, 1 << 20, 0, [batch])]
     other = Record(b"other", b"v", 3 << POSITION_BITS | 1)
     rows = [

@@ -13,7 +13,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import REFUSED, WriteCopies, WriteIds
 from paxoskv.raft.configuration import POSITION_BITS
-from paxoskv.raft.entry import Batch, Entry, decode_batch
+from paxoskv.raft.entry import Entry, OperationBatch, decode_batch
 from paxoskv.raft.machine import Base, StateMachine
 from paxoskv.raft.messages import Install
 from paxoskv.raft.records import Record, Records
@@ -73,7 +73,7 @@ def random_batches(rng, kind):
     copies.sort()
     for number in range(10):
         _, keys, values, retries = zip(*copies[4 * number : 4 * number + 4], strict=True)
-        yield Batch(1, 1, number + 1, bytes([kind]) * 4, keys, values, (), (), retries=retries)
+        yield OperationBatch(1, 1, number + 1, bytes([kind]) * 4, keys, values, (), (), retries=retries)
 
 
 def apply_stepwise(machine, batches):
@@ -103,7 +103,7 @@ def test_plain_puts_leave_the_same_state_as_puts_that_are_evaluated():
         plain = list(random_batches(random.Random(seed), operations.PUT))
         never = [operations.NEVER] * 4
         evaluated = [
-            Batch(1, 1, each.number, each.kinds, each.keys, each.arguments, (), never, retries=each.retries)
+            OperationBatch(1, 1, each.number, each.kinds, each.keys, each.arguments, (), never, retries=each.retries)
             for each in plain
         ]
         # A node that replays over newer records, or from a base within an entry, skips some executions.
@@ -151,7 +151,7 @@ def test_full_tables_fit_in_the_smallest_frame_and_keep_the_newest_results():
 @pytest.mark.parametrize("retries", [[b"short"], [1], [FIRST, FIRST], FIRST])
 def test_malformed_retry_column_is_rejected(retries):
     with pytest.raises(ValueError, match=r"retry id|columns"):
-        decode_batch(Batch(1, 1, 1, bytes([operations.PUT]), [KEY], [b"v"], (), (), retries=retries).encoded)
+        decode_batch(OperationBatch(1, 1, 1, bytes([operations.PUT]), [KEY], [b"v"], (), (), retries=retries).encoded)
 
 
 @pytest.mark.parametrize("table", [1, (0, b"", b"", b"", [], []), (0, bytes(6), bytes(6), bytes(16), [1], [])])

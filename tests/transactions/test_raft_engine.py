@@ -7,7 +7,7 @@ from harness.rules import Rules
 from paxoskv.core.operations import APPEND, COMMITTED, LOCKED, PUT, Operation
 from paxoskv.core.retry import WriteIds, as_resend, next_id
 from paxoskv.raft.configuration import POSITION_BITS
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.records import Record, Records, parse
 
@@ -33,7 +33,9 @@ def apply_log(machine, log):
         origin, operation = log[index - 1]
         number = [each for each, _ in log[:index]].count(origin)
         retries = [operation.retry] if operation.retry else ()
-        batch = Batch(origin, 1, number, bytes([operation.kind]), [KEY], [operation.argument], (), (), retries=retries)
+        batch = OperationBatch(
+            origin, 1, number, bytes([operation.kind]), [KEY], [operation.argument], (), (), retries=retries
+        )
         machine.apply(index, Entry(1, 1000, START_MS, [batch]))
         states.append((machine.base(), machine.records.resident[KEY].to_blob()))
     return states

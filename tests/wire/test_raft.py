@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from paxoskv.core import operations
 from paxoskv.core.errors import ProtocolError
 from paxoskv.raft import messages
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.machine import Base
 from paxoskv.raft.messages import Message
 from paxoskv.raft.records import Guarded, Record
@@ -33,7 +33,7 @@ arguments = st.none() | st.binary(max_size=8) | st.integers(-(2**63), 2**63 - 1)
 
 
 @st.composite
-def batches(draw: st.DrawFn) -> Batch:
+def batches(draw: st.DrawFn) -> OperationBatch:
     kinds = bytes(
         draw(st.lists(st.integers(0, operations.TRANSACTION - 1) | st.just(operations.GUARD), min_size=1, max_size=4))
     )
@@ -47,7 +47,9 @@ def batches(draw: st.DrawFn) -> Batch:
     ]
     columns = [[part[column] for part in drawn] for column in range(3)]
     origin, incarnation = draw(st.integers(1, 255)), draw(st.integers(1, 2**24 - 1))
-    return Batch(origin, incarnation, draw(st.integers(1, 2**60)), kinds, [draw(keys) for _ in kinds], *columns)
+    return OperationBatch(
+        origin, incarnation, draw(st.integers(1, 2**60)), kinds, [draw(keys) for _ in kinds], *columns
+    )
 
 
 @st.composite
@@ -94,7 +96,7 @@ def fields(value: Any) -> Any:
     """A message as plain data, without its cached encoding."""
     if isinstance(value, (list, tuple)):
         return [fields(item) for item in value]
-    if isinstance(value, Batch):
+    if isinstance(value, OperationBatch):
         columns = (value.kinds, value.keys, value.arguments, value.conditions, value.expiries)
         return [value.origin, value.incarnation, value.number, *map(fields, columns)]
     if isinstance(value, Entry):

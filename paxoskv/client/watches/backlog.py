@@ -8,7 +8,7 @@ from itertools import chain, islice
 
 from paxoskv.client.store import Event
 from paxoskv.core.scan import Item
-from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.core.watch.view import View
 
 
@@ -74,7 +74,7 @@ class Backlog:
         """Let the events of these keys be delivered as they are until the given time."""
         self._fresh_until.update({key: until for key in keys if key in self._items})
 
-    def add_names(self, batch: Batch) -> None:
+    def add_names(self, batch: WatchBatch) -> None:
         """Like `add`, but postpone the keys that would need room for another value."""
         versions, kept = self._view.versions, []
         for item in batch.items:
@@ -92,9 +92,9 @@ class Backlog:
             del self._postponed[key]
         for key in set(keys).difference([item.key for item in items]):
             self._view.give_up(key)
-        self.add(Batch(items), fresh_until)
+        self.add(WatchBatch(items), fresh_until)
 
-    def add(self, batch: Batch, fresh_until: float) -> None:
+    def add(self, batch: WatchBatch, fresh_until: float) -> None:
         """Add the changes in a batch."""
         items, versions = self._items, self._view.versions
         self._created.update(

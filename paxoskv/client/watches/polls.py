@@ -11,7 +11,7 @@ from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
 from paxoskv.client.store import is_transient
 from paxoskv.core.errors import BadRequest, PaxosKVError
 from paxoskv.core.scan import ALL_SLOTS
-from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN_FIELDS, WAIT, WATCH_CALL, Batch, Poll
+from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN_FIELDS, WAIT, WATCH_CALL, Poll, WatchBatch
 from paxoskv.wire.net.machine import current_machine
 
 # How long a watch stays on a node that cannot read all shards: if another node may read more, and if all have been
@@ -41,7 +41,7 @@ class Polls:
         """Whether the node can be asked to answer although nothing has changed."""
         return self.link is None or not self.link.has_plain_watches
 
-    async def next_batch(self, waits: bool) -> Batch:
+    async def next_batch(self, waits: bool) -> WatchBatch:
         """Poll once. Without `waits`, the node answers at once. After an error, the next call tries another node."""
         if self.link is None or self.is_scanning or self._partial_since == math.inf:
             return await self._next_batch(waits)
@@ -56,7 +56,7 @@ class Polls:
             self._unread = {link: unread}
         return await self._next_batch(waits, unread)
 
-    async def _next_batch(self, waits: bool, wanted: int = ALL_SLOTS) -> Batch:
+    async def _next_batch(self, waits: bool, wanted: int = ALL_SLOTS) -> WatchBatch:
         link = self.link = self.link or self._choose(wanted)
         if link is None:
             await self._failover.start_over(BACKOFF_S_MAX)
@@ -110,10 +110,10 @@ class Polls:
         self._poll = self._poll._replace(watch_id=current_machine().rng.randbytes(16))
         return link
 
-    async def _call(self, link: Link, poll: Poll) -> Batch:
+    async def _call(self, link: Link, poll: Poll) -> WatchBatch:
         if not link.has_plain_watches:
             try:
-                batch = await link.call(WATCH_CALL, poll, Batch, fails_over=True)
+                batch = await link.call(WATCH_CALL, poll, WatchBatch, fails_over=True)
             except BadRequest as error:
                 if "malformed request" not in str(error):
                     raise
@@ -121,6 +121,6 @@ class Polls:
             else:
                 self.is_scanning = bool(batch.cursor)
                 return batch
-        batch = await link.call(WATCH_CALL, poll[:PLAIN_FIELDS], Batch, fails_over=True)
+        batch = await link.call(WATCH_CALL, poll[:PLAIN_FIELDS], WatchBatch, fails_over=True)
         self.is_scanning = (self.is_scanning or batch.begins_scan) and not batch.ends_scan
         return batch._replace(is_current=not self.is_scanning)

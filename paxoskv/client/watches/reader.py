@@ -20,7 +20,7 @@ from paxoskv.client.watches.polls import Polls
 from paxoskv.client.watches.rereads import Rereads
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
 from paxoskv.core.scan import ALL_SLOTS
-from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.wire.net.machine import current_machine
 
 # An event that was read on demand may be delivered for this long. After that, its key is read again.
@@ -269,7 +269,7 @@ class Reader:
             count, self._taken = min(max(_REREADS_MIN, 2 * self._taken), _REREADS_MAX), 0
         keys = self.backlog.oldest_keys(count)
         items = await self._rereads.read(list(self._rereads.readable(keys)) or self._key_to_check())
-        self.backlog.add(Batch(items), -math.inf)
+        self.backlog.add(WatchBatch(items), -math.inf)
         if is_asked:
             self.backlog.keep_fresh(keys, self._machine.monotonic() + _FRESH_S)
         if items and not self._is_prefix:

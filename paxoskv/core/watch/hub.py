@@ -18,7 +18,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ALL_SLOTS, Item, ScanOperation, after, prefix_end
 from paxoskv.core.slots import SLOTS, hash_tag, is_in_slots, key_slot
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
-from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.messages import WatchBatch
 
 TICK_S: Final = 0.05
 DIRTY_KEYS_MAX: Final = 1024
@@ -36,7 +36,7 @@ _EXPIRIES_BYTES: Final = 16 * 1024 * 1024
 _ROUND_S_MAX: Final = 1.0
 _NEVER: Final = float("inf")
 
-Reply = Callable[[Batch | Result], None]
+Reply = Callable[[WatchBatch | Result], None]
 """Receives a batch, or the error of a read. After an error the watch must be closed."""
 
 
@@ -285,7 +285,7 @@ class Hub:
         for key in keys:
             read(key)
 
-    def _pack(self, watch: Watch, results: dict[bytes, Result], began_at: float) -> Batch | Result:
+    def _pack(self, watch: Watch, results: dict[bytes, Result], began_at: float) -> WatchBatch | Result:
         """Build a batch of bounded size. Keys that do not fit are read again."""
         items: list[Item] = []
         room = _BATCH_BYTES
@@ -304,16 +304,16 @@ class Hub:
 
     def _batch(
         self, watch: Watch, items: list[Item], began_at: float, begins_scan: bool = False, ends_scan: bool = False
-    ) -> Batch:
+    ) -> WatchBatch:
         """`began_at` is when the round of reads began, if this batch completes one that covers all earlier hints."""
         is_recent = not (watch.needs_scan or watch.dirty) or self._host.now() < began_at + _ROUND_S_MAX
         is_current = is_recent and watch.cursor is None and not watch.unread
         unread = watch.unread.to_bytes(SLOTS // 8, "little") if watch.unread else b""
-        return Batch(items, begins_scan, ends_scan, watch.cursor or b"", unread, is_current)
+        return WatchBatch(items, begins_scan, ends_scan, watch.cursor or b"", unread, is_current)
 
-    def _answer(self, watch: Watch, outcome: Batch | Result) -> None:
+    def _answer(self, watch: Watch, outcome: WatchBatch | Result) -> None:
         reply, watch.reply, watch.is_reading = watch.reply, None, False
-        if isinstance(outcome, Batch):
+        if isinstance(outcome, WatchBatch):
             watch.is_current = outcome.is_current
             for key, _, _, expires_at in outcome.items:
                 if expires_at:

@@ -31,8 +31,8 @@ class Poll(NamedTuple):
     """From the last batch. A node that does not know the id first finishes that scan."""
 
 
-class Batch(NamedTuple):
-    """The reply to a poll: results of reads that began after the poll arrived."""
+class WatchBatch(NamedTuple):
+    """The reply to a poll, `Batch` in the wire format: results of reads that began after the poll arrived."""
 
     items: Sequence[tuple[bytes, bytes | None, int, int]]
     """`Item`s. An absent key has the value None and version 0.

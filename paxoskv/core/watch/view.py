@@ -2,7 +2,7 @@
 
 from paxoskv.core.scan import Item
 from paxoskv.core.slots import is_in_slots, key_slot
-from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.messages import WatchBatch
 
 
 class View:
@@ -33,7 +33,7 @@ class View:
         self._unread |= 1 << key_slot(key)
         self._never_read |= 1 << key_slot(key)
 
-    def apply(self, batch: Batch) -> list[Item]:
+    def apply(self, batch: WatchBatch) -> list[Item]:
         """Return the changes in a batch."""
         items = [Item(*fields) for fields in batch.items]
         if batch.begins_scan:

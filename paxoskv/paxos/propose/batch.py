@@ -1,4 +1,4 @@
-"""One iteration's proposals, while they are collected (`Outbox`) and once they are in flight (`Batch`)."""
+"""One iteration's proposals, while they are collected (`Outbox`) and once they are in flight (`ProposalBatch`)."""
 
 from typing import Final
 
@@ -158,7 +158,7 @@ class Outbox:
         return message, fast_batch.asked
 
 
-class Batch:
+class ProposalBatch:
     """A `Proposals` message in flight."""
 
     __slots__ = (

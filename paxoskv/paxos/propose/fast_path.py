@@ -26,10 +26,10 @@ from paxoskv.paxos.propose.batch import (
     LOCAL_FIRST,
     PARALLEL,
     ROW_BYTES,
-    Batch,
     FastAccepts,
     FastPrepares,
     Outbox,
+    ProposalBatch,
 )
 from paxoskv.paxos.propose.evaluate import apply_single
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
@@ -155,7 +155,7 @@ class FastPath:
             count += 1
         host.counters["prepares"] += count
 
-    def on_promised(self, batch: Batch, sender: int, message: Promised) -> None:
+    def on_promised(self, batch: ProposalBatch, sender: int, message: Promised) -> None:
         """Count a replica's promises. Keys with unexpected replies are demoted first, and counted by the caller."""
         fast = batch.fast_prepares
         assert fast is not None
@@ -234,7 +234,7 @@ class FastPath:
         host.counters["folded_operations"] += count
         return count
 
-    def on_chosen(self, batch: Batch) -> None:
+    def on_chosen(self, batch: ProposalBatch) -> None:
         """Answer the batch's remaining fast-path writes, which a quorum has accepted."""
         fast, batch.fast_accepts = batch.fast_accepts, None
         assert fast is not None
@@ -311,7 +311,7 @@ class FastPath:
                 elif operation.deadline < fast.deadline:
                     fast.deadline = operation.deadline
 
-    def give_up_prepares(self, batch: Batch) -> None:
+    def give_up_prepares(self, batch: ProposalBatch) -> None:
         """Demote the batch's writes that still lack promises."""
         fast, batch.fast_prepares = batch.fast_prepares, None
         assert fast is not None

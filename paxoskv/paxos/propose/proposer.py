@@ -38,7 +38,7 @@ from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import (
     LARGE_BYTES,
     ROW_BYTES,
-    Batch,
+    ProposalBatch,
 )
 from paxoskv.paxos.propose.deadlines import fail_overdue, unknown_outcome
 from paxoskv.paxos.propose.evaluate import UNKNOWN, Draft, ForwardedRequest, apply_queued
@@ -307,7 +307,7 @@ class Proposer(Component):
         state.become_initial_owner(self._context.node)
         self._propose_queued(state)
 
-    def give_up_initial(self, batch: Batch) -> None:
+    def give_up_initial(self, batch: ProposalBatch) -> None:
         """Abandon initial ballots because the local disk is slow. A normal ballot can proceed without it."""
         self.initial.record_commit_latency(batch.sent_at)
         if batch.fast_accepts is not None:

@@ -21,8 +21,8 @@ from paxoskv.paxos.propose.batch import (
     LOCAL_FIRST,
     PARALLEL,
     UNLOADED,
-    Batch,
     Outbox,
+    ProposalBatch,
     lost_writes,
 )
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
@@ -40,9 +40,9 @@ _BATCH_FULL: Final = Probe("batch of proposals full", "paxos")
 class FastPathEvents(Protocol):
     """What `Rounds` reports about the fast path's rows, a whole batch at a time. See `FastPath`."""
 
-    def on_promised(self, batch: Batch, sender: int, message: Promised) -> None: ...
-    def on_chosen(self, batch: Batch) -> None: ...
-    def give_up_prepares(self, batch: Batch) -> None: ...
+    def on_promised(self, batch: ProposalBatch, sender: int, message: Promised) -> None: ...
+    def on_chosen(self, batch: ProposalBatch) -> None: ...
+    def give_up_prepares(self, batch: ProposalBatch) -> None: ...
     def demote(self, records: Iterable[Record]) -> None: ...
 
 
@@ -57,7 +57,7 @@ class RoundsHost(Protocol):
     def on_chosen(self, state: KeyState, accept: PendingAccept) -> None: ...
     def on_preempted(self, state: KeyState, promised: int, by_floor: bool) -> None: ...
     def renew_ballot(self, state: KeyState) -> None: ...
-    def give_up_initial(self, batch: Batch) -> None: ...
+    def give_up_initial(self, batch: ProposalBatch) -> None: ...
     def schedule(self, state: KeyState) -> None: ...
 
 
@@ -93,7 +93,7 @@ class Rounds:
         """Proposals that wait for `flush`, oldest first."""
         self._filling: dict[tuple[ReplicaSet, int], Outbox] = {}
         """The newest outbox for each replica set and kind."""
-        self.batches: dict[int, Batch] = {}
+        self.batches: dict[int, ProposalBatch] = {}
 
     @property
     def voting(self) -> bool:
@@ -151,7 +151,7 @@ class Rounds:
             local_first = outbox.kind == LOCAL_FIRST
             timing = context.timing
             wake = context.now + context.timeout(timing.local_first_s if local_first else timing.resend_s)
-            batch = self.batches[message.number] = Batch(outbox, message, asked, context.now, wake)
+            batch = self.batches[message.number] = ProposalBatch(outbox, message, asked, context.now, wake)
             self._host.counters["proposed_steps"] += len(message.accept_keys)
             if local_first:
                 batch.unsent = message
@@ -226,7 +226,7 @@ class Rounds:
             for refusal in message.exceptions:
                 self._refused(batch, refusal)
 
-    def _refused(self, batch: Batch, refusal: Refusal, durable_at: int | None = None) -> None:
+    def _refused(self, batch: ProposalBatch, refusal: Refusal, durable_at: int | None = None) -> None:
         """Handle one refusal. `durable_at` is the sender, if its promises for this batch are already on disk."""
         record = self._records.resident.get(refusal.key)
         if (
@@ -251,13 +251,13 @@ class Rounds:
                 # The replica promised this ballot earlier, and that reply was lost.
                 self._host.renew_ballot(state)
 
-    def _end(self, batch: Batch) -> None:
+    def _end(self, batch: ProposalBatch) -> None:
         """Retire a batch that every replica has answered. Parts of their promises may have been lost."""
         del self.batches[batch.number]
         if batch.fast_prepares is not None:
             self._host.fast_path.give_up_prepares(batch)
 
-    def _release_deferred(self, batch: Batch, message: Proposals) -> bool:
+    def _release_deferred(self, batch: ProposalBatch, message: Proposals) -> bool:
         """Send initial-ballot Accepts after the local commit. Returns False if all were preempted meanwhile."""
         context = self._context
         batch.unsent = None
@@ -358,7 +358,7 @@ class Rounds:
             # The local acceptor drops requests under backpressure, so it needs retransmissions too.
             self._vote(message)
 
-    def _extend_wait(self, batch: Batch, lagging: list[int]) -> bool:
+    def _extend_wait(self, batch: ProposalBatch, lagging: list[int]) -> bool:
         """Reschedule a batch that has nothing to resend, if late replies are still useful. Returns whether they are."""
         context = self._context
         now = context.now
@@ -374,7 +374,7 @@ class Rounds:
             return False
         return True
 
-    def _is_arriving(self, batch: Batch, lagging: list[int]) -> bool:
+    def _is_arriving(self, batch: ProposalBatch, lagging: list[int]) -> bool:
         """Whether a large batch may still be in transit to every reachable replica that lacks it."""
         context = self._context
         awaited = [node for node in lagging if node in context.up]
@@ -385,7 +385,7 @@ class Rounds:
             and all([self._detector.is_in_transit(node, batch.sent_to_at(node), True) for node in awaited])
         )
 
-    def _request_repair(self, batch: Batch) -> None:
+    def _request_repair(self, batch: ProposalBatch) -> None:
         """If the local acceptor missed the batch, ask a replica that has it to send the keys back."""
         context, nodes = self._context, batch.group.nodes
         if batch.has_steps and context.node in nodes and not batch.acks.has_vote(context.node):

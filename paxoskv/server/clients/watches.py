@@ -11,7 +11,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
-from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WATCH_CALL, Batch, Poll
+from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WATCH_CALL, Poll, WatchBatch
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import error_of
@@ -61,14 +61,14 @@ class Watches:
             return None
         self._check(caller, poll)
         watch = self._idle.pop(name)[0] if name in self._idle else self._open(name, poll.cursor)
-        future: asyncio.Future[Batch | Result] = self._context.loop.create_future()
+        future: asyncio.Future[WatchBatch | Result] = self._context.loop.create_future()
         self._polling += 1
         try:
             self._hub.poll(
                 watch, lambda outcome: None if future.done() else future.set_result(outcome), poll.action != CONFIRM
             )
             outcome = await (self._wait_while_partial(watch, future) if poll.action == PLAIN else future)
-            if not isinstance(outcome, Batch):
+            if not isinstance(outcome, WatchBatch):
                 reason = outcome.value.decode(errors="replace") if isinstance(outcome.value, bytes) else ""
                 raise errors.Unavailable(reason)
             # The login may have ended during the wait, or the right may have been revoked.
@@ -88,7 +88,9 @@ class Watches:
             return outcome.items, outcome.begins_scan, outcome.ends_scan and not outcome.unread
         return outcome
 
-    async def _wait_while_partial(self, watch: Watch, future: asyncio.Future[Batch | Result]) -> Batch | Result:
+    async def _wait_while_partial(
+        self, watch: Watch, future: asyncio.Future[WatchBatch | Result]
+    ) -> WatchBatch | Result:
         if not watch.unread or watch.cursor is not None:
             return await future
         try:

@@ -14,14 +14,14 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.text import shown, text
 from paxoskv.server.clients.connection import PageReply
-from paxoskv.transactions.scheduler import Batch
+from paxoskv.transactions.scheduler import PendingResults
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire.trace.events import Events
 
 
 def is_internal(operation: Operation) -> bool:
     """Whether the transaction layer has submitted the operation."""
-    return type(operation.reply) is Batch
+    return type(operation.reply) is PendingResults
 
 
 class TracedCalls:

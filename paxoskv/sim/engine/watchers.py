@@ -13,7 +13,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
-from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.core.watch.view import View
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
@@ -108,8 +108,8 @@ class Watcher:
     def _poll(self, host: WatchHost, watch: Watch) -> None:
         polled_at = self._timeline.now
 
-        def reply(outcome: Batch | Result) -> None:
-            if not isinstance(outcome, Batch):
+        def reply(outcome: WatchBatch | Result) -> None:
+            if not isinstance(outcome, WatchBatch):
                 self._close()
                 return
             self._cursor = outcome.cursor or None

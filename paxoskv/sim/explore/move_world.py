@@ -13,7 +13,7 @@ from paxoskv.paxos.register import user_view
 from paxoskv.sim.explore.canonical import namings
 from paxoskv.sim.explore.paxos_world import PaxosWorld
 from paxoskv.sim.explore.raft_world import RaftWorld
-from paxoskv.sim.explore.world import SETTLE_TICKS, Bounds, Node, Step, World
+from paxoskv.sim.explore.world import SETTLE_TICKS, Bounds, Node, Transition, World
 from paxoskv.wire import peer
 
 
@@ -56,7 +56,7 @@ class MoveWorld(World):
         self.nodes[number].engine.propose_map(successor, self.now)
         self.end_iteration(number)
 
-    def passing(self) -> Iterator[Step]:
+    def passing(self) -> Iterator[Transition]:
         for number in self.aborters:
             if self.aborts and self.map_of(number) == self.joint:
 
@@ -65,7 +65,7 @@ class MoveWorld(World):
                     after.aborts -= 1
                     after.propose(number, after.joint.abort_move())
 
-                yield Step(f"an operator asks node {number} to abort the move", abort)
+                yield Transition(f"an operator asks node {number} to abort the move", abort)
 
     def check(self) -> None:
         for number in self.nodes:
@@ -117,7 +117,7 @@ class PaxosMoveWorld(MoveWorld, PaxosWorld):
                 self.end_iteration(number)
             self.drain()
 
-    def passing(self) -> Iterator[Step]:
+    def passing(self) -> Iterator[Transition]:
         yield from PaxosWorld.passing(self)
         yield from super().passing()
         for number in self.nodes:
@@ -128,7 +128,7 @@ class PaxosMoveWorld(MoveWorld, PaxosWorld):
                     after.may_finish = False
                     after.propose(number, after.joint.finish_move())
 
-                yield Step(f"node {number} proposes to finish the move", finish)
+                yield Transition(f"node {number} proposes to finish the move", finish)
 
     def check(self) -> None:
         was_open = self.outcome is None
@@ -188,6 +188,6 @@ class RaftMoveWorld(MoveWorld, RaftWorld):
             else:
                 self.beat(1)
 
-    def passing(self) -> Iterator[Step]:
+    def passing(self) -> Iterator[Transition]:
         yield from RaftWorld.passing(self)
         yield from super().passing()

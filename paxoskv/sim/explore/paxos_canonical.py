@@ -51,7 +51,7 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.move.coordinator import MoveCoordinator
 from paxoskv.paxos.move.refresh import MapRefresh
 from paxoskv.paxos.propose.ballot_history import BallotHistory
-from paxoskv.paxos.propose.batch import Batch, Outbox
+from paxoskv.paxos.propose.batch import Outbox, ProposalBatch
 from paxoskv.paxos.propose.evaluate import ForwardedRequest
 from paxoskv.paxos.propose.fast_path import FastPath
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
@@ -79,7 +79,7 @@ _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardRepl
 # and no evictions, scans or checkpoints.
 _IGNORED: Final[dict[type, str]] = {
     BallotHistory: "_context",
-    Batch: "_accepts_by_key _preparing_by_key bytes group resent_at",
+    ProposalBatch: "_accepts_by_key _preparing_by_key bytes group resent_at",
     Bootstrap: "_acceptor _context _page_requests counters",
     Context: "_batch_number placement requests timing unreachable",
     Durability: "_backlog _backlog_bytes _context _iteration_bytes _store",
@@ -413,7 +413,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Reader, "_without_own"): _batches,
     (ReadRepair, "fetches"): _batches,
     (WriteBack, "_sent"): _sent,
-    (Batch, "number"): _batch,
+    (ProposalBatch, "number"): _batch,
     (ReadBatch, "number"): _batch,
     (KeyRead, "fetch"): _batch,
     (KeyState, "forward_number"): _batch,

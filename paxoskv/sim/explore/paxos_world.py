@@ -10,7 +10,7 @@ from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.register import is_tombstone
 from paxoskv.sim.explore import paxos_canonical
-from paxoskv.sim.explore.world import FIRST, HELD, SETTLE_TICKS, Bounds, Ignored, Step, World
+from paxoskv.sim.explore.world import FIRST, HELD, SETTLE_TICKS, Bounds, Ignored, Transition, World
 from paxoskv.wire import paxos, peer
 
 _TICK_S: Final = 0.25
@@ -54,7 +54,7 @@ class PaxosWorld(World):
         asked = {node for node, _ in bounds.operations}
         return asked | {1} if bounds.crowded else asked
 
-    def passing(self) -> Iterator[Step]:
+    def passing(self) -> Iterator[Transition]:
         if self.ticks:
 
             def tick(after: World) -> None:
@@ -62,13 +62,13 @@ class PaxosWorld(World):
                 after.ticks -= 1
                 after.tick()
 
-            yield Step("time passes", tick)
+            yield Transition("time passes", tick)
 
         if self.forgets:
             for number, node in self.nodes.items():
                 yield from self._forgetting(number, node.peek())
 
-    def _forgetting(self, number: int, engine: PaxosEngine) -> Iterator[Step]:
+    def _forgetting(self, number: int, engine: PaxosEngine) -> Iterator[Transition]:
         """Yield a step for each tombstone that this node, as its home, could collect."""
         for key, record in engine.records.resident.items():
             if is_tombstone(record.register) and engine.context.placement.home(key) == number:
@@ -80,7 +80,7 @@ class PaxosWorld(World):
                     forgetting.tick()
                     after.end_iteration(number)
 
-                yield Step(f"node {number} has {key!r} forgotten", forget)
+                yield Transition(f"node {number} has {key!r} forgotten", forget)
 
     def tick(self) -> None:
         """Advance time on all nodes far enough for timeouts to fire."""

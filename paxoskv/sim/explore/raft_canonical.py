@@ -19,7 +19,7 @@ from paxoskv.raft.applier import Applier
 from paxoskv.raft.checkpoint import Checkpointer
 from paxoskv.raft.election import CANDIDATE, PRE_CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import Batch, Entry
+from paxoskv.raft.entry import Entry, OperationBatch
 from paxoskv.raft.follower import Follower
 from paxoskv.raft.journal import Journal
 from paxoskv.raft.leader import Leader, Round
@@ -109,7 +109,7 @@ class _Walk(Walk):
         kind = type(value)
         if kind is float:
             return self._time(value)
-        if kind is Entry or kind is Batch:
+        if kind is Entry or kind is OperationBatch:
             return value.encoded
         return super().of(value)
 

@@ -15,7 +15,7 @@ from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.sim.engine.raft_invariants import Properties
 from paxoskv.sim.explore import raft_canonical
-from paxoskv.sim.explore.world import FIRST, SETTLE_TICKS, Bounds, Ignored, Step, World
+from paxoskv.sim.explore.world import FIRST, SETTLE_TICKS, Bounds, Ignored, Transition, World
 from paxoskv.wire import peer, raft
 
 HEARTBEAT_S: Final = 1.0
@@ -88,7 +88,7 @@ class RaftWorld(World):
     def fixed(bounds: Bounds) -> Collection[int]:
         return {node for node, _ in bounds.operations} | _PAST_LEADERS[bounds.begin]
 
-    def passing(self) -> Iterator[Step]:
+    def passing(self) -> Iterator[Transition]:
         for number in self.nodes:
             if self.timeouts:
 
@@ -97,7 +97,7 @@ class RaftWorld(World):
                     after.timeouts -= 1
                     after.expire(number)
 
-                yield Step(f"node {number}'s election time-out passes", expire)
+                yield Transition(f"node {number}'s election time-out passes", expire)
             if self.ticks and self._engine(number).leader is not None:
 
                 def beat(after: World, number: int = number) -> None:
@@ -105,7 +105,7 @@ class RaftWorld(World):
                     after.ticks -= 1
                     after.beat(number)
 
-                yield Step(f"node {number}'s heartbeat is due", beat)
+                yield Transition(f"node {number}'s heartbeat is due", beat)
 
     def _engine(self, number: int) -> RaftEngine:
         """Return a node's engine for read-only use."""

@@ -22,7 +22,7 @@ from paxoskv.sim.engine.history import outcome_of
 from paxoskv.sim.explore.move_world import PaxosMoveWorld, RaftMoveWorld, RivalsWorld
 from paxoskv.sim.explore.paxos_world import PaxosWorld
 from paxoskv.sim.explore.raft_world import RaftWorld
-from paxoskv.sim.explore.world import HELD, Bounds, Step, World
+from paxoskv.sim.explore.world import HELD, Bounds, Transition, World
 from paxoskv.sim.workload import Request
 from paxoskv.wire import peer
 
@@ -55,7 +55,7 @@ def begin(bounds: Bounds) -> World:
     return RaftWorld(bounds) if bounds.mode == "raft" else PaxosWorld(bounds)
 
 
-def steps(world: World, bounds: Bounds) -> Iterator[Step]:
+def steps(world: World, bounds: Bounds) -> Iterator[Transition]:
     """Yield every transition enabled in `world`."""
     scripts: dict[int, list[tuple[int, Request]]] = {}
     for number, (node, request) in enumerate(bounds.operations):
@@ -69,7 +69,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
                 after.next[node] = after.next.get(node, 0) + 1
                 after.at(node, World.submit, node, number, request)
 
-            yield Step(f"a client asks node {node}: {_show(request)}", ask)
+            yield Transition(f"a client asks node {node}: {_show(request)}", ask)
     for index, (source, target, frame) in enumerate(world.frames):
         if (source, target, frame) in world.frames[:index]:
             continue  # An identical frame was already tried.
@@ -78,28 +78,28 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
         def take(after: World, index: int = index, target: int = target) -> None:
             after.at(target, World.deliver, *after.frames.pop(index))
 
-        yield Step(text, take, target)
+        yield Transition(text, take, target)
         if world.losses:
 
             def lose(after: World, index: int = index) -> None:
                 after.losses -= 1
                 after.frames.pop(index)
 
-            yield Step(f"{text}: lost", lose)
+            yield Transition(f"{text}: lost", lose)
         if world.duplicates:
 
             def double(after: World, index: int = index, target: int = target) -> None:
                 after.duplicates -= 1
                 after.at(target, World.deliver, *after.frames[index])
 
-            yield Step(f"{text}, leaving a duplicate in flight", double)
+            yield Transition(f"{text}, leaving a duplicate in flight", double)
     for number, there in world.nodes.items():
         if there.queued:
 
             def commit(after: World, number: int = number) -> None:
                 after.at(number, World.commit, number)
 
-            yield Step(f"node {number}'s disk commits", commit)
+            yield Transition(f"node {number}'s disk commits", commit)
         if world.crashes:
             for keeping in range(len(there.queued) + 1):
 
@@ -107,7 +107,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
                     after.crashes -= 1
                     after.crash(number, keeping)
 
-                yield Step(f"node {number} crashes and restarts", crash)
+                yield Transition(f"node {number} crashes and restarts", crash)
     yield from world.passing()
 
 

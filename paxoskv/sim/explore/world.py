@@ -156,7 +156,7 @@ class Node:
 Act = Callable[["World"], None]
 
 
-class Step(NamedTuple):
+class Transition(NamedTuple):
     """One enabled transition."""
 
     text: str
@@ -234,7 +234,7 @@ class World(ABC):
         """Build a node's engine, before recovery."""
 
     @abstractmethod
-    def passing(self) -> Iterator[Step]:
+    def passing(self) -> Iterator[Transition]:
         """Yield the enabled transitions that advance time."""
 
     @abstractmethod

@@ -16,7 +16,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from paxoskv.client.blocking.watch import BlockingWatch
-from paxoskv.core.watch.messages import WAIT, WATCH_CALL, Batch, Poll
+from paxoskv.core.watch.messages import WAIT, WATCH_CALL, Poll, WatchBatch
 
 pytestmark = pytest.mark.cluster("sharded", "raft")
 
@@ -136,7 +136,7 @@ async def test_a_cursor_cannot_leave_the_prefix(kv):
     link = kv._router.pick(b"", (), True)
     for key, is_prefix, cursor in (b"b", True, b"a"), (b"b", True, b"c"), (b"b", False, b"b1"):
         with pytest.raises(paxoskv.BadRequest, match="within its prefix"):
-            await link.call(WATCH_CALL, Poll(bytes(16), key, is_prefix, WAIT, cursor), Batch, False)
+            await link.call(WATCH_CALL, Poll(bytes(16), key, is_prefix, WAIT, cursor), WatchBatch, False)
 
 
 @one_mode

@@ -17,7 +17,7 @@ from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.forward.outbox import count_fitting, exceeds_frame, split_by_size
 from paxoskv.paxos.messages import Fetch, Fetches, ForwardReplies, Forwards, Message, Proposals, Refusal, Refused
 from paxoskv.paxos.propose import fast_path, proposer, rounds
-from paxoskv.paxos.propose.batch import Batch
+from paxoskv.paxos.propose.batch import ProposalBatch
 from paxoskv.paxos.propose.key_state import Phase
 from paxoskv.paxos.register import Register, encode
 from paxoskv.wire import paxos
@@ -377,14 +377,14 @@ def test_throttling_large_prepares_is_not_quadratic(monkeypatch: pytest.MonkeyPa
     cluster.engine(2).context.capacity = Capacity(iteration_bytes=512 * 250, batch_bytes=8 * 250)
     cluster.submit(2, *[Operation(operations.DELETE, key, deadline=1e9) for key in keys])
     checks = 0
-    is_preparing = vars(Batch)["is_preparing"].fget
+    is_preparing = vars(ProposalBatch)["is_preparing"].fget
 
-    def counted(batch: Batch) -> bool:
+    def counted(batch: ProposalBatch) -> bool:
         nonlocal checks
         checks += 1
         return bool(is_preparing(batch))
 
-    monkeypatch.setattr(Batch, "is_preparing", property(counted))
+    monkeypatch.setattr(ProposalBatch, "is_preparing", property(counted))
     cluster.tick(0.011)
     assert checks < 10 * len(keys)
 

@@ -7,7 +7,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.operations import DELETE, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.watch.hub import Hub
-from paxoskv.core.watch.messages import Batch
+from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.core.watch.view import View
 from paxoskv.paxos.messages import Accepted, Hints, MapStatus, Subscribe
 
@@ -57,7 +57,7 @@ class Watcher:
             self.hub.poll(self.watch, self.receive)
 
     def receive(self, batch):
-        assert isinstance(batch, Batch)
+        assert isinstance(batch, WatchBatch)
         self.events += self.view.apply(batch)
 
     def run(self, nodes=None, seconds=0.1, drop=()):
