@@ -1,6 +1,7 @@
 """Runs the transactions of this node's clients, from admission to the answer."""
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core import errors, guard
@@ -19,14 +20,12 @@ HOLD_S: Final = 0.05
 """How long a node keeps keys locked for a client's next request (X17)."""
 
 
+@dataclass(eq=False, slots=True)
 class _Hold:
     """Locks that wait for a client's next request."""
 
-    __slots__ = ("successor", "task")
-
-    def __init__(self, task: Task) -> None:
-        self.task = task
-        self.successor: Transaction | None = None
+    task: Task
+    successor: Transaction | None = None
 
 
 class Coordinator:

@@ -8,6 +8,7 @@ The order can break only if the node loses its place while writes are in flight.
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core import errors, guard_operations
@@ -33,16 +34,14 @@ _OVERTAKEN: Final = error(
 )
 
 
+@dataclass(eq=False, slots=True)
 class _Write:
     """A client's write that has had no effect so far."""
 
-    __slots__ = ("is_overtaken", "operation", "retry")
-
-    def __init__(self, operation: Operation, retry: bytes) -> None:
-        self.operation = operation
-        self.retry = retry
-        """The operation id for its next attempt."""
-        self.is_overtaken = False
+    operation: Operation
+    retry: bytes
+    """The operation id for its next attempt."""
+    is_overtaken: bool = False
 
 
 class _Waiting:
