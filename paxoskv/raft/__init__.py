@@ -4,7 +4,7 @@ Section numbers refer to "the dissertation": Ongaro, *Consensus: Bridging Theory
 
 `engine` connects these components:
 - Consensus: `election`, `leader`, `follower`, `log`, `snapshot`, `membership`.
-- Client requests: `origin`, `scanner`, `lag`.
+- Client requests: `origin`, `scanner`.
 - State machine: `applier`, `machine`, `records`, `retries`, `loads`.
 - Durability: `journal`, `checkpoint`, `recovery`.
 - Expiry and tombstones: `cleanup`, `purge`.

@@ -1,6 +1,6 @@
 """Size estimates for records that are not in memory."""
 
-from paxoskv.core.records.sizes import StoredSizes
+from paxoskv.core.records.cache import StoredSizes
 
 
 def test_a_large_records_size_is_remembered_until_it_is_loaded() -> None:

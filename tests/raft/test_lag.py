@@ -6,7 +6,7 @@ from harness.raft import Cluster
 from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
 from paxoskv.raft import messages
-from paxoskv.raft.lag import Lag
+from paxoskv.raft.follower import Lag
 from paxoskv.raft.origin import BEHIND, LEADERLESS
 
 

@@ -80,9 +80,9 @@ def test_a_repeated_request_replaces_a_lost_read():
     assert value_in(read(cluster, 3, 4)) == b"old"
 
 
-@catches("shared_pages:_spans", "page.start <= key and ", "")
-@catches("shared_pages:_spans", "_has_long_tail(page, key, page.following)", "True")
-@catches("shared_pages:_rest", "bisect_left(page.keys, start)", "bisect_left(page.keys, start + b'\\0')")
+@catches("source:_spans", "page.start <= key and ", "")
+@catches("source:_spans", "_has_long_tail(page, key, page.following)", "True")
+@catches("source:_rest", "bisect_left(page.keys, start)", "bisect_left(page.keys, start + b'\\0')")
 def test_a_page_serves_only_requests_that_start_in_its_range():
     cluster = replacing_node_3([b"a", b"b", b"c", b"d", b"e", b"f"])
     assert read(cluster, 3, 1, b"b").keys == (b"b", b"c", b"d")
@@ -91,7 +91,7 @@ def test_a_page_serves_only_requests_that_start_in_its_range():
     assert read(cluster, 3, 4, b"a").keys == (b"a", b"b", b"c")
 
 
-@catches("shared_pages:SharedPages.find", "built.groups == groups and ", "")
+@catches("source:SharedPages.find", "built.groups == groups and ", "")
 def test_a_page_is_not_shared_with_a_node_that_gains_other_slots():
     cluster = MovingCluster(1, 1)
     cluster.scan_records = 100
