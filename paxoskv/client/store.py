@@ -25,7 +25,7 @@ class Event(NamedTuple):
     version: int
 
 
-class Events(Protocol):
+class EventStream(Protocol):
     """Implemented by `paxoskv.Watch`."""
 
     @property
@@ -65,7 +65,7 @@ class Store(Protocol):
 
     async def ttl(self, key: bytes, *, timeout: float | None = None) -> float | None: ...
 
-    def watch(self, key: bytes) -> Events: ...
+    def watch(self, key: bytes) -> EventStream: ...
 
 
 class Owner(Store, Protocol):

@@ -1,22 +1,39 @@
 """One acquisition of a lock or of a semaphore's slot, from the wait to the release (docs/internals/locks.md).
 
-A lock is a key with a TTL, whose value identifies one claim. Every write is conditional on the key's version, so a
-delayed one can neither shorten a later lease nor release another holder's lock. After an unknown outcome, the next
-write's failure shows whose value the key has.
+A lock is a key with a TTL, whose value identifies one claim. Each successful write starts a *validity period*: 90% of
+the TTL from the moment that the write was sent. The nodes start the TTL later than that, so the period ends before the
+key can expire and another claim can take it.
 
-All work runs in tasks of the client. `end` does not suspend, so no cancellation can come between a claim and its
-clean-up.
+`ClaimPhase` names the phases, and `TRANSITIONS` lists the changes between them. The fields mean:
+
+phase    token          _valid_until                      _tasks
+WAITING  0              0 until a write has succeeded     `_contend`
+HOLDING  fencing token  the end of the validity period    `_renew`, `_watch` and two timers
+LOST     fencing token  0                                 none
+ended    unchanged      0                                 none; `_removal` cleans up
+
+Invariants:
+
+- Every write and delete is conditional on `_version`, so a delayed one cannot change another holder's key.
+- A key that has this claim's value, or may get it later, is `key` with `_version` set or a write in flight, or is in
+  `_in_doubt`, or has been passed to `Strays`. So the clean-up finds it, and no waiter has to sit out a TTL.
+- In HOLDING, `held` never turns true again once it is false: the application may have stopped its work by then.
+- `end` does not suspend, and the clean-up is a task of the client. So no cancellation of the caller can prevent it.
+
+HOLDING alone does not prove that the lock is held. After a pause of the process, the validity period may be over before
+any task has run, and a renewal task that was cancelled from outside reports nothing. `held` checks both.
 """
 
 import asyncio
 import contextlib
 import re
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from typing import Any, Final, Protocol
 
 from paxoskv.client.locks.strays import Strays, delete_own
 from paxoskv.client.locks.turn import Turn
-from paxoskv.client.locks.vacancy import Search
+from paxoskv.client.locks.vacancy import VacancySearch
 from paxoskv.client.store import Owner, is_transient
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S
@@ -30,12 +47,41 @@ _RENEW_AFTER: Final = 1 / 3
 _USABLE: Final = 0.9
 _RETRY_S: Final = 0.05
 _CALL_S_MAX: Final = 2.0
-# A quick hand-over leaves no moment at which the key is free. Occasional gaps keep those who are not in this queue from
-# starving: released clients, and clients of a node that is cut off from the queue.
+# In a quick hand-over, the next write follows the delete so closely that no watch sees the key free. Contenders outside
+# this queue would starve: clients of earlier releases, and those of a node that is cut off from the queue. So this
+# share of the hand-overs leaves a gap.
 _GAP_SHARE: Final = 1 / 64
 _GAP_S: Final = 0.01
-# A shorter hold needs no watch.
+# A holder starts to watch its key only after this long, so that a brief hold does not pay for a watch.
 _WATCH_AFTER_S: Final = 0.02
+
+
+class ClaimPhase(Enum):
+    """How far an acquisition has come. In the last three phases, the claim has *ended*."""
+
+    WAITING = auto()
+    """In the queue, looking for a free key, or writing one."""
+    HOLDING = auto()
+    """The application has the lock, and the key is being renewed."""
+    LOST = auto()
+    """The key is no longer renewed. It is not deleted before `end`, because the holder may still be at work."""
+    WITHDRAWN = auto()
+    """The application never had the lock."""
+    RELEASED = auto()
+    """The application had the lock until it released it."""
+    FORFEITED = auto()
+    """The application had the lock, but lost it before the release."""
+
+
+TRANSITIONS: Final = {
+    (ClaimPhase.WAITING, ClaimPhase.HOLDING),  # `hold`: a write has succeeded, and the caller still waits.
+    (ClaimPhase.WAITING, ClaimPhase.WITHDRAWN),  # `end`: timeout, error, cancellation, release or client close.
+    (ClaimPhase.HOLDING, ClaimPhase.LOST),  # `_lose`: no renewal has succeeded in time, or the key has changed.
+    (ClaimPhase.HOLDING, ClaimPhase.RELEASED),  # `end`, while `held` is true.
+    (ClaimPhase.HOLDING, ClaimPhase.FORFEITED),  # `end`, when `held` is false but no task has noticed.
+    (ClaimPhase.LOST, ClaimPhase.FORFEITED),  # `end`.
+    (ClaimPhase.RELEASED, ClaimPhase.FORFEITED),  # `_remove`: the delete found the key absent or overwritten.
+}
 
 
 class LockStore(Owner, Protocol):
@@ -53,21 +99,23 @@ class Claim:
     """Takes one of `keys`, and keeps it until `end`."""
 
     def __init__(self, store: LockStore, keys: Sequence[bytes], ttl: float, label: bytes) -> None:
+        self.phase = ClaimPhase.WAITING
         self.key = keys[0]
         """The key that was written last."""
         self.token = 0
+
+        # What `Lock` and the command line report. None of it affects the phase.
         self.has_seen_holder = False
         """Whether all keys were seen taken."""
         self.is_foreign = False
         """Whether the value last seen is not that of a claim."""
+        self.is_left_behind = False
+        """Whether the clean-up's delete has failed, so that the key may still be there."""
         self.error: PaxosKVError | None = None
         """The failure of the latest write, unless that got an answer."""
         self.loss = ""
         """Why the claim was lost, if that is known."""
-        self.is_ended = False
-        self.is_left_behind = False
-        """Whether the release has failed, so that the key may still be there."""
-        self._was_held_to_end = False
+
         self._store = store
         self._background = store._background
         self._keys = keys
@@ -81,22 +129,30 @@ class Claim:
         self._in_doubt: dict[bytes, bool] = {}
         """The keys that may have this claim's value. True if a write can also put it there at any later time."""
         self._turn = Turn(store._router, self._background, keys[0])
-        self._search: Search | None = None
+        self._search: VacancySearch | None = None
         self._taking: asyncio.Task[bool] | None = None
+        """The latest write of WAITING. It is not in `_tasks`, because `end` must not cancel it."""
         self._renewer: asyncio.Task[None] | None = None
         self._tasks: list[asyncio.Task[Any] | asyncio.TimerHandle] = []
+        """What a loss or `end` cancels."""
         self._removal: asyncio.Task[None] | None = None
 
     @property
     def held(self) -> bool:
-        """Whether the lease is still valid by this process's clock."""
+        """Whether the application has the lock now, by this process's clock. Any thread may ask."""
         has_stopped = self._renewer is not None and self._renewer.done()
-        return self._machine.monotonic() < self._valid_until and not has_stopped
+        return self.phase is ClaimPhase.HOLDING and self._is_valid() and not has_stopped
 
     @property
     def is_lost(self) -> bool:
-        """Whether the claim was granted, and has lapsed before its release."""
-        return bool(self.token) and not (self._was_held_to_end if self.is_ended else self.held)
+        """Whether the application had the lock, and lost it before the release."""
+        phase = self.phase
+        return not self.held if phase is ClaimPhase.HOLDING else phase in (ClaimPhase.LOST, ClaimPhase.FORFEITED)
+
+    @property
+    def is_ended(self) -> bool:
+        """Whether `end` has been called."""
+        return self.phase in (ClaimPhase.WITHDRAWN, ClaimPhase.RELEASED, ClaimPhase.FORFEITED)
 
     @property
     def was_behind(self) -> bool:
@@ -111,15 +167,23 @@ class Claim:
     def condition(self) -> bytes | int | None:
         """Return a condition on `key` that proves that the claim has lasted, or None if it has not.
 
-        Renewals keep the value. But a write in doubt could restore it after another holder's turn.
+        The value is the better condition, because a renewal changes the version and would fail the transaction. But a
+        write in doubt could store the value again after another holder's turn. Then only the version is proof.
         """
-        if not (self.token and self.held):
+        if not self.held:
             return None
         return self._version if self.key in self._in_doubt else self._value
 
     def may_have_written(self, value: bytes | None) -> bool:
         """Whether this is the claim's value."""
         return value == self._value
+
+    def _is_valid(self) -> bool:
+        return self._machine.monotonic() < self._valid_until
+
+    def _enter(self, phase: ClaimPhase) -> None:
+        assert (self.phase, phase) in TRANSITIONS, (self.phase, phase)
+        self.phase = phase
 
     # Waiting.
 
@@ -131,36 +195,39 @@ class Claim:
 
     async def _contend(self, waits: bool) -> bool:
         is_lock = len(self._keys) == 1
+        # The key to write next, or None to search first. A lock's only key is tried at once, which saves a read.
         key = self.key if is_lock else None
         if (link := self._store._router.pick_replica(self.key, ())) is not None:
-            link.check(self._keys[-1], None, None)
+            link.check(self._keys[-1], None, None)  # The longest key, so that the error does not depend on the slot.
         try:
             await (self._turn.wait() if waits else self._turn.give_head_start())
             if self.was_behind and self._machine.rng.random() < _GAP_SHARE:
                 await asyncio.sleep(_GAP_S)
-            while not self.held:
-                # The first waiter would wait for this claim's value, so a claim that may have written it goes on.
+            while not self._is_valid():
+                # A claim whose value may be in the key must not wait for its turn. An earlier waiter that has become
+                # first again would wait for that value to go, and this claim for that waiter, until the TTL ends.
                 if waits and not (self._in_doubt or self._version):
                     await self._turn.wait()
                 if key is None:
                     if (key := await self._find_key(waits)) is None:
                         return False
-                    continue  # An earlier waiter may have returned meanwhile.
+                    continue  # Check the turn again: an earlier waiter may have become first during the search.
                 if await self._take(key):
-                    continue
+                    continue  # If the reply came after the validity period, write again.
                 if self.error is not None:
                     await asyncio.sleep(_RETRY_S)
                 elif is_lock and not waits:
                     return False
-                key = key if is_lock and self.error is not None else None
+                if not is_lock or self.error is None:
+                    key = None  # It is taken, or another slot's shard may have a quorum.
         except asyncio.CancelledError:
-            self.end()  # The client may be closing.
+            self.end()  # A closing client waits only for clean-ups that have begun, so do not leave this to `Lock`.
             raise
         return True
 
     async def _find_key(self, waits: bool) -> bytes | None:
         keys = self._machine.rng.sample(self._keys, len(self._keys))
-        self._search = Search(self._store, keys, self._value, self._record_holder)
+        self._search = VacancySearch(self._store, keys, self._value, self._record_holder)
         try:
             return await self._search.run(waits)
         finally:
@@ -172,7 +239,11 @@ class Claim:
         self._turn.steps_aside, self._turn.is_blocked = False, self._search is not None
 
     async def _take(self, key: bytes) -> bool:
-        """Try to write a key. The write outlives this call, so that the clean-up can follow it and not overtake it."""
+        """Try to write a key.
+
+        Cancelling this call does not cancel the write. The clean-up needs its reply: a read or delete that was sent
+        without waiting could overtake the write, find nothing, and leave the lock taken for a whole TTL.
+        """
         if key != self.key:
             self._abandon_key()
             self.key = key
@@ -200,7 +271,7 @@ class Claim:
         return False
 
     async def _write(self) -> None:
-        """Start or extend the lease. Raises ConditionFailed if the key has another holder or was removed."""
+        """Write the key and start a validity period. Raises ConditionFailed if it has another value, or has gone."""
         while not self.is_ended:
             sent_at = self._machine.monotonic()
             try:
@@ -210,11 +281,12 @@ class Claim:
             except ConditionFailed as conflict:
                 if conflict.value != self._value:
                     raise
+                # An earlier write of this claim took effect unnoticed. When its TTL began is unknown, so write again.
                 self._version = conflict.version
             else:
                 self.error = None
-                # Once the holder may have seen the lease end, it stays ended.
-                if not self.is_ended and (self._renewer is None or self.held):
+                # A late reply must not make `held` true again: the holder may have seen it false and stopped its work.
+                if self.phase is ClaimPhase.WAITING or self.held:
                     self._valid_until = sent_at + _USABLE * self._ttl
                 return
 
@@ -224,11 +296,14 @@ class Claim:
         """Start renewing the key that `contend` has taken."""
         loop = asyncio.get_running_loop()
         self.token = self._version
-        # Not a background task: if the client closes, the holder keeps its lease until the next renewal fails.
+        self._enter(ClaimPhase.HOLDING)
+        # Not a task of `Background`. Closing the client would cancel that, and the holder would not be told. This task
+        # runs on until its next renewal fails, and then reports the loss.
         self._renewer = asyncio.create_task(self._renew(on_lost), name=RENEWER_NAME)
         self._tasks += [self._renewer, loop.call_later(_WATCH_AFTER_S, self._start_watch, on_lost)]
         self._hand_over_strays(except_for=self.key)
-        # If a lock is released soon, leaving the queue then tells the next waiter, which needs no watch.
+        # A lock's holder stays first in the queue for a moment. If it left now, the next waiter would spend a failed
+        # write and a watch on a lock that is often released at once. A semaphore may have another slot free.
         self._tasks.append(loop.call_later(FIRST_ASKS_S if len(self._keys) == 1 else 0, self._turn.leave))
 
     async def _renew(self, on_lost: Callable[[], None]) -> None:
@@ -256,7 +331,8 @@ class Claim:
         self._tasks.append(self._background.start(self._watch(on_lost)))
 
     async def _watch(self, on_lost: Callable[[], None]) -> None:
-        # The watch starts after the key was written, so every event is at least as new as that write.
+        # The watch starts after the key was written, so no event is older than that write. Any other value therefore
+        # proves a loss, and cannot be the previous holder's.
         with contextlib.suppress(PaxosKVError):  # The next renewal reports the cause.
             async with contextlib.aclosing(self._store.watch(self.key)) as events:
                 async for event in events:
@@ -265,8 +341,11 @@ class Claim:
                         self._lose(_change_of(event.value), on_lost)
 
     def _lose(self, loss: str, on_lost: Callable[[], None]) -> None:
-        """End the lease. The key stays until `end`, since the holder may still be at work."""
+        """End the validity period and tell the holder."""
+        if self.phase is not ClaimPhase.HOLDING:
+            return  # `_stop` has cancelled the caller, but a call that swallows the cancellation lets it run on.
         self.loss = loss
+        self._enter(ClaimPhase.LOST)
         self._stop()
         self._turn.leave()
         on_lost()
@@ -281,8 +360,10 @@ class Claim:
     def end(self) -> asyncio.Task[None]:
         """Stop waiting or holding, and start the clean-up."""
         if self._removal is None:
-            self._was_held_to_end = self.held
-            self.is_ended = True
+            if self.phase is ClaimPhase.WAITING:
+                self._enter(ClaimPhase.WITHDRAWN)
+            else:
+                self._enter(ClaimPhase.RELEASED if self.held else ClaimPhase.FORFEITED)
             self._removal = self._background.finish(self._remove())
             self._stop()
         return self._removal
@@ -294,12 +375,17 @@ class Claim:
         self._tasks.clear()
 
     async def _remove(self) -> None:
-        self._turn.leave()  # The next waiter's write needs two more hops than the delete, so it queues behind it.
+        # Leave the queue before the delete, so that the next waiter does not wait for the delete's round trip. Its
+        # write normally still arrives second, after three hops (to the queue, to the waiter, to the key) against one.
+        # If it arrives first, its condition fails and the waiter watches the key.
+        self._turn.leave()
         try:
             if self._taking is not None and not self._taking.done():
                 await asyncio.wait([self._taking])
-            if self._version and not await delete_own(self._store, self.key, self._value, self._version, self._call_s):
-                self._was_held_to_end = False
+            if self._version:
+                was_own = await delete_own(self._store, self.key, self._value, self._version, self._call_s)
+                if not was_own and self.phase is ClaimPhase.RELEASED:
+                    self._enter(ClaimPhase.FORFEITED)
         except PaxosKVError:
             self.is_left_behind = True
             self._abandon_key()
@@ -307,6 +393,7 @@ class Claim:
             self._hand_over_strays()
 
     def _abandon_key(self) -> None:
+        """Note that `key` may keep this claim's value, so that `Strays` will delete it."""
         if self._version:
             self._in_doubt.setdefault(self.key, False)
             self._version = 0

@@ -8,7 +8,7 @@ from paxoskv.client.arguments import Data, bytes_of, key_text
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.claim import LockStore, label_of
 from paxoskv.client.locks.lock import Lock
-from paxoskv.client.store import Event, Events
+from paxoskv.client.store import Event, EventStream
 from paxoskv.core.errors import BadRequest, LockTimeout
 
 
@@ -110,7 +110,7 @@ class Terms:
 class Observer(AsyncGenerator[bytes | None, None]):
     """From `Election.observe`. Unlike a generator, it goes on after a wait has been cancelled."""
 
-    def __init__(self, events: Events) -> None:
+    def __init__(self, events: EventStream) -> None:
         self._events = events
         self._terms = Terms()
 

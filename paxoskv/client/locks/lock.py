@@ -7,15 +7,16 @@ from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
-from paxoskv.client.locks.claim import Claim, LockStore
+from paxoskv.client.locks.claim import Claim, ClaimPhase, LockStore
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
 
 LIMIT_MAX: Final = 1024
 
 _TTL_S_MIN: Final = 0.1
-# No timeout cuts short the attempt on a free lock. It gets the time for two slow round trips, and for passing over a
-# failed node. A timeout of 0 also allows for the election of a Raft leader.
+# A timeout limits the wait for other holders. If it also cut short the attempt on a free lock, a timeout below one
+# round trip could never succeed. So that attempt always gets the time for two slow round trips, and for passing over a
+# failed node. With a timeout of 0 there is no second attempt, so it also gets the time to elect a Raft leader.
 _FAILOVER_S: Final = 0.25
 _ATTEMPT_S_MAX: Final = 4.0
 _SINGLE_ATTEMPT_S_MIN: Final = 1.0
@@ -70,7 +71,7 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lock is still held, by this process's clock. This turns false at once after a long pause."""
-        return self._claim is not None and bool(self._claim.token) and self._claim.held
+        return self._claim is not None and self._claim.held
 
     @property
     def loss(self) -> LockLost | None:
@@ -112,12 +113,13 @@ class Lock:
         return self.token
 
     async def _wait_for(self, claim: Claim) -> None:
+        """Return once the claim has written a key and is still WAITING. Otherwise raise."""
         contending = claim.contend(waits=self._timeout > 0)
         loop = asyncio.get_running_loop()
         began, attempt_s = loop.time(), min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), _ATTEMPT_S_MAX)
         if not self._timeout:
             attempt_s = max(attempt_s, _SINGLE_ATTEMPT_S_MIN)
-        # The attempt's time is counted in parts, so that a pause of this process does not use it up.
+        # Wait in several parts. A pause of this process then uses up only one, and the attempt goes on after it.
         for _ in range(_ATTEMPT_PARTS if self._timeout < math.inf else 0):
             if contending.done() or (self._timeout and (claim.has_seen_holder or claim.was_behind)):
                 break
@@ -171,7 +173,7 @@ class Lock:
         if claim is None or claim.is_ended:
             return False
         await asyncio.wait([claim.end()])
-        return bool(claim.token) and not claim.is_lost
+        return claim.phase is ClaimPhase.RELEASED
 
     def _abandon(self) -> asyncio.Task[None] | None:
         """Start to release, without suspending."""

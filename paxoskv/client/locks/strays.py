@@ -1,11 +1,13 @@
 """Removes lock values that nobody holds: those of abandoned writes with an unknown outcome, and of failed releases.
 
-Nothing can fence off a write to an absent key, because the key may be absent again when the write arrives. So the
-client watches the key for a while, and deletes the value if it appears. Otherwise the lock would wait for its TTL.
+A delayed write that names a version is harmless once the key has another. But an acquiring write's condition is that
+the key is absent, which is true again after every release. If it arrives then, the lock is taken for a whole TTL
+without a holder. So the client watches the key for a while, and deletes the value if it appears.
 """
 
 import asyncio
 import contextlib
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from paxoskv.client.background import Background
@@ -37,12 +39,12 @@ class _Stray(NamedTuple):
     """Whether a write may still store it. If not, one look at the key is enough."""
 
 
+@dataclass(eq=False)
 class Strays:
     """One client's stray values, with one task for each key."""
 
-    def __init__(self, background: Background) -> None:
-        self._background = background
-        self._by_key: dict[bytes, tuple[dict[bytes, _Stray], asyncio.Task[None]]] = {}
+    _background: Background
+    _by_key: dict[bytes, tuple[dict[bytes, _Stray], asyncio.Task[None]]] = field(default_factory=dict)
 
     def add(self, store: Store, key: bytes, value: bytes, ttl: float, may_arrive: bool) -> None:
         """Delete the key if it has this value, which was written with this TTL."""
@@ -50,7 +52,8 @@ class Strays:
         strays: dict[bytes, _Stray] = {}
         if key in self._by_key:
             earlier, task = self._by_key[key]
-            task.cancel()  # Its watch may have passed the new value already.
+            # Start a new watch. The old one may have seen this value before it was a stray, and will not repeat it.
+            task.cancel()
             strays = {each: stray for each, stray in earlier.items() if stray.until > now}
         strays[value] = _Stray(now + ttl + _LATE_S, may_arrive)
         task = self._background.start(_sweep(store, key, strays, max(strays.values()).until - now))

@@ -17,7 +17,8 @@ from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S, LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
-# The least time for which a node may be silent before a waiter asks the next one. Both reach the same queue.
+# The least time for which a node may be silent before a waiter asks the next one. It can be short, because a needless
+# change costs no place: every node relays to the same queue.
 _SILENCE_S: Final = 0.05
 
 
@@ -28,9 +29,9 @@ class Turn:
         self.was_behind = False
         """Whether other waiters have been ahead."""
         self.is_blocked = False
-        """Set while the lock is known to be taken. A first waiter then need not show that it is alive."""
+        """Set while the lock is known to be taken. A dead first waiter then delays nobody, so it asks less often."""
         self.steps_aside = False
-        """While set, a first waiter stops asking, so that the next one gets its turn too."""
+        """Set while the waiter's writes fail. If first, it stops asking, so the queue drops it and the next may try."""
         self._router = router
         self._name = name
         self._id = current_machine().rng.randbytes(16)
@@ -47,7 +48,10 @@ class Turn:
         await self._is_first.wait()
 
     async def give_head_start(self) -> None:
-        """Wait until this waiter is first, or until the first has had the time to take a free lock."""
+        """Wait until this waiter is first, or until the first has had the time to take a free lock.
+
+        A single attempt does not wait for its turn. Without this delay, a loop of them would starve the queue.
+        """
         await self._has_place.wait()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(2 * self._router.slow_write_s()):
@@ -89,7 +93,7 @@ class Turn:
                 failover.tried.add(link)
                 return await self._ask(link) if _has_queues(link) else None
             except PaxosKVError as error:
-                # If the error is permanent, the write to the lock's key reports it.
+                # Go on without a queue. A lasting error will also fail the write to the key, which reports it.
                 if isinstance(error, Overloaded) or not is_transient(error):
                     return None
 
@@ -106,7 +110,8 @@ class Turn:
 
         def check_silence() -> None:
             if connection.heard_at < sent_at and self._pick([link]) is not None and not limit.expired():
-                # The network may just be slow, and the next node first waits for this one too.
+                # Allow the next node more time, or a slow network would make the waiter change nodes for ever. That
+                # node may also spend `RELAY_S` on relaying to this one.
                 self._silence_s = 2 * self._silence_s + RELAY_S
                 link.health.mark_silent(connection)
                 limit.reschedule(0)

@@ -3,9 +3,10 @@
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
-from paxoskv.client.store import Events, Store
+from paxoskv.client.store import EventStream, Store
 
 # Most searches end at one of the first keys, so the others are watched in batches that grow fourfold.
 _BATCH_MIN: Final = 4
@@ -13,22 +14,21 @@ _BATCH_S: Final = 0.02
 _CHECK_S: Final = 1.0
 
 
-class Search:
-    """Looks for a key that is absent or has the value `own`. Calls `on_taken` with a value when all are taken.
+@dataclass(eq=False)
+class VacancySearch:
+    """Looks for a key that is absent or has the value `_own`. Calls `_on_taken` with a value when all are taken.
 
-    Each search has new watches. An open one could skip a whole acquisition, and so never report the key as free again.
+    Each search opens new watches, which begin with the current state. A watch that had already reported the key as
+    absent could miss a rival's whole hold, see no change, and never report the key as free again.
     """
 
-    def __init__(
-        self, store: Store, keys: Sequence[bytes], own: bytes, on_taken: Callable[[bytes | None], None]
-    ) -> None:
-        self._store = store
-        self._keys = keys
-        self._own = own
-        self._on_taken = on_taken
-        self._watches: list[Events] = []
-        self._taken: set[bytes] = set()
-        self._outcome: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
+    _store: Store
+    _keys: Sequence[bytes]
+    _own: bytes
+    _on_taken: Callable[[bytes | None], None]
+    _watches: list[EventStream] = field(default_factory=list)
+    _taken: set[bytes] = field(default_factory=set)
+    _outcome: asyncio.Future[bytes | None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
 
     @property
     def outage(self) -> BaseException | None:
@@ -59,7 +59,7 @@ class Search:
             for task in tasks:
                 task.cancel()
 
-    async def _follow(self, key: bytes, watch: Events, waits: bool) -> None:
+    async def _follow(self, key: bytes, watch: EventStream, waits: bool) -> None:
         outcome = self._outcome
         try:
             async with contextlib.aclosing(watch):

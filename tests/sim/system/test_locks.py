@@ -699,7 +699,7 @@ def tell_only_the_first(self, now):
             self._remove(name, silent, now)
 
 
-CLIENT, SERVER = "paxoskv.client.coordination", "paxoskv.server.clients"
+CLIENT, SERVER = "paxoskv.client.locks", "paxoskv.server.clients"
 MUTANTS = {
     "the clean-up overtakes the write": (
         f"{CLIENT}.claim:Claim._remove",

@@ -369,7 +369,7 @@ CASES = [
     ),
     Case(
         "a lock's holder ignores the time",
-        {"client.locks.claim:Claim.held": lambda self: self._valid_until > 0},
+        {"client.locks.claim:Claim._is_valid": lambda self: self._valid_until > 0},
         ("lock",),
         lambda scenario: scenario.lockers and scenario.ambush and scenario.duration_s == 4,
     ),
