@@ -105,7 +105,8 @@ class Backlog:
             if (item.value is None and key in self._created) or (self._delivered and self._is_renewal(item)):
                 self._remove(key)
             else:
-                # A scan reports its deletes at its end, which may be long after it has passed their keys.
+                # A scan infers deletes at its end, which may be long after it has passed their keys. Such a key may
+                # exist again by now, so its event is never fresh.
                 is_inferred = batch.ends_scan and item.value is None
                 items[key], self._fresh_until[key] = item, -math.inf if is_inferred else fresh_until
         if self._first_state is None and self._view.is_complete and not self._postponed:

@@ -81,7 +81,10 @@ class Polls:
         return batch
 
     def close(self) -> None:
-        """Make the node forget the watch. Cancelling a poll is not enough, since its reply may be on the way."""
+        """Make the node forget the watch.
+
+        Cancelling the poll is not enough. If the node has already replied, it keeps the watch for the next poll.
+        """
         link, self.link, self._partial_since = self.link, None, math.inf
         if link is not None and not link.has_plain_watches:
             link.notify(WATCH_CALL, self._poll._replace(action=CLOSE))
@@ -89,7 +92,8 @@ class Polls:
     def _pick(self, wanted: int) -> Link | None:
         """Return a node that may be able to read some of the `wanted` slots."""
         useless = [link for link, unread in self._unread.items() if not wanted & ~unread]
-        # Routed like a write: a Raft follower may learn of a commit only with the next heartbeat.
+        # Routed like a write, to the Raft leader. A follower may learn of a commit only with the next heartbeat, which
+        # would delay the event.
         link = self._router.pick(self._poll.key, useless, False)
         return link if link is not None and link.usable else None
 
@@ -106,7 +110,8 @@ class Polls:
         if key or not self._poll.is_prefix:
             link.check(key, None, None)
         router.has_sent = True
-        # A new id, because the reply to the last poll may have been lost.
+        # Under the old id, a node that still has the watch would go on after its last batch. If that reply was lost,
+        # its changes would never arrive. A new id makes the node start with the current state.
         self._poll = self._poll._replace(watch_id=current_machine().rng.randbytes(16))
         return link
 

@@ -4,12 +4,35 @@ The application only takes events from the backlog, so a wait can end at any mom
 backlog is empty, the task polls. Otherwise it only reads the keys of the next events again, so a slow application gets
 recent values and costs one batch of memory. The task makes one request at a time, which keeps each key's events in
 order.
+
+`ReaderPhase` says which request is in flight, and `TRANSITIONS` lists the changes between phases. `_step` chooses the
+request. The phase decides two things:
+
+phase          a wait, when the next event is not fresh          the latest answer counts for
+IDLE           wakes the task, which reads the key again         `_RECENT_S`
+POLLING        gets it as it is: the poll may be held for long   as long as the node has contact (W7)
+POLLING_AHEAD  goes on: the page comes soon, and then the read   as long as the node has contact (W7)
+READING        goes on until the read ends                       `_RECENT_S`
+ENDED          returns at once; `error` says why                 nothing
+
+The answers leave two results, which last through later phases. `_is_served` says whether the cluster answers at all,
+and `Coverage` how much of the watched state the reader has. A failed read changes the first, but must not erase what
+the last poll has said about unread shards.
+
+Invariants:
+
+- Every request starts and ends in IDLE, so there is at most one. Otherwise an older value could replace a newer one.
+- Only the task and its done callback change the phase. `stop` may run in any thread or finalizer, where a change of
+  phase could be overwritten by the task's next one. It therefore only sets `_is_stop_requested` and cancels the task.
+- In a forked child the task does not run, and the phase stays as it was. `is_running` checks the process id.
+- The coverage is not CAUGHT_UP while `_needs_scan` is set.
 """
 
 import asyncio
 import contextlib
 import math
 import os
+from enum import Enum, auto
 from itertools import islice
 from typing import Final
 
@@ -19,13 +42,14 @@ from paxoskv.client.watches.backlog import Backlog
 from paxoskv.client.watches.polls import Polls
 from paxoskv.client.watches.rereads import Rereads
 from paxoskv.core.errors import ClientClosed, PaxosKVError, Unavailable
-from paxoskv.core.scan import ALL_SLOTS
+from paxoskv.core.scan import ALL_SLOTS, Item
 from paxoskv.core.watch.messages import WatchBatch
 from paxoskv.wire.net.machine import current_machine
 
 # An event that was read on demand may be delivered for this long. After that, its key is read again.
 _FRESH_S: Final = 0.5
-# A busy application will soon ask again, and a read that it has not asked for would have to be repeated then.
+# The pause before the next poll, after the application has taken the last event. A batch is fresh only if a wait is
+# pending when it arrives, so polling before a busy application asks again would mean reading its keys twice.
 _LINGER_S: Final = 0.05
 # While events wait, a read at this interval shows whether the cluster still answers.
 _CHECK_S: Final = 1.0
@@ -34,14 +58,53 @@ _RECENT_S: Final = 2.5
 _REREADS_MIN: Final = 4
 _REREADS_MAX: Final = 256
 _REREAD_BYTES: Final = 256 * 1024
-# How long a scan waits for the application in all. Then it runs ahead, since keys may be added faster than it goes.
+# How long a scan waits for the application in all, before it runs ahead. If keys are added faster than the application
+# takes events, a scan at its pace would never end, and changes to earlier keys would never arrive (W8).
 _PACED_S: Final = 3.0
 
 
-class Reader:
+class ReaderPhase(Enum):
+    """What a watch's task is waiting for."""
+
+    IDLE = auto()
+    """No request is in flight. The task is between two, or sleeps until the application needs it."""
+    POLLING = auto()
+    """A poll, whose batch the application needs next. The node may hold it until something changes."""
+    POLLING_AHEAD = auto()
+    """A poll for the next page of an overdue scan, although events wait. Only the names of new keys are kept (W8)."""
+    READING = auto()
+    """Reads of single keys: those of the next events, or postponed ones."""
+    ENDED = auto()
+    """The task is done."""
+
+
+TRANSITIONS: Final = {
+    (ReaderPhase.IDLE, ReaderPhase.POLLING),  # Nothing is left to deliver, or a wait needs the whole first state.
+    (ReaderPhase.IDLE, ReaderPhase.POLLING_AHEAD),  # A scan has waited `_PACED_S` for the application.
+    (ReaderPhase.IDLE, ReaderPhase.READING),  # Events or postponed keys are left.
+    (ReaderPhase.POLLING, ReaderPhase.IDLE),  # These three: the request is answered, fails or is cancelled.
+    (ReaderPhase.POLLING_AHEAD, ReaderPhase.IDLE),
+    (ReaderPhase.READING, ReaderPhase.IDLE),
+    (ReaderPhase.IDLE, ReaderPhase.ENDED),  # `stop`, the client's close, or a lasting error has ended the task.
+}
+
+
+class Coverage(Enum):
+    """How much of the watched state has been read. Any value may follow any other."""
+
+    BEHIND = auto()
+    """There may be changes that have not been read."""
+    PARTIAL = auto()
+    """The latest poll could read some shards, but not all (W6). Only a prefix can span shards."""
+    CAUGHT_UP = auto()
+    """At `_batch_at`, nothing was left to read."""
+
+
+class WatchReader:
     """Starts at once. It holds no reference to its `Watch`, so that a dropped watch is finalized."""
 
     def __init__(self, owner: Owner, key: bytes, is_prefix: bool, skips_renewals: bool) -> None:
+        self.phase = ReaderPhase.IDLE
         self.backlog = Backlog(key, is_prefix, skips_renewals)
         self.error: BaseException | None = None
         """What has ended the watch, or else what keeps it from reading all its keys."""
@@ -49,21 +112,21 @@ class Reader:
         self._polls = Polls(owner._router, key, is_prefix)
         self._rereads = Rereads(owner)
         self._loop, self._process, self._machine = owner._start(), os.getpid(), current_machine()
-        self._is_stopped = False
-        self._is_polling = False
-        self._is_ahead = False
-        """Whether the latest poll ran ahead of the application."""
-        self._paced_until = self._reread_at = -math.inf
+        self._is_stop_requested = False
+
+        # What the answers have shown.
         self._needs_scan = False
         """Whether postponed keys have been given up. Only a new scan finds them again."""
         self._is_served = False
         """Whether the latest request succeeded."""
         self._served_at = -math.inf
-        self._is_partial = False
-        """Whether the latest request was a poll that could not read all shards."""
-        self._is_caught_up = False
-        """Whether the latest batch left nothing to read."""
+        self._coverage = Coverage.BEHIND
         self._batch_at = -math.inf
+
+        # The application's pace.
+        self._paced_until = -math.inf
+        """When the scan in progress becomes overdue. The time that its polls take is not counted."""
+        self._reread_at = -math.inf
         self._waiters: dict[asyncio.Future[None], bool] = {}
         """The application's waits, and whether each is for the whole first state."""
         self._was_impatient = False
@@ -89,7 +152,13 @@ class Reader:
     @property
     def is_current(self) -> bool:
         """See `Watch.is_current`."""
-        return self.is_connected and self._is_caught_up and self._still_holds(self._batch_at) and self._is_drained
+        if not self.is_connected or self._coverage is not Coverage.CAUGHT_UP:
+            return False
+        return self._still_holds(self._batch_at) and self._is_drained
+
+    @property
+    def _is_stopped(self) -> bool:
+        return self._is_stop_requested or self.phase is ReaderPhase.ENDED
 
     @property
     def _is_drained(self) -> bool:
@@ -98,14 +167,15 @@ class Reader:
     def _still_holds(self, answered_at: float) -> bool:
         """Whether an answer is recent, or its node would have reported a change since (W7)."""
         link = self._polls.link
-        is_followed = self._is_polling and link is not None and link.health.has_contact
+        is_polling = self.phase in (ReaderPhase.POLLING, ReaderPhase.POLLING_AHEAD)
+        is_followed = is_polling and link is not None and link.health.has_contact
         return is_followed or self._machine.monotonic() < answered_at + _RECENT_S
 
     def stop(self) -> None:
         """End the task and all waits, without blocking."""
         if not self.is_running:
             return
-        self._is_stopped = True
+        self._is_stop_requested = True
         if self.is_in_own_loop() and asyncio.current_task() is not None:
             self.task.cancel()
         elif not self._loop.is_closed():
@@ -129,7 +199,8 @@ class Reader:
         try:
             await waiter
         except asyncio.CancelledError:
-            # Otherwise waits that are shorter than a read would never get an event.
+            # Let the next wait take the event as it is. If each wait were cancelled before the event had been read
+            # again, and the next came when it was no longer fresh, the application would never get one.
             self._was_impatient = bool(self.backlog)
             raise
         finally:
@@ -167,7 +238,7 @@ class Reader:
             return backlog.has_first_state
         if not backlog:
             return False
-        may_take_long = self._is_polling and not self._is_ahead
+        may_take_long = self.phase is ReaderPhase.POLLING
         return backlog.is_fresh(self._machine.monotonic()) or may_take_long or self._was_impatient
 
     def _wake_waiters(self) -> None:
@@ -177,10 +248,18 @@ class Reader:
 
     # The task.
 
+    def _enter(self, phase: ReaderPhase) -> None:
+        assert (self.phase, phase) in TRANSITIONS, (self.phase, phase)
+        self.phase = phase
+
+    def _fall_behind(self) -> None:
+        if self._coverage is Coverage.CAUGHT_UP:
+            self._coverage = Coverage.BEHIND
+
     def _on_done(self, task: asyncio.Task[None]) -> None:
         error = ClientClosed(CLOSED) if task.cancelled() else task.exception()
-        self.error = None if self._is_stopped else error
-        self._is_stopped = True
+        self.error = None if self._is_stop_requested else error
+        self._enter(ReaderPhase.ENDED)
         self._polls.close()
         self._rereads.close()
         self._wake_waiters()
@@ -235,31 +314,40 @@ class Reader:
             self._needs_scan = False
             self._polls.close()
         sent_at = self._machine.monotonic()
+        # A poll in flight extends the latest answer. One that is no longer recent must not come back to life that way,
+        # so ask the node to answer at once, and count as behind until it has (W7).
         waits = sent_at < self._batch_at + _RECENT_S or not self._polls.can_confirm
-        self._is_caught_up &= waits
-        self._taken, self._is_polling, self._is_ahead = self._taken if is_ahead else 0, True, is_ahead
+        if not waits:
+            self._fall_behind()
+        if not is_ahead:
+            self._taken = 0
+        self._enter(ReaderPhase.POLLING_AHEAD if is_ahead else ReaderPhase.POLLING)
         try:
             batch = await self._polls.next_batch(waits)
         except PaxosKVError as error:
             if not is_transient(error):
                 raise
-            # A watch that lacks a shard tries other nodes. If one of them fails, the last one still serves.
-            self._is_served, self._is_partial, self._is_caught_up = self._is_partial, False, False
+            # A watch that lacks a shard tries other nodes (W6). One failure there does not disconnect it, because the
+            # node that it has left can still serve the other shards.
+            self._is_served, self._coverage = self._coverage is Coverage.PARTIAL, Coverage.BEHIND
             self.error = error
             return
         finally:
-            self._is_polling = False
+            self._enter(ReaderPhase.IDLE)
         link, now = self._polls.link, self._machine.monotonic()
         self._paced_until = now + _PACED_S if batch.begins_scan else self._paced_until + now - sent_at
         if is_ahead and not batch.begins_scan:
             self.backlog.add_names(batch)
         else:
             self.backlog.add(batch, now + _FRESH_S if self._is_asked else -math.inf)
-        # The reply may have waited in a socket while this process was paused or the network was down.
+        # Without contact, the reply may have waited in a socket during a pause or an outage. Dating it now would make
+        # an old state count as current, so it gets the time of its request.
         self._served_at = self._batch_at = now if link is not None and link.health.has_contact else sent_at
         self._is_served = int.from_bytes(batch.unread, "little") != ALL_SLOTS
-        self._is_partial = self._is_served and bool(batch.unread)
-        self._is_caught_up = batch.is_current and not self._needs_scan
+        if batch.is_current and not self._needs_scan:  # A node never calls a batch with unread slots current.
+            self._coverage = Coverage.CAUGHT_UP
+        else:
+            self._coverage = Coverage.PARTIAL if self._is_served and batch.unread else Coverage.BEHIND
         self.error = Unavailable("a shard has no quorum, so its keys are not watched") if batch.unread else None
 
     async def _reread(self) -> bool:
@@ -268,21 +356,29 @@ class Reader:
         if is_asked:
             count, self._taken = min(max(_REREADS_MIN, 2 * self._taken), _REREADS_MAX), 0
         keys = self.backlog.oldest_keys(count)
-        items = await self._rereads.read(list(self._rereads.readable(keys)) or self._key_to_check())
+        items = await self._read(list(self._rereads.readable(keys)) or self._key_to_check())
         self.backlog.add(WatchBatch(items), -math.inf)
         if is_asked:
             self.backlog.keep_fresh(keys, self._machine.monotonic() + _FRESH_S)
         if items and not self._is_prefix:
-            self._is_caught_up, self._batch_at = True, sent_at
+            self._coverage, self._batch_at = Coverage.CAUGHT_UP, sent_at
         return self._record_reads(bool(items), sent_at)
 
     async def _read_postponed(self) -> None:
         sent_at, keys = self._machine.monotonic(), self.backlog.next_postponed(_REREADS_MAX, _REREAD_BYTES)
-        items = await self._rereads.read(keys)
+        items = await self._read(keys)
         self.backlog.add_postponed(keys, items, self._machine.monotonic() + _FRESH_S if self._is_asked else -math.inf)
         if len(items) < len(keys):
-            self._needs_scan, self._is_caught_up = True, False
+            self._needs_scan = True
+            self._fall_behind()
         self._record_reads(bool(items), sent_at)
+
+    async def _read(self, keys: list[bytes]) -> list[Item]:
+        self._enter(ReaderPhase.READING)
+        try:
+            return await self._rereads.read(keys)
+        finally:
+            self._enter(ReaderPhase.IDLE)
 
     def _key_to_check(self) -> list[bytes]:
         """Return a watched key whose shard may answer, if there is one."""
@@ -292,8 +388,9 @@ class Reader:
         """Update the status. Returns False if none of the reads has succeeded, but another shard may answer."""
         self._reread_at = self._machine.monotonic()
         if (error := self._rereads.error) is not None:
-            self.error, self._is_caught_up, self._batch_at = error, False, -math.inf
-        elif not self._is_partial:
+            self.error, self._batch_at = error, -math.inf
+            self._fall_behind()
+        elif self._coverage is not Coverage.PARTIAL:
             self.error = None
         if not has_answer and self._key_to_check():
             return False

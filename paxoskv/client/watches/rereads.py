@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from typing import Final, cast
 
 from paxoskv.client import bulk
@@ -20,14 +21,14 @@ _Shard = tuple[int, ...]
 """The ids of a key's replicas."""
 
 
+@dataclass(eq=False)
 class Rereads:
     """Knows which shards have failed a read, and how long each one takes."""
 
-    def __init__(self, owner: Owner) -> None:
-        self._owner = owner
-        self._timeouts: dict[_Shard, float] = {}
-        self._failed: dict[_Shard, tuple[PaxosKVError, asyncio.Task[None]]] = {}
-        """The error and the probing task of each shard that has failed a read."""
+    _owner: Owner
+    _timeouts: dict[_Shard, float] = field(default_factory=dict)
+    _failed: dict[_Shard, tuple[PaxosKVError, asyncio.Task[None]]] = field(default_factory=dict)
+    """The error and the probing task of each shard that has failed a read."""
 
     @property
     def error(self) -> PaxosKVError | None:
@@ -69,7 +70,10 @@ class Rereads:
         return Item(key, cast(bytes | None, answer[1]), answer[2], answer[3] if len(answer) == 5 else 0)
 
     async def _probe(self, shard: _Shard, key: bytes) -> None:
-        """The value is not used, because it could overtake a read of the watch's task."""
+        """Read a key until its shard answers.
+
+        The value is dropped. This read runs beside those of the watch's task, so it could reorder the key's events.
+        """
         while True:
             try:
                 await self._get(key, _TIMEOUT_S_MAX)

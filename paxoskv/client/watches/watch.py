@@ -8,7 +8,7 @@ from typing import Any
 
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.store import Event, Owner
-from paxoskv.client.watches.reader import Reader
+from paxoskv.client.watches.reader import WatchReader
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.wire.net.machine import current_machine
 
@@ -31,7 +31,7 @@ class Watch(AsyncGenerator[Event, None]):
     """
 
     def __init__(self, owner: Owner, key: Data | None, prefix: Data | None, skip_renewals: bool) -> None:
-        self._reader: Reader | None = None
+        self._reader: WatchReader | None = None
         self._owner = owner
         self._key, self._prefix, self._skip_renewals = key, prefix, skip_renewals
         self._is_closed = False
@@ -154,9 +154,10 @@ class Watch(AsyncGenerator[Event, None]):
         await self.aclose()
         return await super().athrow(kind, error, traceback)
 
-    # Waiting and taking are separate steps, so that no await comes between taking an event and returning it.
+    # Waiting and taking are separate steps. With an await between taking an event and returning it, a cancellation
+    # there would lose the event.
 
-    def _start(self) -> Reader | None:
+    def _start(self) -> WatchReader | None:
         """Return the reader, or None if the watch is closed. Raises the error that has ended the watch."""
         if self._is_closed:
             return None
@@ -167,7 +168,7 @@ class Watch(AsyncGenerator[Event, None]):
                 raise BadRequest("watch takes either a key or a prefix")
             if type(self._skip_renewals) is not bool:
                 raise BadRequest(f"skip_renewals is True or False, not {self._skip_renewals!r}")
-            self._reader = Reader(self._owner, bytes_of(watched, "key"), self._key is None, self._skip_renewals)
+            self._reader = WatchReader(self._owner, bytes_of(watched, "key"), self._key is None, self._skip_renewals)
         reader = self._reader
         if not reader.is_running and not self.is_closed:
             assert reader.error is not None

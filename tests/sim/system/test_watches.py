@@ -22,7 +22,7 @@ NOTICE_S = 5
 """The time within which a watch notices a failure."""
 KEYS = [b"p/%02d" % number for number in range(40)]
 MUTANTS = []
-READER = "client.watches.reader:Reader."
+READER = "client.watches.reader:WatchReader."
 BACKLOG = "client.watches.backlog:Backlog."
 POLLS = "client.watches.polls:Polls."
 REREADS = "client.watches.rereads:Rereads."
