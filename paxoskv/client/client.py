@@ -27,7 +27,7 @@ from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.client.results import Entry, Found
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.execution import read_snapshot
-from paxoskv.client.transactions.transact import LeaseKey, Transact, names_of, run_async
+from paxoskv.client.transactions.transact import LeaseAndKey, Transact, names_of, run_async
 from paxoskv.client.transactions.workspace import BlockingTransaction, Transaction
 from paxoskv.client.update import Update
 from paxoskv.client.watches.watch import Watch
@@ -374,7 +374,7 @@ class Client(KeyOperations):
         *,
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
-        lease: LeaseKey | None = None,
+        lease: LeaseAndKey | None = None,
         timeout: float | None = None,
     ) -> T: ...
 
@@ -385,7 +385,7 @@ class Client(KeyOperations):
         *,
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
-        lease: LeaseKey | None = None,
+        lease: LeaseAndKey | None = None,
         timeout: float | None = None,
     ) -> T: ...
 
@@ -395,7 +395,7 @@ class Client(KeyOperations):
         *,
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
-        lease: LeaseKey | None = None,
+        lease: LeaseAndKey | None = None,
         timeout: float | None = None,
     ) -> Any:
         """Run `function(tx)` as one transaction, and run it again after each conflict.

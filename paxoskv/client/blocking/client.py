@@ -24,7 +24,7 @@ from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.transactions.atomic import BlockingAtomic
-from paxoskv.client.transactions.transact import LeaseKey, Transact, names_of
+from paxoskv.client.transactions.transact import LeaseAndKey, Transact, names_of
 from paxoskv.client.transactions.workspace import BlockingTransaction
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
@@ -294,7 +294,7 @@ class BlockingClient:
         *,
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
-        lease: LeaseKey | None = None,
+        lease: LeaseAndKey | None = None,
         timeout: float | None = None,
     ) -> T:
         """See `Client.transact`.

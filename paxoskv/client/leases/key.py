@@ -8,22 +8,44 @@ Values are stored as given, and another writer may store the same bytes. So the 
 (E3) A key that is absent before it could have expired was deleted on purpose, and is not written again.
 (E4) A key counts as held for 90% of the TTL from the moment that its last successful write was sent.
 
-A caller only queues a request and waits for it, so neither its cancellation nor its timeout interrupts a write. The
-lease would not learn the new version. A put whose caller has left starts no further write.
+A caller only queues a request and waits for it. If its cancellation or timeout interrupted a write, the lease would not
+learn the new version, and would lose the key (E2). A put whose caller has left starts no further write.
+
+`KeyPhase` says what the task does when no request is queued, and `TRANSITIONS` lists the changes between phases. A
+request is served first in any phase. The fields mean:
+
+phase            _value   _version                         _unclaimed                  at `_due_at`, the task
+IDLE             unused   0, or a version left to delete   0, or one left to expire    has ended
+RENEWING         to keep  the lease's last write           0                           extends the TTL
+REWRITING        to keep  0                                0                           puts the value if absent
+AWAITING_EXPIRY  to keep  0                                the version left to expire  reads the key
+
+`Standing` is the application's side. It changes when a call starts or returns, and the phase when a reply arrives, so
+the two can differ: the key of a cancelled first put is RENEWING and UNWANTED until its delete has run.
+
+Invariants:
+
+- Only the task and its done callback change the phase, and a key has one task at a time. So the phase cannot change
+  while a call to the cluster is in flight. In a forked child the task does not run.
+- Only a put leaves IDLE, so a key that another writer has taken is never written again by itself.
+- `_valid_until` is in the future only in RENEWING, or until a delete has ended. RENEWING alone does not prove that
+  the key is held: in an outage, the phase stays and the time runs out (E4).
+- Only the losses of a KEPT key are reported.
 """
 
 import asyncio
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final, Literal
 
 from paxoskv.client.leases.loss import Cause, LeaseLoss
-from paxoskv.client.leases.request import Request
 from paxoskv.client.leases.store import LeaseStore
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.store import is_transient
-from paxoskv.core.errors import ClientClosed, ConditionFailed, OutcomeUnknown, PaxosKVError
+from paxoskv.core.errors import ClientClosed, ConditionFailed, OutcomeUnknown, PaxosKVError, Unavailable
 from paxoskv.wire.net.machine import current_machine
 
 # Fractions of the TTL. The part that the lease does not use allows for clock differences between nodes.
@@ -33,6 +55,91 @@ _RETRY_S: Final = 0.05
 _DOUBTS_MAX: Final = 8
 
 
+class KeyPhase(Enum):
+    """What the lease does to keep a key in the store."""
+
+    IDLE = auto()
+    """Nothing. There is no value to keep."""
+    RENEWING = auto()
+    """The key has the lease's version, as far as the lease knows."""
+    REWRITING = auto()
+    """The key has expired, and is to be written again unless another writer comes first."""
+    AWAITING_EXPIRY = auto()
+    """The key has a version that may be the lease's or another writer's, so it must not be touched (E2)."""
+
+
+TRANSITIONS: Final = {
+    (KeyPhase.IDLE, KeyPhase.RENEWING),  # A put has succeeded.
+    (KeyPhase.RENEWING, KeyPhase.REWRITING),  # The key is absent, and may have expired (E3).
+    (KeyPhase.RENEWING, KeyPhase.AWAITING_EXPIRY),  # These two: an unknown version has the bytes of a write in doubt.
+    (KeyPhase.REWRITING, KeyPhase.AWAITING_EXPIRY),
+    (KeyPhase.AWAITING_EXPIRY, KeyPhase.REWRITING),  # That version has gone.
+    (KeyPhase.REWRITING, KeyPhase.RENEWING),  # The rewrite or a put has succeeded.
+    (KeyPhase.AWAITING_EXPIRY, KeyPhase.RENEWING),  # A put has succeeded.
+    (KeyPhase.RENEWING, KeyPhase.IDLE),  # These three: a delete, another writer's change, or the task's cancellation.
+    (KeyPhase.REWRITING, KeyPhase.IDLE),
+    (KeyPhase.AWAITING_EXPIRY, KeyPhase.IDLE),
+}
+"""Any phase may also follow itself."""
+
+
+class Standing(Enum):
+    """Whether the application counts on a key."""
+
+    UNWANTED = auto()
+    """No `put` has returned, or a delete was requested since."""
+    KEPT = auto()
+    """A `put` has returned. The lease keeps the key, or tries to get it back."""
+    GIVEN_UP = auto()
+    """The key was KEPT until a final loss. `Lease.lost` shows that loss until the next put or delete."""
+
+
+@dataclass(slots=True, eq=False)
+class KeyRequest:
+    """The application's put, or with the value None its delete, while it waits for the key's task.
+
+    Once it has an outcome or is cancelled, no further attempt is started.
+    """
+
+    value: bytes | None
+    deadline: float
+    outcome: "asyncio.Future[int | PaxosKVError]"
+    """A put's version, 1 or 0 for whether a delete found the lease's value, or the error."""
+    version: int | None = None
+    """The version that a put is to replace, once a read or a conflict has shown it."""
+    error: PaxosKVError | None = None
+    """The first unknown outcome, or else the latest failure."""
+    in_flight: Literal["read", "write"] | None = None
+    """The call to the cluster that the task is making for this request. A delete counts as a write."""
+    needs_new_task: bool = False
+    """Set for a delete that follows the task's cancellation, as when an application cancels all tasks to exit."""
+
+    def record_failure(self, error: PaxosKVError) -> None:
+        """Keep the error, unless an earlier attempt may have taken effect."""
+        if self.error is None or self.error.definite:
+            self.error = error
+
+    def explain_failure(self) -> PaxosKVError:
+        """Return the error for a request that ends now."""
+        if self.in_flight == "write" and (self.error is None or self.error.definite):
+            return OutcomeUnknown("the lease's write has not been answered; it may still take effect")
+        return self.error or Unavailable("not written in time: the lease's earlier calls on the key took too long")
+
+    def finish(self, outcome: int | PaxosKVError) -> None:
+        """Set the outcome, unless the request has ended."""
+        if not self.outcome.done():
+            self.outcome.set_result(outcome)
+
+    def fail(self) -> None:
+        """End the request with what is known so far."""
+        self.finish(self.explain_failure())
+
+    def time_out(self) -> None:
+        """Fail, unless a read is in flight. That ends at the same deadline, and knows the cause."""
+        if self.in_flight != "read":
+            self.fail()
+
+
 class LeaseKey:
     """Calls `on_loss` for each loss, and `on_idle` when its task ends."""
 
@@ -40,19 +147,18 @@ class LeaseKey:
         self, store: LeaseStore, key: bytes, on_loss: Callable[[LeaseLoss], None], on_idle: Callable[["LeaseKey"], None]
     ) -> None:
         self.key = key
+        self.phase = KeyPhase.IDLE
+        self._standing = Standing.UNWANTED
         self.task: asyncio.Task[None] | None = None
         self._store = store
         self._on_loss = on_loss
         self._on_idle = on_idle
         self._machine = current_machine()
-        self._requests: deque[Request] = deque()
+        self._requests: deque[KeyRequest] = deque()
         self._wakeup: asyncio.Future[None] | None = None
         self._putters = 0
         """The callers that are inside `put`."""
-        self._is_wanted = False
-        """Whether a `put` has returned, and no delete was requested since. Only such a key is reported on."""
-        self._value: bytes | None = None
-        """The value to keep in the store, if any."""
+        self._value = b""
         self._version = 0
         """The version of the lease's last write (E2), or 0 once the key is known to have another."""
         self._first_version = 0
@@ -71,19 +177,19 @@ class LeaseKey:
         self._loss: LeaseLoss | None = None
         """A loss that the next successful write ends."""
         self._final_loss: LeaseLoss | None = None
-        """A loss that lasts until a `put` has returned."""
+        """Why the key was GIVEN_UP. It lasts until a `put` has returned."""
 
     # State. Any thread may read it.
 
     @property
     def is_wanted(self) -> bool:
         """Whether the application has put the key and not deleted it."""
-        return self._is_wanted
+        return self._standing is not Standing.UNWANTED
 
     @property
     def is_unused(self) -> bool:
         """Whether there is nothing to do or to report."""
-        return self.task is None and not self._is_wanted and not self._putters
+        return self.task is None and not self.is_wanted and not self._putters
 
     @property
     def loss(self) -> LeaseLoss | None:
@@ -110,22 +216,24 @@ class LeaseKey:
         timer = None if timeout == math.inf else asyncio.get_running_loop().call_later(timeout, request.time_out)
         self._putters += 1
         try:
-            # Cancelling the caller cancels this future at once, so the task cannot send a write in between.
+            # Await the future itself, without a shield. Cancelling the caller then cancels it at once. If that waited
+            # for this coroutine's next step, the task could start a write for a put that is already cancelled.
             if isinstance(outcome := await request.outcome, PaxosKVError):
                 raise outcome
-            if self._value is not None and not self._is_removing():
-                self._is_wanted, self._final_loss = True, None
+            if self.phase is not KeyPhase.IDLE and not self._is_removing():
+                self._standing, self._final_loss = Standing.KEPT, None
             return outcome
         finally:
             self._putters -= 1
             if timer is not None:
                 timer.cancel()
-            if not self._putters and not self._is_kept():
-                self._enqueue_delete()  # The write may succeed, but no caller knows of it.
+            if not self._putters and self._standing is not Standing.KEPT:
+                # A write in flight may still succeed. The lease would then renew a key that no caller knows of.
+                self._enqueue_delete()
 
     def remove(self) -> "asyncio.Future[int | PaxosKVError]":
         """Stop renewing the key and delete it, after the puts that are already queued."""
-        self._is_wanted = False
+        self._standing = Standing.UNWANTED
         return self._enqueue_delete()
 
     def refuse_puts(self, error: PaxosKVError) -> None:
@@ -134,16 +242,13 @@ class LeaseKey:
             if request.value is not None:
                 request.deadline = 0.0
                 request.record_failure(error)
-                if not request.is_sending:
+                if request.in_flight != "write":
                     request.fail()
 
     def on_client_closing(self) -> None:
         """Stop at once, unless the key is to be deleted."""
         if self.task is not None and not self._is_removing():
             self.task.cancel()
-
-    def _is_kept(self) -> bool:
-        return self._is_wanted and self._final_loss is None
 
     def _is_removing(self) -> bool:
         return any([request.value is None and not request.outcome.done() for request in self._requests])
@@ -153,8 +258,8 @@ class LeaseKey:
             return last.outcome
         return self._enqueue(None, self._store.ttl).outcome  # After that long, the key has expired.
 
-    def _enqueue(self, value: bytes | None, timeout: float) -> Request:
-        request = Request(value, self._machine.monotonic() + timeout, asyncio.get_running_loop().create_future())
+    def _enqueue(self, value: bytes | None, timeout: float) -> KeyRequest:
+        request = KeyRequest(value, self._machine.monotonic() + timeout, asyncio.get_running_loop().create_future())
         if self.task is None and self._store.background.is_closing:
             request.finish(ClientClosed(CLOSED))
             return request
@@ -167,10 +272,14 @@ class LeaseKey:
         self._wake()
         return request
 
-    def _next_request(self) -> Request | None:
+    def _next_request(self) -> KeyRequest | None:
         return next((request for request in self._requests if not request.outcome.done()), None)
 
     # The task.
+
+    def _enter(self, phase: KeyPhase) -> None:
+        assert phase is self.phase or (self.phase, phase) in TRANSITIONS, (self.phase, phase)
+        self.phase = phase
 
     def _start(self) -> None:
         self.task = asyncio.create_task(self._run())
@@ -186,7 +295,7 @@ class LeaseKey:
                 else:
                     request.record_failure(ClientClosed(CLOSED if is_closing else "the lease's task was cancelled"))
                     self._fail(request)
-            if self._value is not None and not is_closing:
+            if self.phase is not KeyPhase.IDLE and not is_closing:
                 self._stop_renewing("stopped")
         if self._next_request():  # Deletes, or requests that came after the task's last step.
             self._start()
@@ -198,7 +307,7 @@ class LeaseKey:
 
     async def _run(self) -> None:
         backoff_s = _RETRY_S
-        while self._next_request() or (self._value is not None and not self._store.background.is_closing):
+        while self._next_request() or (self.phase is not KeyPhase.IDLE and not self._store.background.is_closing):
             if not self._next_request() and (delay_s := self._due_at - self._machine.monotonic()) > 0:
                 await self._sleep(delay_s)
                 continue
@@ -217,12 +326,10 @@ class LeaseKey:
         async with self._store.window(self.key):
             if request := self._next_request():
                 await self._serve(request)
-            elif self._value is None:
-                return
-            elif self._unclaimed:
+            elif self.phase is KeyPhase.AWAITING_EXPIRY:
                 await self._await_expiry()
-            else:
-                await self._renew(self._value)
+            elif self.phase is not KeyPhase.IDLE:
+                await self._renew()
 
     async def _sleep(self, seconds: float) -> None:
         """Sleep until a request arrives, or for this long."""
@@ -240,7 +347,7 @@ class LeaseKey:
 
     # Serving the application.
 
-    async def _serve(self, request: Request) -> None:
+    async def _serve(self, request: KeyRequest) -> None:
         """Make one attempt. Raises PaxosKVError if there is to be another after a pause."""
         timeout = min(request.deadline - self._machine.monotonic(), self._store.call_s)
         try:
@@ -251,40 +358,44 @@ class LeaseKey:
             else:
                 await self._put(request, request.value, timeout)
         except PaxosKVError as error:
-            request.is_sending = request.is_reading = False
+            request.in_flight = None
             request.record_failure(error)
             if is_transient(error) and self._machine.monotonic() < request.deadline and not request.outcome.done():
                 raise
             self._fail(request)
 
-    def _fail(self, request: Request) -> None:
+    def _fail(self, request: KeyRequest) -> None:
         if request.value is None and not request.outcome.done():
             self._store.may_have_strays = True
             self._forget(None)
         request.fail()
 
-    async def _put(self, request: Request, value: bytes, timeout: float) -> None:
+    async def _put(self, request: KeyRequest, value: bytes, timeout: float) -> None:
         if request.version is None and not self._version:
-            # Unlike a write, a read can end with the caller's timeout. So in an outage, the put fails definitely.
-            request.is_reading = True
+            # Read the version instead of guessing that the key is absent. In an outage the read fails, and the put with
+            # it, definitely. A write would have an unknown outcome, and could create the key at any later time.
+            request.in_flight = "read"
             _, request.version = await self._store.client.get(self.key, timeout=timeout)
-            request.is_reading = False
+            request.in_flight = None
             if request.outcome.done() or self._machine.monotonic() >= request.deadline:
                 return
         condition = self._version if request.version is None else request.version
-        request.is_sending = True
+        request.in_flight = "write"
         try:
             request.finish(await self._write(value, condition, is_renewal=False))
         except ConditionFailed as conflict:
-            request.is_sending, request.version = False, conflict.version
-            self._due_at = 0.0  # If the put is withdrawn, a renewal has to find out what happened.
+            request.in_flight, request.version = None, conflict.version
+            # The key is not at the lease's version. If the put is withdrawn now, only a renewal would report that loss,
+            # so make one due.
+            self._due_at = 0.0
 
-    async def _delete(self, request: Request, timeout: float) -> None:
-        self._value, is_deleted, is_in_doubt = None, False, bool(self._doubts or self._unclaimed)
+    async def _delete(self, request: KeyRequest, timeout: float) -> None:
+        self._enter(KeyPhase.IDLE)
+        is_deleted, is_in_doubt = False, bool(self._doubts or self._unclaimed)
         if self._version:
             if timeout <= 0:
                 raise request.explain_failure()
-            request.is_sending = True
+            request.in_flight = "write"
             try:
                 await self._store.client.delete(self.key, if_version=self._version, timeout=timeout)
                 is_deleted, is_in_doubt = True, False
@@ -314,17 +425,19 @@ class LeaseKey:
                 self._record_doubt(value, condition)
             raise
         if self._lapse is not None and not self._is_valid():
-            self._on_lapse()  # After a pause, a reply can overtake the timer.
+            self._on_lapse()  # After a pause, the reply can come before the timer, which would then miss the gap.
         if self._doubts:
+            # Versions never repeat, so a write that names an older one can no longer succeed. One that names 0 can.
             self._doubts = deque([doubt for doubt in self._doubts if not doubt[1]], maxlen=_DOUBTS_MAX)
         for request in self._requests:
             if request.value is None:  # A delete has waited for this write, which has given the key a new TTL.
                 request.deadline = self._machine.monotonic() + store.ttl
         if not condition or condition != self._version:
             self._first_version = version
+        self._enter(KeyPhase.RENEWING)
         self._value, self._version, self._unclaimed = value, version, 0
         self._due_at, self._valid_until = sent_at + _RENEW_AFTER * store.ttl, sent_at + _USABLE * store.ttl
-        # The client may have connected only during the call.
+        # Without a connection before the call there was no estimate, so work it out from the present one.
         sent_at_ms = sent_at_ms or store.estimate_time_ms() - 1000 * (self._machine.monotonic() - sent_at)
         self._valid_until_ms = sent_at_ms + 1000 * _USABLE * store.ttl
         self._cancel_lapse()
@@ -335,22 +448,24 @@ class LeaseKey:
         return version
 
     def _record_doubt(self, value: bytes, condition: int) -> None:
-        # Of the writes that name one version, at most one takes effect. A key can be absent many times.
+        # Each entry excuses one unknown version, so a spare one could hide another writer. Of the writes that name one
+        # version, at most one takes effect, and they share an entry. Writes to an absent key can all take effect.
         if not (condition and (value, condition) in self._doubts):
             self._doubts.append((value, condition))
         if not condition or condition != self._version:
             self._store.may_have_strays = True  # Deleting the lease's own version does not rule this write out.
 
-    async def _renew(self, value: bytes) -> None:
+    async def _renew(self) -> None:
         """Extend the key's TTL, or write the key again if it has expired."""
         try:
-            await self._write(value, self._version, is_renewal=self._version != 0)
+            await self._write(self._value, self._version, is_renewal=self.phase is KeyPhase.RENEWING)
         except ConditionFailed as conflict:
             if conflict.value is not None:
                 self._on_other_version(conflict.value, conflict.version)
             elif await self._was_deleted():
                 self._forget("deleted")
             else:
+                self._enter(KeyPhase.REWRITING)
                 self._version = 0
                 self._on_lapse()
 
@@ -366,6 +481,7 @@ class LeaseKey:
         for doubt in self._doubts:
             if doubt[0] == value:
                 self._doubts.remove(doubt)
+                self._enter(KeyPhase.AWAITING_EXPIRY)
                 self._version, self._unclaimed = 0, version
                 self._on_lapse()
                 return
@@ -376,6 +492,7 @@ class LeaseKey:
         store = self._store
         value, version = await store.client.get(self.key, timeout=store.call_s)
         if value is None:
+            self._enter(KeyPhase.REWRITING)
             self._unclaimed = 0
         elif version != self._unclaimed:
             self._on_other_version(value, version)
@@ -395,10 +512,11 @@ class LeaseKey:
         self._stop_renewing(cause)
 
     def _stop_renewing(self, cause: Cause | None) -> None:
-        self._value, self._valid_until, self._loss = None, 0.0, None
+        self._enter(KeyPhase.IDLE)
+        self._value, self._valid_until, self._loss = b"", 0.0, None
         self._cancel_lapse()
-        if cause is not None and self._is_kept():
-            self._final_loss = LeaseLoss(self.key, cause)
+        if cause is not None and self._standing is Standing.KEPT:
+            self._standing, self._final_loss = Standing.GIVEN_UP, LeaseLoss(self.key, cause)
             self._on_loss(self._final_loss)
 
     def _on_lapse(self) -> None:
@@ -413,7 +531,7 @@ class LeaseKey:
 
     def _report(self, loss: LeaseLoss) -> None:
         earlier, self._loss = self._loss, loss
-        if self._is_kept() and (earlier is None or earlier.cause != loss.cause):
+        if self._standing is Standing.KEPT and (earlier is None or earlier.cause != loss.cause):
             self._on_loss(loss)
 
 
@@ -434,4 +552,5 @@ class LeaseTenure:
     def may_have_written(self, value: bytes | None) -> bool:
         """Whether the lease renews this value, or is writing it."""
         kept = self._kept
-        return value is not None and value in [kept._value, *[request.value for request in kept._requests]]
+        is_renewed = kept.phase is not KeyPhase.IDLE and value == kept._value
+        return is_renewed or (value is not None and value in [request.value for request in kept._requests])

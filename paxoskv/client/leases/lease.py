@@ -1,4 +1,4 @@
-"""A lease is a set of keys with a TTL, which the client renews. The nodes know nothing of it: see `lease_key`."""
+"""A lease is a set of keys with a TTL, which the client renews. The nodes know nothing of it: see `LeaseKey`."""
 
 import asyncio
 import math
@@ -40,7 +40,11 @@ class Lease:
         self._removals: list[asyncio.Future[int | PaxosKVError]] | None = None
         """The outcomes of the final deletes, once the lease is closed."""
         self._sentinel: asyncio.Task[object] | None = None
-        """Stands for the keys' tasks in the client's background, while the lease has keys or a waiter."""
+        """An idle task in the client's `Background`, whose cancellation tells the lease that the client is closing.
+
+        The keys' tasks are not there, because closing would cancel them even in the middle of a delete. The sentinel
+        exists only while the lease has keys or a waiter, so that the client does not keep an unused lease alive.
+        """
         self._waiters = 0
         self._process = 0
 

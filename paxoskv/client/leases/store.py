@@ -32,7 +32,11 @@ class LeaseStore:
 
     @property
     def call_s(self) -> float:
-        """The timeout of a call. A write that the client resends can learn its outcome after an outage."""
+        """The timeout of a call.
+
+        It is long if the client resends writes, because a resend learns the outcome even after an outage. A write that
+        times out stays in doubt, and costs the lease its key until that has expired (E2).
+        """
         return max(3 * self.ttl, _RESENT_CALL_S_MIN) if self._is_resent() else _SINGLE_CALL_S
 
     @property
@@ -69,7 +73,8 @@ class LeaseStore:
         for link in self._router.links:
             if link.connection is not None and link.usable:
                 link.connection.probe()
-        await self.client.get(key, timeout=self.call_s)  # The node that answers this has answered its probe.
+        # Probes cannot be awaited. A node answers its probe before this later read, so the estimate is then fresh.
+        await self.client.get(key, timeout=self.call_s)
         if not (time_ms := self.estimate_time_ms()):
             raise Unavailable("the connection to the cluster was lost")
         return time_ms

@@ -22,7 +22,7 @@ from paxoskv.core.errors import BadRequest, ConditionFailed, PaxosKVError, Permi
 from paxoskv.core.transaction import CHECK, KEYS_MAX, Action
 from paxoskv.wire.net.machine import current_machine
 
-LeaseKey = tuple[KeysHolder, Data]
+LeaseAndKey = tuple[KeysHolder, Data]
 
 CONFLICTS_BEFORE_HOLD: Final = 2
 _BACKOFF_S_MIN: Final = 0.002
@@ -49,7 +49,7 @@ class Transact:
     """
 
     def __init__(
-        self, client: Owner, keys: Iterable[Data], lock: Holder | None, lease: LeaseKey | None, timeout: float | None
+        self, client: Owner, keys: Iterable[Data], lock: Holder | None, lease: LeaseAndKey | None, timeout: float | None
     ) -> None:
         self._client = client
         self._timeout = client._timeout if timeout is None else seconds_of(timeout)

@@ -188,7 +188,7 @@ LEASE_CASES = [
         (
             "a lease keeps the key of a cancelled put",
             "put",
-            ("if not self._putters and not self._is_kept():", "if False:"),
+            ("if not self._putters and self._standing is not Standing.KEPT:", "if False:"),
             lambda scenario: scenario.cancel == 0.3,
         ),
     )
