@@ -20,7 +20,7 @@ class Background:
 
     def __init__(self) -> None:
         self.is_closing = False
-        # Dictionaries keep their order, which the simulator needs.
+        # Not sets: their order depends on addresses, so a simulation would cancel the tasks differently in each run.
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._cleanups: dict[asyncio.Task[Any], None] = {}
 

@@ -155,7 +155,7 @@ async def _run(job: Job, held: paxoskv.Lock, ttl: float) -> int:
 
 
 async def _pass_on_renewals(job: Job, held: paxoskv.Lock, ttl: float) -> None:
-    """Keep the keeper's copy of the lease's end up to date, checking more often as that end comes closer."""
+    """Tell the keeper when the lock's validity period ends, checking more often as that end comes closer."""
     while held.held:
         job.expire_at(_valid_until(held))
         await asyncio.sleep(max(min(ttl / 20, (_valid_until(held) - time.monotonic()) / 2), _EXTEND_S_MIN))

@@ -138,7 +138,11 @@ class _Operation(_LoopWork[Answered]):
 
 
 class _Wakeup:
-    """Stands for the next time that the loop empties the queue."""
+    """Whether the loop has been asked to begin the queued calls. It gets a new object each time that it does so.
+
+    A caller sets `is_requested` after it has posted the request, and the loop may have served the request by then. One
+    shared flag would stay set with no request pending, and every later call would hang. A replaced object is harmless.
+    """
 
     is_requested = False
 

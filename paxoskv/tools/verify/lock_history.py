@@ -52,7 +52,7 @@ class LockHistory:
         counts["lost"] += is_lost
         self._add(kind, client, "acquire", asked_at, "invoke", LIMITS[kind])
         self._add(kind, client, "acquire", acquired_at, "ok", grant)
-        # A Jepsen process has one call at a time, and a lease may end before its acquire returns.
+        # A Jepsen process has one call at a time, and a lock may be lost before its acquire returns.
         releaser = client if held_at >= acquired_at else f"{client}-expiry"
         self._add(kind, releaser, "release", held_at, "invoke", grant)
         self._add(kind, releaser, "release", ended_at, "ok", grant)

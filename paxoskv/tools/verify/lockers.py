@@ -1,7 +1,7 @@
 """Clients that compete for a lock and a semaphore, and record when each of them believed that it was a holder.
 
 An acquire that times out or is cancelled counts as failed, because its caller never acts as a holder. A hold ends with
-a release that starts when `held` was last seen to be true, whether the holder then let go or its lease ran out.
+a release that starts when `held` was last seen to be true, whether the holder then let go or lost the lock.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from paxoskv.tools.verify.lock_history import LIMITS, LockHistory
 
 _CLIENTS: Final = 6
 _TTL_S: Final = 1.0
-"""Shorter than most faults, so that leases run out."""
+"""Shorter than most faults, so that locks are lost."""
 _TIMEOUTS_S: Final = (0, 0.05, 0.3, None, None, None)
 _CANCEL_PROBABILITY: Final = 0.2
 _CANCEL_AFTER_S: Final = (0.001, 0.01, 0.1)
@@ -35,7 +35,7 @@ _ROUND_S: Final = 20.0
 
 
 class _Turn(NamedTuple):
-    """The plan for one acquire, and for the hold if it succeeds. A hold also ends with its lease."""
+    """The plan for one acquire, and for the hold if it succeeds. A hold also ends when the lock is lost."""
 
     timeout_s: float | None
     cancel_s: float | None
@@ -69,7 +69,7 @@ class Lockers:
                     self._history.skipped = str(error)
 
     async def run(self, until: float, cuts_off_holders: bool) -> None:
-        """Contend until the given monotonic time. `cuts_off_holders` stalls some until their lease ends."""
+        """Contend until the given monotonic time. `cuts_off_holders` stalls some until they lose the lock."""
         if self._history.skipped:
             return
         for endpoint in itertools.islice(itertools.cycle(self._endpoints), _CLIENTS // 2):

@@ -200,7 +200,7 @@ def test_a_holder_paused_past_its_ttl_is_fenced_and_notified(cluster):
             call.returned(int(holder.stdout.readline()))
         assert os.WIFSTOPPED(os.waitpid(holder.pid, os.WUNTRACED)[1])
         lock = kv.lock("paused", timeout=WAIT_S)
-        # Its lease ends at some time during the pause.
+        # Its validity period ends at some time during the pause.
         with history.call(client="paused", kind="release") as expiry:
             with history.call(client="next", kind="acquire") as call:
                 call.returned(lock.acquire())
