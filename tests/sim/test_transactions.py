@@ -1,7 +1,6 @@
 """Random runs with transactions pass, and the checks of their histories reject what they should."""
 
 import json
-from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
@@ -9,13 +8,12 @@ from harness.mutants import planted
 
 from paxoskv.cli import main
 from paxoskv.core import operations, transaction
-from paxoskv.core.operations import APPEND, DELETE, GET, PUT
+from paxoskv.core.operations import APPEND, DELETE, GET, INCR, PUT
 from paxoskv.core.probes import probe_counts
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import Action, Answer
 from paxoskv.sim.engine import run, transaction_calls, transaction_history
 from paxoskv.sim.engine.call import OK, Call
-from paxoskv.sim.engine.configuration import draw
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.tools.film.reel import make_reel
 from paxoskv.wire.trace import reading
@@ -114,10 +112,10 @@ def get(key, value=None, version=0):
     return Action(GET, key), value, version
 
 
-def violation(*calls, workload="mixed"):
-    found = transaction_history.judge(calls, replace(draw(0, faults=False), keys=2, workload=workload))
-    assert not found.undecided
-    return found.violation
+def violation(*calls):
+    found = transaction_history.judge(calls, [b"a", b"b"])
+    assert found is None or found.kind != "undecided"
+    return found and found.message
 
 
 @pytest.mark.parametrize("finish", [9, None])
@@ -125,7 +123,7 @@ def test_half_a_transaction_is_a_violation_although_each_key_is_linearizable(fin
     both = call(0, finish, put(b"a", b"1", 5), put(b"b", b"2", 6))
     first = call(1, 2, get(b"a", b"1", 5))
     assert not violation(both, first, call(3, 4, get(b"b", b"2", 6)))
-    assert "not strictly serializable" in violation(both, first, call(3, 4, get(b"b")))
+    assert "NOT strictly serializable" in violation(both, first, call(3, 4, get(b"b")))
 
 
 def test_write_skew_is_a_violation():
@@ -138,7 +136,7 @@ def test_versions_must_rise_even_across_a_delete(version, is_valid):
     calls = call(0, 1, put(b"a", b"1", 5)), call(2, 3, delete), call(4, 5, put(b"a", b"2", version))
     assert (not violation(*calls)) == is_valid
     appends = call(0, 1, (Action(APPEND, b"a", b"1;"), 2, 5)), call(2, 3, (Action(APPEND, b"a", b"2;"), 4, version))
-    assert (not violation(*appends, workload="append")) == is_valid
+    assert (not violation(*appends)) == is_valid
 
 
 def test_an_expired_value_must_not_return():
@@ -146,6 +144,31 @@ def test_an_expired_value_must_not_return():
     present = (Action(GET, b"a"), b"1", 5, 1000)
     assert not violation(write, call(2, 3, present), call(4, 5, get(b"a")))
     assert violation(write, call(2, 3, get(b"a")), call(4, 5, present))
+
+
+def test_a_value_with_a_lifetime_must_be_reported_as_expiring():
+    write = call(0, 1, (Action(PUT, b"a", b"1", lifetime_ms=5), None, 5, 1000))
+    assert not violation(write, call(2, 3, (Action(INCR, b"a", 1), 2, 6, 1000)), call(4, 5, get(b"a")))
+    assert violation(write, call(2, 3, (Action(INCR, b"a", 1), 2, 6)))
+
+
+@pytest.mark.parametrize(("value", "is_valid"), [(b"1", True), (b"8", True), (b"15", False), (b"7", False)])
+def test_an_unanswered_increment_takes_effect_at_most_once(value, is_valid):
+    first, lost = call(0, 1, (Action(INCR, b"a", 1), 1, 5)), call(2, None, (Action(INCR, b"a", 7),))
+    assert (not violation(first, lost, call(3, 4, get(b"a", value, 5 if value == b"1" else 6)))) == is_valid
+
+
+@pytest.mark.parametrize(
+    ("value", "status", "is_valid"),
+    [
+        (b"v1", operations.NOT_AN_INTEGER, True),
+        (b"1000", operations.NOT_AN_INTEGER, False),
+        (b"v1", operations.CONDITION_FAILED, False),
+    ],
+)
+def test_an_increment_is_refused_only_for_a_value_that_is_no_integer(value, status, is_valid):
+    refused = Call(1, 1, (INCR, b"a", 1, None), 2, 3, OK, status, value, 5)
+    assert (not violation(call(0, 1, put(b"a", value, 5)), refused)) == is_valid
 
 
 def test_a_pipeline_must_keep_its_order_even_if_a_write_is_unanswered():

@@ -17,6 +17,7 @@ from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retr
 from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
+from paxoskv.sim.workload import key_names
 
 FaultT = TypeVar("FaultT")
 
@@ -82,18 +83,18 @@ def simulate(configuration: Configuration, trace: Trace | None = None) -> Report
     simulation = Simulation(configuration, trace)
     outcome = simulation.run()
     failure, undecided = outcome.failure, 0
-    proof: list[int] = []
+    proof: Sequence[int] = ()
     if failure is None or failure.kind == "refinement":  # A wrong result is the more convincing report.
-        if configuration.transactions:
-            illegal, proof, undecided = transaction_history.judge(outcome.calls, configuration)
-        else:
+        if not configuration.transactions:
             illegal, proof, undecided = history.judge(outcome.calls)
-        if illegal:
-            failure = Failure("illegal", illegal)
-        elif undecided and configuration.transactions:
-            failure = failure or Failure("undecided", "the search for a serial order ran out of its budget")
+            failure = Failure("illegal", illegal) if illegal else failure
+        elif found := transaction_history.judge(outcome.calls, key_names(configuration.keys)):
+            if found.kind == "undecided":
+                failure, undecided = failure or Failure(found.kind, found.message), 1
+            else:
+                failure, proof = Failure("illegal", found.message), found.calls
     if trace is not None and failure is not None:
-        trace.failed(failure.kind, failure.message, proof)
+        trace.failed(failure.kind, failure.message, list(proof))
     return Report(
         configuration.seed,
         failure,

@@ -9,14 +9,18 @@ from typing import Final
 from paxoskv import check
 from paxoskv.check.history import Answer, Argument, Operation
 from paxoskv.sim.engine.simulation import Failure
+from paxoskv.sim.history.judge import judge
+from paxoskv.sim.history.transaction import Action, RecordedTransaction, Reply
 from paxoskv.sim.system.loop import Scheduler
-from paxoskv.sim.system.transactions.calls import PREFIX, Action, Call, Reply
-from paxoskv.sim.system.transactions.judge import judge
 
+TOKEN: Final = re.compile(rb"<\d+>")
+TRANSACTION_PREFIX: Final = b"txn/"
+"""Keys that transactions use."""
 LEDGER_PREFIX: Final = b"ledger/"
 """Keys to which clients only append, with a unique token each time."""
 # Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
 _BUDGET: Final = 5000
+_TRANSACTIONS_BUDGET: Final = 100_000
 
 
 class History:
@@ -25,7 +29,7 @@ class History:
     def __init__(self, scheduler: Scheduler, log: Callable[[str, str], None]) -> None:
         self.operations: dict[int, Operation] = {}
         """By number. Operations and transactions are numbered together."""
-        self.transactions: list[Call] = []
+        self.transactions: list[RecordedTransaction] = []
         self.keys: dict[bytes, None] = {}
         """The keys of all calls so far."""
         self._scheduler = scheduler
@@ -60,17 +64,21 @@ class History:
         self.operations[number] = Operation(number, client, "get", key, start, now, "ok", None, None, value, version)
         self._log(client, f"read {number}: {key!r} value={value!r} version={version}")
 
-    def begin_transaction(self, client: str, kind: str, actions: Sequence[Action], start: float | None = None) -> Call:
+    def begin_transaction(
+        self, client: str, kind: str, actions: Sequence[Action], start: float | None = None
+    ) -> RecordedTransaction:
         """Record the start of a transaction, by default now."""
-        call = Call(self._next_number(), client, kind, actions, self._scheduler.now if start is None else start)
+        call = RecordedTransaction(
+            self._next_number(), client, kind, actions, self._scheduler.now if start is None else start
+        )
         self.transactions.append(call)
         self._log(client, str(call))
         return call
 
     def complete_transaction(
-        self, call: Call, outcome: str, replies: Sequence[Reply] = (), refused: int | None = None
+        self, call: RecordedTransaction, outcome: str, replies: Sequence[Reply] = (), refused: int | None = None
     ) -> None:
-        """Record a transaction's outcome, in the terms of `Call`."""
+        """Record a transaction's outcome, in the terms of `RecordedTransaction`."""
         if outcome != "unknown":
             call.finish, call.outcome, call.replies, call.refused = self._scheduler.now, outcome, replies, refused
         self._log(call.client, f"{call} ended: {outcome}")
@@ -85,10 +93,16 @@ class History:
 
     def judge(self, trusts_clocks: bool) -> tuple[Failure | None, int]:
         """Return the first violation, if any, and the number of keys that the checker left undecided."""
-        shared = [Call.of_operation(each) for each in self.operations.values() if each.key.startswith(PREFIX)]
-        if failure := self._check_ledgers() or judge([*shared, *self.transactions], trusts_clocks):
+        shared = [
+            RecordedTransaction.of_operation(each)
+            for each in self.operations.values()
+            if each.key.startswith(TRANSACTION_PREFIX)
+        ]
+        if failure := self._check_ledgers():
             return failure, 0
-        others = [each for each in self.operations.values() if not each.key.startswith(PREFIX)]
+        if found := judge([*shared, *self.transactions], TOKEN, trusts_clocks, _TRANSACTIONS_BUDGET):
+            return Failure(found.kind, found.message), 0
+        others = [each for each in self.operations.values() if not each.key.startswith(TRANSACTION_PREFIX)]
         result = check.check(check.History(others), budget=_BUDGET)
         undecided = sum([key.verdict is check.Verdict.UNKNOWN for key in result.keys])
         for violation in result.violations:
@@ -103,7 +117,7 @@ class History:
             if read.kind != "get" or read.outcome != "ok":
                 continue
             value = read.result if isinstance(read.result, bytes) else b""
-            counts = Counter(re.findall(rb"<\d+>", value))
+            counts = Counter(TOKEN.findall(value))
             for append in appends:
                 assert isinstance(append.argument, bytes)
                 count, what = counts[append.argument], f"call {append.number}, an append to {append.key.decode()},"

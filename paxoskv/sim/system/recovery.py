@@ -13,6 +13,7 @@ from paxoskv.client.client import Client
 from paxoskv.core import operations
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError, Unavailable
+from paxoskv.sim.history.transaction import Action
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
@@ -20,7 +21,6 @@ from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Quitter, check_order
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.transactions import fencing
-from paxoskv.sim.system.transactions.calls import Action
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.system.watchers import Watcher

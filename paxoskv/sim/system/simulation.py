@@ -17,13 +17,14 @@ from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
 from paxoskv.sim.system.commands import Operator
 from paxoskv.sim.system.expiry import Expirer
 from paxoskv.sim.system.faults import Nemesis
+from paxoskv.sim.system.history import TRANSACTION_PREFIX
 from paxoskv.sim.system.leases import Leases
 from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
 from paxoskv.sim.system.scenario import COMMANDS, Fault, Scenario
-from paxoskv.sim.system.transactions import calls, fencing
+from paxoskv.sim.system.transactions import fencing
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.redis import RedisTransactions
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
@@ -168,7 +169,7 @@ class _Simulation:
             self._start_client("holder", self._leases.hold)
         watched = [(DATA_PREFIX, workload.keys)] * scenario.watchers
         if self._transactions is not None:
-            watched += [(calls.PREFIX, self._transactions.keys)] * scenario.transaction_watchers
+            watched += [(TRANSACTION_PREFIX, self._transactions.keys)] * scenario.transaction_watchers
         for number, (prefix, keys) in enumerate(watched, 1):
             key = rng.choice((prefix, rng.choice(keys)))
             watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == prefix)

@@ -2,8 +2,9 @@
 
 import pytest
 
-from paxoskv.sim.system.transactions import judge as checks
-from paxoskv.sim.system.transactions.calls import Action, Call, Reply
+from paxoskv.sim.history import judge as checks
+from paxoskv.sim.history.transaction import Action, RecordedTransaction, Reply
+from paxoskv.sim.system.history import TOKEN
 
 
 def put(key, number, **options):
@@ -26,14 +27,14 @@ def delete(key):
 def call(start, finish, *steps, outcome="ok", refused=None):
     actions, replies = zip(*steps, strict=True)
     if finish is None or outcome == "failed":
-        return Call(0, "c", "atomic", actions, start, finish, "unknown" if finish is None else outcome)
-    return Call(0, "c", "atomic", actions, start, finish, outcome, replies, refused)
+        return RecordedTransaction(0, "c", "atomic", actions, start, finish, "unknown" if finish is None else outcome)
+    return RecordedTransaction(0, "c", "atomic", actions, start, finish, outcome, replies, refused)
 
 
-def judge(calls, trusts_clocks=True):
+def judge(calls, trusts_clocks=True, budget=1000):
     for number, each in enumerate(calls, 1):
         each.number = number
-    return checks.judge(calls, trusts_clocks)
+    return checks.judge(calls, TOKEN, trusts_clocks, budget)
 
 
 A, B = b"a", b"b"
@@ -67,9 +68,10 @@ INVALID = {
         "illegal",
         "although it holds",
     ),
-    "a version falls": ([call(0, 1, put(A, 2)), call(2, 3, put(A, 1))], "illegal", "next by version: <1>"),
+    "a version falls": ([call(0, 1, put(A, 2)), call(2, 3, put(A, 1))], "illegal", "version 1 is next"),
     "a value has two versions": ([BOTH, call(2, 3, get(A, 1, version=7))], "illegal", "disagree on a version of a"),
     "early expiry": ([call(0, 1, put(A, 1, ttl=60)), call(2, 3, get(A))], "illegal", "It leaves a = <1>"),
+    "a value that nobody wrote": ([call(0, 1, get(A, 1))], "illegal", "nobody has written <1>"),
     "an append twice": ([call(0, None, append(A, 1)), call(1, 2, get(A, 1, 1))], "duplicate", "2 times"),
     "a write despite an error": (
         [call(0, 1, put(A, 1), outcome="failed"), call(2, 3, get(A, 1))],
@@ -96,6 +98,5 @@ def test_wrong_clocks_excuse_early_expiry():
     assert judge(INVALID["early expiry"][0], trusts_clocks=False) is None
 
 
-def test_an_undecided_search_is_a_failure(monkeypatch):
-    monkeypatch.setattr(checks, "_BUDGET", 1)
-    assert judge([call(number, number + 0.5, put(A, number)) for number in range(1, 20)]).kind == "undecided"
+def test_an_undecided_search_is_a_failure():
+    assert judge([call(number, number + 0.5, put(A, number)) for number in range(1, 20)], budget=1).kind == "undecided"

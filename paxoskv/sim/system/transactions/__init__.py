@@ -3,6 +3,6 @@
 workload         draws transactions and plain operations on the same keys
 clients, redis   send them through the native client and the Redis front end
 fencing          writes that are conditional on a held lock, with their own check
-calls            the record of a call, and the steps that it stands for
-judge, model     the checks of those records
+
+`sim.history` has the record of a transaction and its checks.
 """

@@ -10,8 +10,9 @@ from paxoskv.client.client import Client
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.workspace import Transaction
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
+from paxoskv.sim.history.transaction import EXISTS, Action, RecordedTransaction, Reply
 from paxoskv.sim.system.clients import RecordedClient, run_in_bursts
-from paxoskv.sim.system.transactions.calls import EXISTS, PREFIX, Action, Call, Reply
+from paxoskv.sim.system.history import TRANSACTION_PREFIX
 from paxoskv.sim.system.transactions.workload import TransactionWorkload
 from paxoskv.sim.system.world import World
 
@@ -63,7 +64,7 @@ class TransactionClient:
             return _Transact(self._world, self._name, workload, rng).run(self._kv, timeout)
         if share < 0.95:
             return self._plain.execute(workload.draw_plain(rng), timeout)
-        return self._plain.scan(PREFIX, PREFIX + b"~", rng.choice((None, None, 2)), timeout)
+        return self._plain.scan(TRANSACTION_PREFIX, TRANSACTION_PREFIX + b"~", rng.choice((None, None, 2)), timeout)
 
     async def atomic(self, actions: Sequence[Action], timeout: float) -> None:
         """Commit a transaction. Raises PaxosKVError, except for a failed condition."""
@@ -91,7 +92,7 @@ class TransactionClient:
             self._workload.saw(key, *entry)
 
     @contextlib.contextmanager
-    def _recorded(self, kind: str, actions: Sequence[Action]) -> Iterator[Call]:
+    def _recorded(self, kind: str, actions: Sequence[Action]) -> Iterator[RecordedTransaction]:
         call = self._history.begin_transaction(self._name, kind, actions)
         try:
             yield call
@@ -134,7 +135,7 @@ class _Transact:
         self._declared = self._keys[: rng.choice((0, 1, len(self._keys), len(self._keys)))]
         self._thinking_s = rng.choice(_THINKING_S)
         self._read_since = world.scheduler.now
-        self._last: Call | None = None
+        self._last: RecordedTransaction | None = None
 
     async def run(self, kv: Client, timeout: float) -> None:
         """Raises PaxosKVError, except if conflicts use up the timeout."""

@@ -6,7 +6,8 @@ from typing import Final
 
 from paxoskv.check.history import Argument
 from paxoskv.core import operations
-from paxoskv.sim.system.transactions.calls import EXISTS, PREFIX, Action, Reply
+from paxoskv.sim.history.transaction import EXISTS, Action, Reply
+from paxoskv.sim.system.history import TRANSACTION_PREFIX
 from paxoskv.sim.system.world import World
 from paxoskv.sim.workload import Request, key_names
 
@@ -21,7 +22,7 @@ class TransactionWorkload:
     """Shared by all clients of a run."""
 
     def __init__(self, world: World) -> None:
-        self.keys = [PREFIX + name for name in key_names(world.scenario.transaction_keys)]
+        self.keys = [TRANSACTION_PREFIX + name for name in key_names(world.scenario.transaction_keys)]
         self.only_appends = world.scenario.workload in ("append", "counter")
         self._history = world.history
         self._seen = {key: deque([Reply(None, 0)], _STATES_KEPT) for key in self.keys}
@@ -57,7 +58,7 @@ class TransactionWorkload:
     def draw_plain(self, rng: random.Random) -> Request:
         """Return an operation on one key."""
         kind, key, token, _, _ = self._draw_action(rng, rng.choice(self.keys))
-        value, version = self._recent(rng, key)
+        value, version, _ = self._recent(rng, key)
         if kind == "put" and rng.random() < 0.2:
             return operations.CAS, key, token, value
         condition = version if kind in ("put", "delete") and rng.random() < 0.3 else None
@@ -67,7 +68,7 @@ class TransactionWorkload:
         return Action("get", key) if rng.random() < 0.35 else self.draw_write(rng, key)
 
     def _draw_condition(self, rng: random.Random, key: bytes) -> Argument:
-        value, version = self._recent(rng, key)
+        value, version, _ = self._recent(rng, key)
         return rng.choice((value or 0, version, EXISTS))
 
     def _recent(self, rng: random.Random, key: bytes) -> Reply:
