@@ -5,11 +5,11 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
-from paxoskv.check.history import Answer
 from paxoskv.client.client import Client
 from paxoskv.client.key_operations import KeyOperations
 from paxoskv.core import operations
-from paxoskv.core.errors import ConditionFailed, PaxosKVError
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.sim.history.calls import Completion, classify, perform
 from paxoskv.sim.system.borrower import Borrower
 from paxoskv.sim.system.history import LEDGER_PREFIX
 from paxoskv.sim.system.world import World, new_client
@@ -71,58 +71,25 @@ class RecordedClient:
         """Make one call, and return whether it was answered."""
         kind, key, argument, condition = request
         number = self._history.begin(self._name, operations.KIND_NAMES[kind], key, argument, condition)
-        try:
-            result, version = await self._send(request, timeout)
-        except PaxosKVError as error:
-            return self._record_error(number, key, error)
-        self._history.complete(number, "ok", result, version)
-        if kind == operations.GET:
-            assert not isinstance(result, int)
-            self._on_state(key, result, version)
-        elif kind in (operations.PUT, operations.CAS, operations.SWAP):
-            assert not isinstance(argument, int)
-            self._on_state(key, argument, version)
-        return True
+        return self._record(number, request, await perform(self.operations, request, timeout))
 
-    def _record_error(self, number: int, key: bytes, error: PaxosKVError) -> bool:
-        if isinstance(error, ConditionFailed):
-            self._history.complete(number, error.code, error.value, error.version)
-            self._on_state(key, error.value, error.version)
-            return True
-        assert error.retryable or not error.definite, f"call {number} is valid, but was refused: {error!r}"
-        self.last_error = error
-        self._world.marks[f"error {error.code}"] += 1
-        self._world.log(self._name, f"call {number} raises {error!r}")
-        self._history.complete(number, "failed" if error.definite else "unknown")
-        return False
-
-    async def _send(self, request: Request, timeout: float) -> tuple[Answer, int]:
-        kv = self.operations
-        kind, key = request[:2]
-        argument: Any = request[2]
-        condition: Any = request[3]
-        match kind:
-            case operations.GET:
-                return await kv.get(key, timeout=timeout)
-            case operations.PUT:
-                return None, await kv.put(key, argument, if_version=condition, timeout=timeout)
-            case operations.DELETE:
-                return await kv.delete(key, if_version=condition, timeout=timeout), 0
-            case operations.CAS:
-                return None, await kv.cas(key, condition, argument, timeout=timeout)
-            case operations.INCR:
-                return await kv.incr(key, argument, timeout=timeout)
-            case operations.APPEND:
-                return await kv.append(key, argument, timeout=timeout)
-            case _:
-                return await kv.swap(key, argument, timeout=timeout)
+    def _record(self, number: int, request: Request, done: Completion) -> bool:
+        if (error := done.error) and not done.is_answered:
+            assert error.retryable or not error.definite, f"call {number} is valid, but was refused: {error!r}"
+            self.last_error = error
+            self._world.marks[f"error {error.code}"] += 1
+            self._world.log(self._name, f"call {number} raises {error!r}")
+        self._history.complete(number, done.outcome, done.result, done.version)
+        if state := done.state_after(request):
+            self._on_state(request[1], *state)
+        return done.is_answered
 
     async def put_many(self, items: dict[bytes, bytes]) -> None:
         """Write several keys with one bulk call."""
         numbers = [self._history.begin(self._name, "put", key, value) for key, value in items.items()]
         for number, key, result in zip(numbers, items, await self._kv.put_many(items), strict=True):
             if isinstance(result, PaxosKVError):
-                self._record_error(number, key, result)
+                self._record(number, (operations.PUT, key, items[key], None), classify(result))
             else:
                 self._history.complete(number, "ok", None, result)
 

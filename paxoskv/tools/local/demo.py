@@ -4,23 +4,21 @@ Acknowledged writes are compared with the final state, and every call is recorde
 """
 
 import asyncio
-import contextlib
 import random
 import signal
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 import paxoskv
-from paxoskv.check.recording.recorder import Call, Recorder
-from paxoskv.core.errors import ConditionFailed, PaxosKVError, Unavailable
+from paxoskv.core.errors import PaxosKVError, Unavailable
+from paxoskv.core.operations import APPEND, CAS, GET, INCR, KIND_NAMES, PUT
+from paxoskv.sim.history.calls import CallRecorder, Completion
+from paxoskv.sim.workload import Request
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.net import collector
-
-T = TypeVar("T")
 
 _LISTS = 64
 # Healthy, paused, healthy, killed, healthy.
@@ -61,7 +59,19 @@ class Ledger:
     """By counter or list: a token for each write that was acknowledged."""
     unknown: defaultdict[bytes, set[bytes]] = field(default_factory=lambda: defaultdict(set))
     """By key: tokens of writes that may or may not have happened."""
-    history: Recorder = field(default_factory=Recorder)
+    history: CallRecorder = field(default_factory=CallRecorder)
+
+    def note_write(self, request: Request, token: bytes, outcome: str) -> None:
+        """Note the outcome of the write that `token` identifies."""
+        kind, key, _, _ = request
+        if outcome == "unknown":
+            self.unknown[key].add(token)
+        elif outcome == "ok":
+            self.acknowledged_writes += 1
+            if kind == PUT:
+                self.last_put[key] = token
+            elif kind in (INCR, APPEND):
+                self.acknowledged[key].add(token)
 
 
 @dataclass(slots=True)
@@ -133,12 +143,9 @@ class _Load:
         count = 0
         while not self.stopping:
             count += 1
-            name, operation = self._draw(rng, kv, index, count, log.name)
             began = time.monotonic()
             try:
-                await operation()
-            except ConditionFailed:
-                pass
+                kind = await self._operate(rng, kv, index, count, log.name)
             except PaxosKVError as error:
                 self.ledger.errors[error.code] += 1
                 if not error.definite:
@@ -147,87 +154,46 @@ class _Load:
                 continue
             now = time.monotonic()
             self.ledger.latencies_s.append(now - began)
-            self.ledger.operations[name] += 1
+            self.ledger.operations[KIND_NAMES[kind]] += 1
             log.succeeded(now)
         log.succeeded(time.monotonic())  # Include the gap that is still open at the end.
 
-    def _draw(
-        self, rng: random.Random, kv: paxoskv.Client, index: int, count: int, client: str
-    ) -> tuple[str, Callable[[], Awaitable[None]]]:
-        ledger = self.ledger
-        begin = ledger.history.call
-        dice = rng.random()
-        token = b"%d-%d" % (index, count)
-
-        async def put() -> None:
-            key = b"own/%d/%d" % (index, rng.randrange(20))
-            with _record(ledger, begin(client=client, kind="put", key=key, value=token)) as call:
-                call.returned(version=await self._write(key, token, kv.put(key, token)))
-            ledger.last_put[key] = token
-
-        async def incr() -> None:
-            key = b"counter/%d" % rng.randrange(4)
-            with _record(ledger, begin(client=client, kind="incr", key=key)) as call:
-                counter = await self._write(key, token, kv.incr(key))
-                call.returned(counter.value, version=counter.version)
-            ledger.acknowledged[key].add(token)
-
-        async def append() -> None:
-            key = b"list/%d/%d" % (rng.randrange(_LISTS), count // 50)
-            with _record(ledger, begin(client=client, kind="append", key=key, value=token + b" ")) as call:
-                appended = await self._write(key, token, kv.append(key, token + b" "))
-                call.returned(appended.length, version=appended.version)
-            ledger.acknowledged[key].add(token)
-
-        async def cas() -> None:
+    async def _operate(self, rng: random.Random, kv: paxoskv.Client, index: int, count: int, client: str) -> int:
+        """Make a random call and return its kind. Raises PaxosKVError, except for a failed condition."""
+        ledger, share, token = self.ledger, rng.random(), b"%d-%d" % (index, count)
+        request: Request
+        if share < 0.4:
+            request = PUT, b"own/%d/%d" % (index, rng.randrange(20)), token, None
+        elif share < 0.6:
+            request = INCR, b"counter/%d" % rng.randrange(4), 1, None
+        elif share < 0.75:
+            request = APPEND, b"list/%d/%d" % (rng.randrange(_LISTS), count // 50), token + b" ", None
+        elif share < 0.85:
             key = b"shared/%d" % rng.randrange(8)
-            seen = (await _read(kv, ledger, client, key)).value
-            with _record(ledger, begin(client=client, kind="cas", key=key, value=token, expected=seen)) as call:
-                call.returned(version=await self._write(key, token, kv.cas(key, seen, token)))
-
-        async def get() -> None:
+            request = CAS, key, token, await _read(kv, ledger, client, key)
+        else:
             await _read(kv, ledger, client, b"own/%d/%d" % (rng.randrange(self.clients), rng.randrange(20)))
-
-        mix = ((0.4, "put", put), (0.6, "incr", incr), (0.75, "append", append), (0.85, "cas", cas), (1.0, "get", get))
-        return next((name, operation) for share, name, operation in mix if dice < share)
-
-    async def _write(self, key: bytes, token: bytes, operation: Awaitable[T]) -> T:
-        ledger = self.ledger
-        ledger.unknown[key].add(token)
-        try:
-            result = await operation
-        except PaxosKVError as error:
-            if error.definite:
-                ledger.unknown[key].discard(token)
-            raise
-        ledger.unknown[key].discard(token)
-        ledger.acknowledged_writes += 1
-        return result
+            return GET
+        done = await _execute(kv, ledger, client, request)
+        ledger.note_write(request, token, done.outcome)
+        if done.error and not done.is_answered:
+            raise done.error
+        return request[0]
 
 
-@contextlib.contextmanager
-def _record(ledger: Ledger, call: Call) -> Iterator[Call]:
-    """Time a call, and record a failure as definite or unknown according to its error."""
+async def _execute(kv: paxoskv.Client, ledger: Ledger, client: str, request: Request) -> Completion:
     began = time.monotonic()
-    with call:
-        try:
-            yield call
-        except ConditionFailed as error:
-            call.refused(error.value, version=error.version, because=error.code)
-            raise
-        except PaxosKVError as error:
-            if error.definite:
-                call.failed()
-            raise
-        finally:
-            ledger.slowest_call_s = max(ledger.slowest_call_s, time.monotonic() - began)
+    done = await ledger.history.execute(kv, client, request)
+    ledger.slowest_call_s = max(ledger.slowest_call_s, time.monotonic() - began)
+    return done
 
 
-async def _read(kv: paxoskv.Client, ledger: Ledger, client: str, key: bytes) -> paxoskv.Entry:
-    with _record(ledger, ledger.history.call(client=client, kind="get", key=key)) as call:
-        entry = await kv.get(key)
-        call.returned(entry.value, version=entry.version)
-    return entry
+async def _read(kv: paxoskv.Client, ledger: Ledger, client: str, key: bytes) -> bytes | None:
+    done = await _execute(kv, ledger, client, (GET, key, None, None))
+    if done.error:
+        raise done.error
+    assert not isinstance(done.result, int)
+    return done.result
 
 
 async def run(cluster: LocalCluster, clients: int, seconds: float, seed: int, say: Callable[[str], None]) -> Report:
@@ -312,15 +278,15 @@ async def compare(endpoints: list[str], ledger: Ledger) -> Verdict:
     found: dict[bytes, bytes | None] = {}
     for number, endpoint in enumerate(endpoints, 1):
         async with _connect(endpoints, prefer=endpoint, timeout=10.0) as kv:
-            entries = await asyncio.gather(*[_read(kv, ledger, f"reader {number}", key) for key in keys])
-            for key, entry in zip(keys, entries, strict=True):
-                if found.setdefault(key, entry.value) != entry.value:
+            values = await asyncio.gather(*[_read(kv, ledger, f"reader {number}", key) for key in keys])
+            for key, value in zip(keys, values, strict=True):
+                if found.setdefault(key, value) != value:
                     verdict.lost += 1
                     verdict.sentences.append(f"{key!r} reads differently through {endpoint}")
-    for key, value in ledger.last_put.items():
-        if found[key] != value and found[key] not in ledger.unknown[key]:
+    for key, last in ledger.last_put.items():
+        if found[key] != last and found[key] not in ledger.unknown[key]:
             verdict.lost += 1
-            verdict.sentences.append(f"{key!r} holds {found[key]!r}; {value!r} was acknowledged last")
+            verdict.sentences.append(f"{key!r} holds {found[key]!r}; {last!r} was acknowledged last")
     for key, tokens in ledger.acknowledged.items():
         if key.startswith(b"counter/"):
             _compare_counter(verdict, key, int(found[key] or 0), len(tokens), len(ledger.unknown[key]))

@@ -7,10 +7,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import paxoskv
-from paxoskv.check.history import History, Operation
 from paxoskv.core import operations
-from paxoskv.core.errors import ConditionFailed, PaxosKVError
-from paxoskv.sim.workload import Request, Workload
+from paxoskv.sim.history.calls import CallRecorder
+from paxoskv.sim.workload import Workload
 
 TIMEOUTS_S: Final = (0.3, 2.0)
 THINK_S: Final = 0.01
@@ -25,113 +24,6 @@ class ClientLog:
 
     node: int
     successes: list[float] = field(default_factory=list)
-
-
-class CallRecorder:
-    """Records a history. Times are seconds since the recorder was created."""
-
-    def __init__(self) -> None:
-        self.history = History()
-        self.began = time.monotonic()
-        self._clients = 0
-
-    def now(self) -> float:
-        """The history's time."""
-        return time.monotonic() - self.began
-
-    def new_client(self) -> int:
-        """Return an unused client id. A client takes a new id after an unknown outcome."""
-        self._clients += 1
-        return self._clients
-
-    async def call(self, kv: paxoskv.Client, client: int, request: Request, timeout: float) -> Operation:
-        """Perform one call, record it and return the record."""
-        outcome, result, version = "unknown", None, None
-        start, finish = self.now(), None
-        try:
-            result, version = await _perform(kv, request, timeout)
-            outcome, finish = "ok", self.now()
-        except ConditionFailed as error:
-            outcome, finish = error.code, self.now()
-            result, version = error.value, error.version
-        except PaxosKVError as error:
-            if error.definite:
-                outcome, finish = "failed", self.now()
-        except asyncio.CancelledError:
-            self._add(client, request, start, None, "unknown", None, None)
-            raise
-        return self._add(client, request, start, finish, outcome, result, version)
-
-    def _add(
-        self,
-        client: int,
-        request: Request,
-        start: float,
-        finish: float | None,
-        outcome: str,
-        result: bytes | int | bool | None,
-        version: int | None,
-    ) -> Operation:
-        kind, key, argument, condition = request
-        operation = Operation(
-            len(self.history) + 1,
-            client,
-            operations.KIND_NAMES[kind],
-            key,
-            start,
-            finish,
-            outcome,
-            argument,
-            condition,
-            result,
-            version,
-        )
-        self.history.add(operation)
-        return operation
-
-
-def _seen(operation: Operation) -> tuple[bytes | None, int] | None:
-    """Return the key's value and version, if the result reveals them."""
-    if operation.version is None or isinstance(operation.result, bool):
-        return None
-    if operation.outcome == "ok" and operation.kind in ("put", "cas", "swap"):
-        assert isinstance(operation.argument, bytes)
-        return operation.argument, operation.version
-    if operation.outcome == "ok" and operation.kind == "incr":
-        return b"%d" % int(operation.result or 0), operation.version
-    if operation.kind == "append" or isinstance(operation.result, int):
-        return None
-    return operation.result, operation.version
-
-
-async def _perform(
-    kv: paxoskv.Client, request: Request, timeout: float
-) -> tuple[bytes | int | bool | None, int | None]:
-    kind, key, argument, condition = request
-    if kind == operations.GET:
-        entry = await kv.get(key, timeout=timeout)
-        return entry.value, entry.version
-    if kind == operations.PUT:
-        assert isinstance(argument, bytes)
-        assert condition is None or isinstance(condition, int)
-        return None, await kv.put(key, argument, if_version=condition, timeout=timeout)
-    if kind == operations.DELETE:
-        assert condition is None or isinstance(condition, int)
-        return await kv.delete(key, if_version=condition, timeout=timeout), 0
-    if kind == operations.CAS:
-        assert isinstance(argument, bytes)
-        assert condition is None or isinstance(condition, bytes)
-        return None, await kv.cas(key, condition, argument, timeout=timeout)
-    if kind == operations.INCR:
-        assert isinstance(argument, int)
-        counter = await kv.incr(key, argument, timeout=timeout)
-        return counter.value, counter.version
-    assert isinstance(argument, bytes)
-    if kind == operations.APPEND:
-        appended = await kv.append(key, argument, timeout=timeout)
-        return appended.length, appended.version
-    swapped = await kv.swap(key, argument, timeout=timeout)
-    return swapped.old, swapped.version
 
 
 class Clients:
@@ -162,7 +54,7 @@ class Clients:
             for key in self.workload.keys:
                 entry = await kv.get(key)
                 if entry.value is not None:
-                    self.recorder.history.initial[key] = entry.value, entry.version
+                    self.recorder.initially(key, entry.value, entry.version)
         finally:
             await kv.close()
 
@@ -184,15 +76,17 @@ class Clients:
             await kv
             while time.monotonic() < until:
                 request = self.workload.draw()
-                operation = await self.recorder.call(kv, client, request, rng.uniform(*TIMEOUTS_S))
-                if operation.outcome == "unknown":
+                done = await self.recorder.execute(kv, client, request, rng.uniform(*TIMEOUTS_S))
+                if done.outcome == "unknown":
                     client = self.recorder.new_client()
-                if operation.outcome in ("unknown", "failed"):
+                if not done.is_answered:
                     await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                     continue
                 log.successes.append(self.recorder.now())
-                if (seen := _seen(operation)) is not None:
-                    self.workload.saw(operation.key, *seen)
+                if state := done.state_after(request):
+                    self.workload.saw(request[1], *state)
+                elif request[0] == operations.INCR:
+                    self.workload.saw(request[1], str(done.result).encode(), done.version or 0)
                 await asyncio.sleep(rng.uniform(0, 2 * THINK_S))
         finally:
             await kv.close()
@@ -206,8 +100,8 @@ class Clients:
                 for key in self.workload.keys:
                     request = (operations.GET, key, None, None)
                     client = self.recorder.new_client()
-                    operation = await self.recorder.call(kv, client, request, FINAL_TIMEOUT_S)
-                    failed += operation.outcome != "ok"
+                    done = await self.recorder.execute(kv, client, request, FINAL_TIMEOUT_S)
+                    failed += done.outcome != "ok"
             finally:
                 await kv.close()
         return failed

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Final
 
 import paxoskv
-from paxoskv.check.history import Fault
-from paxoskv.tools.verify.clients import CallRecorder, Clients
+from paxoskv.check.history import Fault, History
+from paxoskv.sim.history.calls import CallRecorder
+from paxoskv.tools.verify.clients import Clients
 from paxoskv.tools.verify.histories import write_history
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport, judge_keys
 from paxoskv.tools.verify.plan import Plan
@@ -27,6 +28,7 @@ class KeyLoad:
         self._plan = plan
         self._endpoints = endpoints
         self._recorder = recorder
+        self._written = History()
 
     async def prepare(self) -> None:
         """Establish the initial state. An external cluster may hold keys from an earlier run."""
@@ -39,12 +41,13 @@ class KeyLoad:
 
     def write(self, out: Path, faults: Sequence[Fault]) -> None:
         """Write the history, with the faults."""
-        self._recorder.history.faults = list(faults)
-        write_history(out / HISTORY_NAME, self._recorder.history)
+        self._written = self._recorder.history()
+        self._written.faults = list(faults)
+        write_history(out / HISTORY_NAME, self._written)
 
     def judge(self, out: Path, source: str, say: Callable[[str], None]) -> KeyReport:
         """Check the history that was written."""
-        return judge_keys(self._recorder.history, out, source, say)
+        return judge_keys(self._written, out, source, say)
 
 
 class TransactionLoad:

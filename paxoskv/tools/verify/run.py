@@ -15,11 +15,12 @@ import paxoskv
 from paxoskv import __version__, check
 from paxoskv.check.history import Fault
 from paxoskv.core.errors import ConfigurationError
+from paxoskv.sim.history.calls import CallRecorder
 from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
-from paxoskv.tools.verify.clients import INITIAL_TIMEOUT_S, CallRecorder
+from paxoskv.tools.verify.clients import INITIAL_TIMEOUT_S
 from paxoskv.tools.verify.histories import worst
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
 from paxoskv.tools.verify.loads import KeyLoad, Load, TransactionLoad

@@ -6,9 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 import paxoskv
-from paxoskv.check.history import Operation
 from paxoskv.client.nodes.connection import CallsUnsupported
-from paxoskv.tools.verify.clients import CallRecorder
+from paxoskv.sim.history.calls import CallRecorder
 
 _KEYS_MAX: Final = 4
 _THINK_S: Final = 0.01
@@ -37,7 +36,7 @@ async def _follow(kv: paxoskv.Client, key: bytes, recorder: CallRecorder, latest
     client, asked_at = recorder.new_client(), recorder.now()
     async for event in kv.watch(key):
         latest[key] = event
-        _record(recorder, client, event, asked_at)
+        recorder.record_read(client, event.key, asked_at, event.value, event.version)
         await asyncio.sleep(_THINK_S)
         asked_at = recorder.now()
 
@@ -48,13 +47,6 @@ async def _catch_up(kv: paxoskv.Client, key: bytes, recorder: CallRecorder, late
     with contextlib.suppress(paxoskv.PaxosKVError):  # The final reads report an unavailable key.
         while (await kv.get(key)).version != latest[key].version:
             if recorder.now() > deadline:
-                _record(recorder, recorder.new_client(), latest[key], recorder.now())
+                recorder.record_read(recorder.new_client(), key, recorder.now(), latest[key].value, latest[key].version)
                 return
             await asyncio.sleep(_THINK_S)
-
-
-def _record(recorder: CallRecorder, client: int, event: paxoskv.Event, start: float) -> None:
-    number = len(recorder.history) + 1
-    recorder.history.add(
-        Operation(number, client, "get", event.key, start, recorder.now(), "ok", None, None, event.value, event.version)
-    )

@@ -4,8 +4,8 @@ import pytest
 
 from paxoskv import Entry, Event, check
 from paxoskv.core.operations import PUT
+from paxoskv.sim.history.calls import CallRecorder
 from paxoskv.tools.verify import watchers
-from paxoskv.tools.verify.clients import CallRecorder
 
 
 class ScriptedClient:
@@ -43,7 +43,7 @@ async def test_a_watch_may_skip_values_but_not_miss_the_last_or_reorder_or_inven
     writer = recorder.new_client()
     async with watchers.watching(kv, [b"k"], recorder):
         for number in (1, 2, 3):
-            await recorder.call(kv, writer, (PUT, b"k", b"%d" % number, None), 1.0)
+            await recorder.execute(kv, writer, (PUT, b"k", b"%d" % number, None), 1.0)
             kv.written.put_nowait(None)
             await kv.written.join()
-    assert check.check(recorder.history).verdict.value == verdict
+    assert check.check(recorder.history()).verdict.value == verdict
