@@ -5,21 +5,19 @@ import math
 import multiprocessing
 import random
 import signal
-import typing
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from multiprocessing import resource_tracker
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxoskv.sim.engine import history, transaction_history
 from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retries, add_transactions, draw, draw_swarm
 from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
+from paxoskv.sim.overrides import Parameter, Shrinker, keep_faults, parameters_of, parse
 from paxoskv.sim.workload import key_names
-
-FaultT = TypeVar("FaultT")
 
 # Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
@@ -27,6 +25,19 @@ _RETRYING_SHARE: Final = 0.6
 _TRANSACTIONS_SHARE: Final = 0.2
 _OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
+_OPTIONAL: Final = ("turn_s", "retryable", "pipelines", "drift", "slow_s_max", "commit_stall_s", "trim_stall_s")
+"""The parameters that shrinking tries to set to 0."""
+_WIRE_PARAMETERS: Final = parameters_of(Wire, probabilities=("duplicate", "loss", "straggle"))
+_PARAMETERS: Final = {
+    **parameters_of(
+        Configuration,
+        fixed=("seed", "mode", "moves", "replicas"),
+        positive=("clients", "in_flight", "keys", "nodes", "operations"),
+        probabilities=("expiring", "hot", "pipelines", "reads", "retryable", "scan_ends", "sticky", "transactions"),
+    ),
+    **_WIRE_PARAMETERS,
+    "faults": Parameter(str),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,19 +200,12 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
     Raises ValueError if an override is invalid.
     """
     for text in changes:
-        name, equals, value = text.partition("=")
-        if not equals:
-            raise ValueError(f"invalid override {text!r}: expected NAME=VALUE, such as operations=40")
+        name, value = parse(text, _PARAMETERS)
         if name == "faults":
-            configuration = replace(configuration, faults=keep_faults(configuration.faults, value, configuration.seed))
-        elif name in _TYPES[Configuration] and name not in ("seed", "mode", "wire", "moves", "replicas"):
-            configuration = replace(configuration, **{name: _parse(_TYPES[Configuration][name], text, value)})
-        elif name in _TYPES[Wire]:
-            wire = replace(configuration.wire, **{name: _parse(_TYPES[Wire][name], text, value)})
-            configuration = replace(configuration, wire=wire)
-        else:
-            known = sorted([*_TYPES[Configuration], *_TYPES[Wire]])
-            raise ValueError(f"unknown parameter {name!r}; choose from {', '.join(known)}")
+            value = keep_faults(configuration.faults, value, configuration.seed)
+        elif name in _WIRE_PARAMETERS:
+            name, value = "wire", replace(configuration.wire, **{name: value})
+        configuration = replace(configuration, **{name: value})
     if configuration.expiring and configuration.workload != "register" and not configuration.transactions:
         raise ValueError(
             f"workload={configuration.workload}: values of seed {configuration.seed} expire, which only the workload "
@@ -210,124 +214,27 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
     return configuration
 
 
-def keep_faults(faults: tuple[FaultT, ...], numbers: str, seed: int) -> tuple[FaultT, ...]:
-    """Return the faults with these comma-separated numbers. Raises ValueError."""
-    drawn = range(len(faults))
-    try:
-        return tuple([faults[drawn.index(int(index))] for index in numbers.split(",") if index])
-    except ValueError:
-        remedy = f"give numbers from 0 to {drawn[-1]}, separated by commas" if drawn else "only faults= fits it"
-        raise ValueError(f"faults={numbers!r}: seed {seed} has {len(drawn)} of them; {remedy}") from None
-
-
-_TYPES: Final[dict[type, dict[str, Any]]] = {
-    kind: {field.name: typing.get_type_hints(kind)[field.name] for field in fields(kind)}
-    for kind in (Configuration, Wire)
-}
-
-
-def _parse(kind: Any, text: str, value: str) -> Any:
-    try:
-        found = _BOOLEANS[value.lower()] if kind is bool else kind(value)
-    except KeyError:
-        raise ValueError(f"{text!r}: {value!r} is neither true nor false") from None
-    except ValueError:
-        raise ValueError(f"{text!r}: {value!r} is not a valid {kind.__name__}") from None
-    name = text.partition("=")[0]
-    least, most = (1 if name in _AT_LEAST_ONE else 0), (1 if name in _PROBABILITIES else math.inf)
-    if kind in (int, float) and not (least <= found <= most and math.isfinite(found)):
-        bounds = f"from {least} to {most}" if most == 1 else f"{least} or above"
-        raise ValueError(f"{text!r} is out of range: {name} must be a number {bounds}")
-    return found
-
-
-_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
-_AT_LEAST_ONE: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
-_PROBABILITIES: Final = frozenset(
-    (
-        "duplicate",
-        "expiring",
-        "hot",
-        "loss",
-        "pipelines",
-        "reads",
-        "retryable",
-        "scan_ends",
-        "sticky",
-        "straggle",
-        "transactions",
-    )
-)
-
-
 def shrink(configuration: Configuration, kind: str, tried: Callable[[int], object] = lambda count: None) -> list[str]:
-    """Return overrides that make a failing run smaller while preserving the kind of failure.
+    """Return overrides that make a failing run smaller while preserving the kind of failure."""
 
-    This shrinks the configuration rather than the history, because removing an operation from a history can create
-    false violations. `tried` is called with the number of attempts so far.
-    """
-    attempts = 0
-    kept = list(range(len(configuration.faults)))
-    overrides: dict[str, str] = {}
-
-    def changes(faults: list[int], others: dict[str, str]) -> list[str]:
-        found = [f"{name}={value}" for name, value in others.items()]
-        if len(faults) < len(configuration.faults):
-            found.append("faults=" + ",".join(map(str, faults)))
-        return found
-
-    def fails(faults: list[int], others: dict[str, str]) -> bool:
-        nonlocal attempts
-        if attempts >= SHRINK_ATTEMPTS_MAX:
-            return False
-        attempts += 1
-        tried(attempts)
-        failure = simulate(change(configuration, changes(faults, others))).failure
+    def fails(changes: list[str]) -> bool:
+        failure = simulate(change(configuration, changes)).failure
         return failure is not None and failure.kind == kind
 
-    def attempt(name: str, value: object) -> bool:
-        others = {**overrides, name: str(value)}
-        if fails(kept, others):
-            overrides[name] = str(value)
-            return True
-        return False
+    def reductions(changes: list[str]) -> dict[str, Sequence[object]]:
+        now = change(configuration, changes)
+        count = now.operations
+        counts = count // 4, count // 2, count * 3 // 4, count * 9 // 10, count - 1
+        return {
+            "operations": [each for each in counts if 0 < each < count],
+            "nodes": [3] if now.nodes > 3 else [],
+            "keys": [1] if now.keys > 1 else [],
+            "clients": [each for each in (1, 2, 3) if each < now.clients],
+            **{name: [0.0] for name in ("loss", "duplicate", "straggle") if getattr(now.wire, name)},
+            **{name: [0.0] for name in _OPTIONAL if getattr(now, name)},
+            "tiny_limits": [False] if now.tiny_limits else [],
+            "cache_bytes": [1 << 28] if now.cache_bytes < 1 << 28 else [],
+            "journal_bytes": [1 << 25] if now.journal_bytes < 1 << 25 else [],
+        }
 
-    progress = True
-    while progress and attempts < SHRINK_ATTEMPTS_MAX:
-        progress = False
-        size = max(1, len(kept) // 2)
-        while size:
-            for start in range(0, len(kept), size):
-                fewer = kept[:start] + kept[start + size :]
-                if len(fewer) < len(kept) and fails(fewer, overrides):
-                    kept = fewer
-                    progress = True
-                    break
-            else:
-                size //= 2
-        now = change(configuration, changes(kept, overrides))
-        operations = now.operations
-        for count in (operations // 4, operations // 2, operations * 3 // 4, operations * 9 // 10, operations - 1):
-            if 0 < count < operations and attempt("operations", count):
-                progress = True
-                break
-        for name, smaller in (
-            ("nodes", [3] if now.nodes > 3 else []),
-            ("keys", [1] if now.keys > 1 else []),
-            ("clients", [count for count in (1, 2, 3) if count < now.clients]),
-            ("loss", [0.0] if now.wire.loss else []),
-            ("duplicate", [0.0] if now.wire.duplicate else []),
-            ("straggle", [0.0] if now.wire.straggle else []),
-            ("turn_s", [0.0] if now.turn_s else []),
-            ("retryable", [0.0] if now.retryable else []),
-            ("pipelines", [0.0] if now.pipelines else []),
-            ("drift", [0.0] if now.drift else []),
-            ("slow_s_max", [0.0] if now.slow_s_max else []),
-            ("commit_stall_s", [0.0] if now.commit_stall_s else []),
-            ("trim_stall_s", [0.0] if now.trim_stall_s else []),
-            ("tiny_limits", [False] if now.tiny_limits else []),
-            ("cache_bytes", [1 << 28] if now.cache_bytes < 1 << 28 else []),
-            ("journal_bytes", [1 << 25] if now.journal_bytes < 1 << 25 else []),
-        ):
-            progress = any(attempt(name, value) for value in smaller) or progress
-    return changes(kept, overrides)
+    return Shrinker(len(configuration.faults), reductions, fails, tried, SHRINK_ATTEMPTS_MAX).shrink()

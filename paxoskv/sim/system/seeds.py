@@ -1,13 +1,12 @@
 """Maps seeds to scenarios for `paxoskv simulate --system`, and shrinks a failing one."""
 
-import math
 import random
-import typing
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 
-from paxoskv.sim.engine.run import Report, keep_faults
+from paxoskv.sim.engine.run import Report
+from paxoskv.sim.overrides import Parameter, Shrinker, keep_faults, parameters_of, parse
 from paxoskv.sim.system.scenario import (
     OPERATIONS,
     TRIAL_NODES_MIN,
@@ -28,10 +27,15 @@ _WORKLOADS: Final = (
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
 _TRIALS_SHARE: Final = 0.2
-_NUMBERS: Final = {
-    name: kind
-    for name, kind in typing.get_type_hints(Scenario).items()
-    if kind in (int, float) and name not in ("seed", "nodes", "replicas", "timer_slack_s")
+_SHRINK_ATTEMPTS_MAX: Final = 100
+_PARAMETERS: Final = {
+    **{
+        name: Parameter(each.kind, is_positive=name not in _WORKLOADS)
+        for name, each in parameters_of(Scenario, fixed=("seed", "nodes", "replicas", "timer_slack_s")).items()
+        if each.kind in (int, float)
+    },
+    "faults": Parameter(str),
+    "trial": Parameter(str),
 }
 
 
@@ -67,50 +71,24 @@ class SystemSimulations:
 
     def shrink(self, seed: int, kind: str, tried: Callable[[int], object]) -> list[str]:
         """Return overrides that drop the faults and workloads which this kind of failure does not need."""
-        scenario, attempts = self.configuration(seed), 0
-        kept, unused = list(range(len(scenario.faults))), list[str]()
+        scenario = self.configuration(seed)
 
-        def overrides(faults: list[int], names: list[str]) -> list[str]:
-            return [f"{name}=0" for name in names] + ["faults=" + ",".join(map(str, faults))]
-
-        def fails(faults: list[int], names: list[str]) -> bool:
-            nonlocal attempts
-            attempts += 1
-            tried(attempts)
-            failure = simulate(change(scenario, overrides(faults, names))).failure
+        def fails(changes: list[str]) -> bool:
+            failure = simulate(change(scenario, changes)).failure
             return failure is not None and failure.kind == kind
 
-        for index in reversed(kept):
-            if fails(fewer := [each for each in kept if each != index], unused):
-                kept = fewer
-        for name in _WORKLOADS:
-            if getattr(scenario, name) and fails(kept, [*unused, name]):
-                unused.append(name)
-        return overrides(kept, unused)
+        def reductions(changes: list[str]) -> dict[str, list[int]]:
+            now = change(scenario, changes)
+            return {name: [0] for name in _WORKLOADS if getattr(now, name)}
+
+        return Shrinker(len(scenario.faults), reductions, fails, tried, _SHRINK_ATTEMPTS_MAX).shrink()
 
 
 def change(scenario: Scenario, changes: Sequence[str]) -> Scenario:
     """Apply overrides such as "lockers=0" or "faults=3,7". Raises ValueError."""
     for text in changes:
-        name, _, value = text.partition("=")
+        name, value = parse(text, _PARAMETERS)
         if name == "faults":
-            scenario = replace(scenario, faults=keep_faults(scenario.faults, value, scenario.seed))
-        elif name == "trial":
-            scenario = only_trial(scenario, value)
-        elif name in _NUMBERS:
-            scenario = replace(scenario, **{name: _parse(name, value)})
-        else:
-            known = sorted([*_NUMBERS, "faults", "trial"])
-            raise ValueError(f"unknown parameter {name!r}; choose from {', '.join(known)}")
+            value = keep_faults(scenario.faults, value, scenario.seed)
+        scenario = only_trial(scenario, value) if name == "trial" else replace(scenario, **{name: value})
     return scenario
-
-
-def _parse(name: str, value: str) -> Any:
-    try:
-        number = _NUMBERS[name](value)
-    except ValueError:
-        number = math.nan
-    if not (0 < number < math.inf or (number == 0 and name in _WORKLOADS)):
-        kind = "a whole number" if _NUMBERS[name] is int else "a number"
-        raise ValueError(f"{name} is {value!r}; it must be {kind} {'from 0 up' if name in _WORKLOADS else 'above 0'}")
-    return number
