@@ -40,7 +40,7 @@ GROUPS = {
     ],
     "simulator": [
         "paxoskv/sim/engine/call.py",
-        "paxoskv/sim/engine/caller.py",
+        "paxoskv/sim/engine/carrier.py",
         "paxoskv/sim/engine/clients.py",
         "paxoskv/sim/engine/disk.py",
         "paxoskv/sim/engine/history.py",

@@ -13,7 +13,7 @@ from paxoskv.core.probes import probe_counts
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import Action, Answer
 from paxoskv.sim.engine import run, transaction_calls, transaction_history
-from paxoskv.sim.engine.call import OK, Call
+from paxoskv.sim.engine.call import OK, RecordedCall
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.tools.film.reel import make_reel
 from paxoskv.wire.trace import reading
@@ -97,7 +97,9 @@ def test_an_undecided_history_fails_the_run(monkeypatch):
 
 def call(start, finish, *steps):
     """Return a transaction of (action, value, version) steps. Without a finish time it is unanswered."""
-    made = Call(int(start), 1, transaction_calls.encode(transaction.Request([step[0] for step in steps])), start)
+    made = RecordedCall(
+        int(start), 1, transaction_calls.encode(transaction.Request([step[0] for step in steps])), start
+    )
     if finish is not None:
         made.finish, made.outcome, made.status = finish, OK, operations.OK
         made.value = transaction.encode(Answer([Result(operations.OK, *step[1:]) for step in steps]))
@@ -167,13 +169,13 @@ def test_an_unanswered_increment_takes_effect_at_most_once(value, is_valid):
     ],
 )
 def test_an_increment_is_refused_only_for_a_value_that_is_no_integer(value, status, is_valid):
-    refused = Call(1, 1, (INCR, b"a", 1, None), 2, 3, OK, status, value, 5)
+    refused = RecordedCall(1, 1, (INCR, b"a", 1, None), 2, 3, OK, status, value, 5)
     assert (not violation(call(0, 1, put(b"a", value, 5)), refused)) == is_valid
 
 
 def test_a_pipeline_must_keep_its_order_even_if_a_write_is_unanswered():
-    first = Call(1, 1, (PUT, b"a", b"v1", None), 0, pipeline=1)
-    second = Call(2, 1, (PUT, b"a", b"v2", None), 0, 1, OK, operations.OK, version=5, pipeline=1)
+    first = RecordedCall(1, 1, (PUT, b"a", b"v1", None), 0, pipeline=1)
+    second = RecordedCall(2, 1, (PUT, b"a", b"v2", None), 0, 1, OK, operations.OK, version=5, pipeline=1)
     assert not violation(first, second, call(2, 3, get(b"a", b"v2", 5)))
     assert "(X20)" in violation(first, second, call(2, 3, get(b"a", b"v1", 6)))
 

@@ -13,7 +13,7 @@ UNKNOWN: Final = "unknown"
 
 
 @dataclass(slots=True, eq=False)
-class Call:
+class RecordedCall:
     """One client request and its outcome. A transaction's argument and value are encoded as in `core.transaction`."""
 
     process: int
@@ -43,4 +43,6 @@ class Call:
 def is_same_stream(earlier: Operation, later: Operation) -> bool:
     """Whether two writes belong to one pipeline."""
     first, second = earlier.reply, later.reply
-    return isinstance(first, Call) and isinstance(second, Call) and 0 != first.pipeline == second.pipeline
+    return (
+        isinstance(first, RecordedCall) and isinstance(second, RecordedCall) and 0 != first.pipeline == second.pipeline
+    )

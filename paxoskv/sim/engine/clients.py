@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 from paxoskv.core import operations
 from paxoskv.core.scan import ScanOperation, after
-from paxoskv.sim.engine.call import OK, UNKNOWN, Call
-from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.call import OK, UNKNOWN, RecordedCall
+from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
@@ -42,7 +42,7 @@ class Clients:
         timeline: Timeline,
         members: Members,
         configuration: Configuration,
-        caller: Caller,
+        carrier: CallCarrier,
         workload: Workload,
         transactions: TransactionWorkload,
         on_operation: Callable[[int], None],
@@ -50,7 +50,7 @@ class Clients:
         self._timeline = timeline
         self._replicas = members.present
         self._configuration = configuration
-        self._caller = caller
+        self._carrier = carrier
         self._workload = workload
         self._transactions = transactions
         self._on_operation = on_operation
@@ -60,7 +60,7 @@ class Clients:
         ]
         self._issued = 0
         self._running = len(self._clients)
-        caller.on_completed = self._on_completed
+        carrier.on_completed = self._on_completed
 
     def start(self) -> None:
         """Schedule each client's first request after a short random delay."""
@@ -85,19 +85,19 @@ class Clients:
         client.unanswered = 1
         timeout_s = client.rng.uniform(configuration.timeout_s_min, configuration.timeout_s_max)
         if client.is_scanner:
-            self._caller.scan(client.process, client.node, self._draw_page(client), timeout_s)
+            self._carrier.scan(client.process, client.node, self._draw_page(client), timeout_s)
         elif request := successor or self._transactions.draw():
-            self._caller.issue(client.process, client.node, request, timeout_s, may_resend=True)
+            self._carrier.issue(client.process, client.node, request, timeout_s, may_resend=True)
         elif pipeline := self._transactions.draw_pipeline():
             client.unanswered = len(pipeline)
             for delay_s, write in pipeline:
                 self._timeline.after(delay_s, self._issue_pipelined, client, self._issued, write, timeout_s)
         else:
-            self._caller.issue(client.process, client.node, self._workload.draw(), timeout_s, may_resend=True)
+            self._carrier.issue(client.process, client.node, self._workload.draw(), timeout_s, may_resend=True)
 
     def _issue_pipelined(self, client: _Client, pipeline: int, write: Request, timeout_s: float) -> None:
-        process = self._caller.new_process(client.number)
-        self._caller.issue(process, client.node, write, timeout_s, may_resend=False).pipeline = pipeline
+        process = self._carrier.new_process(client.number)
+        self._carrier.issue(process, client.node, write, timeout_s, may_resend=False).pipeline = pipeline
 
     def _choose_node(self, client: _Client) -> int:
         stays = client.node and client.rng.random() < self._configuration.sticky
@@ -118,11 +118,11 @@ class Clients:
         ends = [end for key in self._workload.keys for end in (key, after(key)) if end > start]
         return self._scan_ends.choice(ends) if ends else None
 
-    def _on_completed(self, call: Call) -> None:
+    def _on_completed(self, call: RecordedCall) -> None:
         """Learn from a call's outcome, and schedule the client's next request after a random think time."""
         client = self._clients[call.process % len(self._clients)]
         if call.outcome == UNKNOWN:
-            client.process = self._caller.new_process(client.number)
+            client.process = self._carrier.new_process(client.number)
         # The calls of the liveness phase use the process ids of client 0, which has finished by then.
         if client.has_finished:
             return
@@ -142,7 +142,7 @@ class Clients:
         self._timeline.after(pause if call.outcome == OK else pause + 0.002, self._issue_next, client)
 
 
-def _seen(call: Call) -> tuple[bytes | None, int]:
+def _seen(call: RecordedCall) -> tuple[bytes | None, int]:
     """Return the key's value and version, as far as the call's result reveals them."""
     kind, _, argument, _ = call.request
     if call.status == operations.OK and kind in (operations.PUT, operations.CAS, operations.SWAP):

@@ -5,8 +5,8 @@ from typing import Final
 from paxoskv.core import transaction
 from paxoskv.core.transaction import Action
 from paxoskv.sim.engine import transaction_calls
-from paxoskv.sim.engine.call import OK, Call
-from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.call import OK, RecordedCall
+from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.workload import Request, Workload
@@ -26,16 +26,18 @@ class Contention:
     calls and one that lags in Raft rejects all. Such a client must succeed once the others have stopped.
     """
 
-    def __init__(self, timeline: Timeline, configuration: Configuration, caller: Caller, workload: Workload) -> None:
+    def __init__(
+        self, timeline: Timeline, configuration: Configuration, carrier: CallCarrier, workload: Workload
+    ) -> None:
         self._timeline = timeline
-        self._caller = caller
+        self._carrier = carrier
         self._workload = workload
         self._timeout_s = max(_TIMEOUT_S_MIN, _TIMEOUT_ROUNDS * configuration.round_s)
         self._may_time_out = 0 < configuration.log_bytes <= _SHORT_LOG_BYTES
         """Under load, a follower behind a tiny Raft log gets only snapshots, which lose its results."""
         self._rng = configuration.new_rng("contention")
         self._keys = self._rng.sample(workload.keys, min(2, len(workload.keys)))
-        self._clients: dict[Call, int] = {}
+        self._clients: dict[RecordedCall, int] = {}
         """The client of each pending call."""
         self._unanswered = set(range(len(_REQUESTS)))
         self._unserved = set(self._unanswered)
@@ -43,12 +45,12 @@ class Contention:
 
     def run(self, nodes: list[int], limit_s: float) -> str:
         """Describe a client that has starved or has had no success within the limit, or return an empty string."""
-        previous, self._caller.on_completed = self._caller.on_completed, self._on_completed
+        previous, self._carrier.on_completed = self._carrier.on_completed, self._on_completed
         nodes = self._rng.sample(nodes, len(nodes)) * len(_REQUESTS)
         for client in range(len(_REQUESTS)):
             self._issue(client, nodes[client])
         self._timeline.run(self._timeline.now + limit_s, self._has_ended)
-        self._caller.on_completed = previous
+        self._carrier.on_completed = previous
         if self._starved or not self._unserved:
             return self._starved
         client = min(self._unserved)
@@ -65,11 +67,11 @@ class Contention:
 
     def _issue(self, client: int, node: int) -> None:
         if self._unanswered or client in self._unserved:
-            process = self._caller.new_process(0)
-            call = self._caller.issue(process, node, self._draw(client), self._timeout_s, may_resend=False)
+            process = self._carrier.new_process(0)
+            call = self._carrier.issue(process, node, self._draw(client), self._timeout_s, may_resend=False)
             self._clients[call] = client
 
-    def _on_completed(self, call: Call) -> None:
+    def _on_completed(self, call: RecordedCall) -> None:
         client = self._clients.pop(call)
         self._unanswered.discard(client)
         if call.outcome == OK:

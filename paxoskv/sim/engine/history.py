@@ -10,7 +10,7 @@ from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.system_keys import is_system_key
-from paxoskv.sim.engine.call import FAILED, OK, Call
+from paxoskv.sim.engine.call import FAILED, OK, RecordedCall
 
 # Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
 _BUDGET = 20_000
@@ -21,7 +21,7 @@ def outcome_of(status: int) -> str:
     return "ok" if status in (operations.OK, operations.ABSENT) else errors.BY_STATUS[status].code
 
 
-def _operations(calls: Sequence[Call]) -> tuple[list[Checked], dict[int, int]]:
+def _operations(calls: Sequence[RecordedCall]) -> tuple[list[Checked], dict[int, int]]:
     """Convert calls to single-key operations. Also returns a map from each scan-derived get to its call number.
 
     A scan page becomes a get of every key in its range, including the keys it omits, so a skipped key is detected.
@@ -64,7 +64,7 @@ def covered_keys(page: ScanOperation, keys: Sequence[bytes]) -> Iterator[tuple[b
             yield key, shown.get(key)
 
 
-def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequence[bytes]) -> Iterator[Checked]:
+def _gets(numbers: Iterator[int], call: RecordedCall, page: ScanOperation, keys: Sequence[bytes]) -> Iterator[Checked]:
     assert call.finish is not None
     for key, item in covered_keys(page, keys):
         if item is None:
@@ -105,7 +105,7 @@ def _expiry(number: int, put: int, key: bytes, start: float, version: int | None
     )
 
 
-def _checked(number: int, call: Call) -> Checked:
+def _checked(number: int, call: RecordedCall) -> Checked:
     kind, key, argument, condition = call.request
     outcome = outcome_of(call.status) if call.outcome == OK else "failed" if call.outcome == FAILED else "unknown"
     result: bytes | int | bool | None = call.value
@@ -126,7 +126,7 @@ def _checked(number: int, call: Call) -> Checked:
     )
 
 
-def judge(calls: Sequence[Call]) -> tuple[str, list[int], int]:
+def judge(calls: Sequence[RecordedCall]) -> tuple[str, list[int], int]:
     """Check the calls for linearizability.
 
     Returns the violation ("" if none), the 1-based numbers of the counterexample's calls in completion order, and the

@@ -8,8 +8,8 @@ from typing import Final
 from paxoskv.core import guard, operations
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.slots import key_slot
-from paxoskv.sim.engine.call import OK, Call
-from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.call import OK, RecordedCall
+from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.contention import Contention
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.mode import Mode, State
@@ -42,7 +42,7 @@ class Liveness:
         members: Members,
         configuration: Configuration,
         mode: Mode,
-        caller: Caller,
+        carrier: CallCarrier,
         workload: Workload,
     ) -> None:
         self._timeline = timeline
@@ -50,7 +50,7 @@ class Liveness:
         self._replicas = members.present
         self._configuration = configuration
         self._mode = mode
-        self._caller = caller
+        self._carrier = carrier
         self._workload = workload
 
     def check(self, moves: Moves, watchers: list[Watcher]) -> None:
@@ -119,7 +119,7 @@ class Liveness:
 
     def _probe_contention(self) -> None:
         """Require transactions and plain writes to succeed while others keep their keys busy (X13 to X15)."""
-        contention = Contention(self._timeline, self._configuration, self._caller, self._workload)
+        contention = Contention(self._timeline, self._configuration, self._carrier, self._workload)
         if starved := contention.run(list(self._replicas), _CATCHING_UP_S_MAX):
             raise LivenessError(f"after the faults {starved}")
 
@@ -167,13 +167,13 @@ class Liveness:
             assert following is None or following > start, f"a page that begins at {start!r} continues at {following!r}"
             start = following
 
-    def _ask(self, number: int, request: Request) -> Call:
-        return self._caller.issue(self._caller.new_process(0), number, request, _PROBE_S_MAX, may_resend=False)
+    def _ask(self, number: int, request: Request) -> RecordedCall:
+        return self._carrier.issue(self._carrier.new_process(0), number, request, _PROBE_S_MAX, may_resend=False)
 
-    def _ask_scan(self, number: int, start: bytes) -> Call:
-        return self._caller.scan(self._caller.new_process(0), number, ScanOperation(start, None, False), _PROBE_S_MAX)
+    def _ask_scan(self, number: int, start: bytes) -> RecordedCall:
+        return self._carrier.scan(self._carrier.new_process(0), number, ScanOperation(start, None, False), _PROBE_S_MAX)
 
-    def _retry(self, ask: Callable[[], Call]) -> Call:
+    def _retry(self, ask: Callable[[], RecordedCall]) -> RecordedCall:
         call = self._wait(ask())
         # Bound the time rather than the attempts, because immediate rejections would use up attempts too quickly.
         until = self._timeline.now + _CATCHING_UP_S_MAX
@@ -182,7 +182,7 @@ class Liveness:
             call = self._wait(ask())
         return call
 
-    def _is_excused(self, call: Call) -> bool:
+    def _is_excused(self, call: RecordedCall) -> bool:
         """Whether a healthy cluster may fail this call."""
         if self._mode.leads is not None:
             return True  # Installing a snapshot can lose an operation's result, and a lagging node rejects clients.
@@ -190,8 +190,8 @@ class Liveness:
         is_rejected = call.finish is not None and call.finish < call.start + _PROBE_S_MAX / 2
         return is_rejected and self._configuration.transactions > 0
 
-    def _wait(self, call: Call) -> Call:
-        self._timeline.run(self._timeline.now + _PROBE_S_MAX + 1, lambda: not self._caller.is_pending(call))
+    def _wait(self, call: RecordedCall) -> RecordedCall:
+        self._timeline.run(self._timeline.now + _PROBE_S_MAX + 1, lambda: not self._carrier.is_pending(call))
         return call
 
     def _wait_until_idle(self) -> None:

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.probes import probe_counts
 from paxoskv.core.results import Result
-from paxoskv.sim.engine.call import Call
-from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.call import RecordedCall
+from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.clients import Clients
 from paxoskv.sim.engine.injector import Injector
 from paxoskv.sim.engine.liveness import Liveness, LivenessError
@@ -51,7 +51,7 @@ class Outcome:
 
     configuration: Configuration
     failure: Failure | None
-    calls: list[Call]
+    calls: list[RecordedCall]
     outcomes: Counter[str]
     seconds: float
     """Elapsed virtual time."""
@@ -84,15 +84,15 @@ class Simulation:
         )
         self._moves = Moves(timeline, members, configuration)
         self._injector = Injector(timeline, members, configuration, mode, self._network, self._moves, trace)
-        self._caller = caller = Caller(timeline, members, configuration, trace)
+        self._carrier = carrier = CallCarrier(timeline, members, configuration, trace)
         transactions = TransactionWorkload(configuration, workload)
         self._clients = Clients(
-            timeline, members, configuration, caller, workload, transactions, self._injector.on_operation
+            timeline, members, configuration, carrier, workload, transactions, self._injector.on_operation
         )
         self._watchers = start_watchers(
-            timeline, members, configuration, workload.keys, mode.leads is not None, caller.record_event
+            timeline, members, configuration, workload.keys, mode.leads is not None, carrier.record_event
         )
-        self._liveness = Liveness(timeline, members, configuration, mode, caller, workload)
+        self._liveness = Liveness(timeline, members, configuration, mode, carrier, workload)
 
     def run(self) -> Outcome:
         """Run both phases. The caller checks the returned history for linearizability."""
@@ -118,8 +118,8 @@ class Simulation:
         return Outcome(
             self.configuration,
             failure,
-            self._caller.calls,
-            Counter(call.outcome for call in self._caller.calls),
+            self._carrier.calls,
+            Counter(call.outcome for call in self._carrier.calls),
             self.timeline.now,
             self.timeline.steps,
             self._network.frames,
@@ -137,7 +137,7 @@ class Simulation:
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
         marks.update({name: count - probed[name] for name, count in self._probe_counts().items()})
         marks.update(self._moves.marks)
-        marks.update(self._caller.retries.marks)
+        marks.update(self._carrier.retries.marks)
         if self._mode.specification is not None:
             marks.update({f"reference: {name}": count for name, count in self._mode.specification.counts.items()})
         for replica in self._members.everybody.values():
@@ -155,7 +155,7 @@ class Simulation:
         self._clients.start()
         bound = self.configuration.operations * (self.configuration.timeout_s_max + 1.0)
         if not self.timeline.run(self.timeline.now + bound, self._clients.have_finished):
-            raise LivenessError(f"{self._caller.pending_count} calls neither completed nor timed out in {bound:.0f} s")
+            raise LivenessError(f"{self._carrier.pending_count} calls neither completed nor timed out in {bound:.0f} s")
 
     def _build(self, number: int) -> Replica:
         replica = Replica(
@@ -178,11 +178,11 @@ class Simulation:
 
     # The nodes are built before the components that handle their events.
 
-    def _answered(self, reply: Call | Callable[[Result], None], result: Result) -> None:
-        self._caller.node_answered(reply, result)
+    def _answered(self, reply: RecordedCall | Callable[[Result], None], result: Result) -> None:
+        self._carrier.node_answered(reply, result)
 
     def _crashed(self, replica: Replica) -> None:
-        self._caller.node_crashed(replica.number)
+        self._carrier.node_crashed(replica.number)
 
     def _elected(self) -> None:
         self._injector.on_election()

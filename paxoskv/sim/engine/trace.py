@@ -6,7 +6,7 @@ from typing import Any
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import KIND_NAMES, TRANSACTION
 from paxoskv.core.text import shown, text
-from paxoskv.sim.engine.call import OK, Call
+from paxoskv.sim.engine.call import OK, RecordedCall
 from paxoskv.sim.engine.faults import Fault
 from paxoskv.sim.engine.mode import Mode
 from paxoskv.sim.engine.network import open_frame
@@ -65,7 +65,7 @@ class Trace(Events):
 
     # Clients and faults.
 
-    def called(self, call: Call) -> None:
+    def called(self, call: RecordedCall) -> None:
         """Record a client request."""
         self._calls[id(call)] = number = len(self._calls) + 1
         kind, key, argument, condition = call.request
@@ -82,7 +82,7 @@ class Trace(Events):
             condition=shown(condition),
         )
 
-    def completed(self, call: Call) -> None:
+    def completed(self, call: RecordedCall) -> None:
         """Record the outcome of a client request."""
         value = shown(call.value)
         if call.page is not None:

@@ -4,7 +4,7 @@ from paxoskv.core import operations, transaction
 from paxoskv.core.results import Result
 from paxoskv.core.text import words
 from paxoskv.core.transaction import CHECK, Action, Answer
-from paxoskv.sim.engine.call import Call
+from paxoskv.sim.engine.call import RecordedCall
 from paxoskv.sim.engine.history import outcome_of
 from paxoskv.sim.workload import Request
 
@@ -24,7 +24,7 @@ def decode(request: Request) -> transaction.Request:
     return transaction.decode_request(argument)
 
 
-def answer_of(call: Call) -> Answer:
+def answer_of(call: RecordedCall) -> Answer:
     """Return the answer of a call that has one, as that of a transaction."""
     return _answer(call.request, Result(call.status, call.value, call.version, call.expires_at))
 
@@ -75,7 +75,7 @@ def describe_request(request: Request) -> str:
     return ", ".join(map(describe_action, decode(request).actions))
 
 
-def describe_answer(call: Call) -> str:
+def describe_answer(call: RecordedCall) -> str:
     """Format the results of a call that has an answer."""
     answer = answer_of(call)
     results = ", ".join(map(describe_result, answer.results))

@@ -11,7 +11,7 @@ from paxoskv.core import operations, transaction
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.sim.engine import transaction_calls
-from paxoskv.sim.engine.call import OK, Call
+from paxoskv.sim.engine.call import OK, RecordedCall
 from paxoskv.sim.engine.history import covered_keys
 from paxoskv.sim.history import judge as checks
 from paxoskv.sim.history.judge import Violation
@@ -22,7 +22,7 @@ _BUDGET: Final = 300_000
 _TOKEN: Final = re.compile(rb"[^;]+;?")
 
 
-def judge(calls: Sequence[Call], keys: Sequence[bytes]) -> Violation | None:
+def judge(calls: Sequence[RecordedCall], keys: Sequence[bytes]) -> Violation | None:
     """Return the first violation in a run's history. Calls are numbered from 1."""
     history: list[RecordedTransaction] = []
     scans: dict[int, int] = {}
@@ -59,7 +59,7 @@ def _reads_of(page: ScanOperation, keys: Sequence[bytes]) -> Iterator[tuple[Acti
             )
 
 
-def _is_well_formed(call: Call) -> bool:
+def _is_well_formed(call: RecordedCall) -> bool:
     """Whether the number, statuses and types of an answer's results fit its actions."""
     actions, answer = transaction_calls.decode(call.request).actions, transaction_calls.answer_of(call)
     if answer.failed is not None:
@@ -73,7 +73,7 @@ def _is_well_formed(call: Call) -> bool:
     )
 
 
-def _convert(number: int, call: Call) -> RecordedTransaction:
+def _convert(number: int, call: RecordedCall) -> RecordedTransaction:
     actions = [_action_of(each, call.lifetime_ms) for each in transaction_calls.decode(call.request).actions]
     kind = "transaction" if call.request[0] == operations.TRANSACTION else "plain"
     record = RecordedTransaction(number, str(call.process), kind, actions, call.start, call.finish, call.outcome)
@@ -99,7 +99,7 @@ def _reply_of(action: Action, result: Result) -> Reply:
     return Reply(value, result.version, bool(result.expires_at))
 
 
-def _check_pipelines(calls: Sequence[Call], history: Sequence[RecordedTransaction]) -> Violation | None:
+def _check_pipelines(calls: Sequence[RecordedCall], history: Sequence[RecordedTransaction]) -> Violation | None:
     """Require the versions of a pipeline's writes to rise (X20). A read may reveal that of an unanswered write."""
     read = {
         # An append's own part ends the value of its version.

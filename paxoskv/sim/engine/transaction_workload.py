@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from paxoskv.core import operations, transaction
 from paxoskv.core.transaction import CHECK, Action
 from paxoskv.sim.engine import transaction_calls
-from paxoskv.sim.engine.call import Call
-from paxoskv.sim.engine.caller import LIFETIMES_MS
+from paxoskv.sim.engine.call import RecordedCall
+from paxoskv.sim.engine.carrier import LIFETIMES_MS
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.workload import Request, Workload
 
@@ -59,7 +59,7 @@ class TransactionWorkload:
         writes = [self._draw_write(key) for _ in delays]
         return [(at, (each.kind, key, each.argument, each.condition)) for at, each in zip(delays, writes, strict=True)]
 
-    def learn(self, call: Call) -> Request | None:
+    def learn(self, call: RecordedCall) -> Request | None:
         """Note what a transaction has read. If it has begun a hold, usually return the request that takes it over."""
         request, answer = transaction_calls.decode(call.request), transaction_calls.answer_of(call)
         actions = request.actions if answer.failed is None else [request.actions[answer.failed]]

@@ -47,7 +47,7 @@ class Plan:
         return scenario.why_unfit(system) or (None if is_default or self.exhaustive else "skipped by default")
 
 
-class Step(NamedTuple):
+class ScheduledTrial(NamedTuple):
     """A scheduled trial."""
 
     scenario: Scenario
@@ -58,7 +58,7 @@ class Step(NamedTuple):
         return f"{self.scenario.name}, {self.system.name}, round {self.repeat + 1}"
 
 
-def schedule(plan: Plan, results: Results) -> list[Step]:
+def schedule(plan: Plan, results: Results) -> list[ScheduledTrial]:
     """Return the trials that have not succeeded yet.
 
     Systems alternate within a scenario and rotate between rounds, so that slow periods of the machine affect all of
@@ -70,7 +70,7 @@ def schedule(plan: Plan, results: Results) -> list[Step]:
             systems = [each for each in plan.systems if plan.why_excluded(scenario, each) is None]
             first = repeat % max(1, len(systems))
             steps += [
-                Step(scenario, repeat, system)
+                ScheduledTrial(scenario, repeat, system)
                 for system in systems[first:] + systems[:first]
                 if repeat < scenario.repeats_max and not results.is_done(scenario.name, system.name, repeat)
             ]
@@ -115,7 +115,7 @@ def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callabl
 
 
 def _run_trial(
-    plan: Plan, results: Results, step: Step, warm: WarmClusters, show: Callable[[str], None], position: str
+    plan: Plan, results: Results, step: ScheduledTrial, warm: WarmClusters, show: Callable[[str], None], position: str
 ) -> None:
     system = step.system()
     identity = {"scenario": step.scenario.name, "system": system.name, "repeat": step.repeat}
@@ -146,7 +146,7 @@ def _temporary_folder(stack: ExitStack, parent: Path) -> Path:
     return Path(stack.enter_context(folder))
 
 
-def _expected_s(plan: Plan, results: Results, step: Step) -> float:
+def _expected_s(plan: Plan, results: Results, step: ScheduledTrial) -> float:
     pair = (step.scenario.name, step.system.name)
     earlier = [float(each["seconds"]) for each in results.done if (each["scenario"], each["system"]) == pair]
     return statistics.median(earlier) if earlier else step.scenario.expected_s(plan.pace)

@@ -13,7 +13,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.sim.engine.call import FAILED, OK, UNKNOWN, Call
+from paxoskv.sim.engine.call import FAILED, OK, UNKNOWN, RecordedCall
 from paxoskv.sim.engine.configuration import draw
 from paxoskv.sim.engine.faults import PARTITION, Fault
 from paxoskv.sim.engine.modes import mode_of
@@ -85,7 +85,7 @@ class ScriptedCluster:
             replica.on_answer = self._answered
             replica.on_crash = self._crashed
         self._triggers: list[_Trigger] = []
-        self._waiting: list[Call] = []
+        self._waiting: list[RecordedCall] = []
         self._planned = 0
         self._then: dict[int, Callable[[], object]] = {}
 
@@ -132,7 +132,7 @@ class ScriptedCluster:
     ) -> None:
         """Send a client request to a node and call `then` when it completes."""
         request: Request = (kind, key, argument, None)
-        call = Call(client, node, request, self._timeline.now)
+        call = RecordedCall(client, node, request, self._timeline.now)
         self._waiting.append(call)
         self._then[id(call)] = then
         self._trace.called(call)
@@ -214,10 +214,10 @@ class ScriptedCluster:
         else:
             self._trace.dropped(identifier, source, target, "stale" if self._replicas[target].up else "down")
 
-    def _answered(self, call: Call, result: Result) -> None:
+    def _answered(self, call: RecordedCall, result: Result) -> None:
         self._timeline.after(_CLIENT_DELAY_S, lambda: self._take(call, result))
 
-    def _take(self, call: Call, result: Result) -> None:
+    def _take(self, call: RecordedCall, result: Result) -> None:
         if result.status < operations.ERROR_STATUS_MIN:
             call.status, call.value, call.version = result.status, result.value, result.version
             self._complete(call, OK)
@@ -228,7 +228,7 @@ class ScriptedCluster:
         for call in [call for call in self._waiting if call.node == replica.number]:
             self._timeline.after(_CLIENT_DELAY_S, self._complete, call, UNKNOWN)
 
-    def _complete(self, call: Call, outcome: str) -> None:
+    def _complete(self, call: RecordedCall, outcome: str) -> None:
         if call not in self._waiting:
             return
         self._waiting.remove(call)

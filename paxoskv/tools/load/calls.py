@@ -8,14 +8,14 @@ from paxoskv.client.nodes.link import Link
 from paxoskv.core import errors
 from paxoskv.core.errors import NotReached, PaxosKVError
 from paxoskv.core.operations import Argument
-from paxoskv.tools.load.sender import Call, Sender, error_class
+from paxoskv.tools.load.sender import RequestSlot, Sender, error_class
 
 _RETRY_S: Final = 0.05
 # Delay after a refusal, which prevents a busy loop against a failing node.
 _REFUSED_S: Final = 0.005
 
 
-class Lane(Call):
+class Lane(RequestSlot):
     """A closed-loop client. With route=any it stays on one node until that node refuses a request."""
 
     __slots__ = ("_last_success", "_longest_gap_s")
@@ -66,7 +66,7 @@ class Lane(Call):
             asyncio.get_running_loop().call_later(_REFUSED_S, self._again)
 
 
-class Shot(Call):
+class Shot(RequestSlot):
     """One open-loop operation. Its latency counts from its scheduled time."""
 
     __slots__ = ("_due",)
@@ -87,7 +87,7 @@ class Shot(Call):
             self.sender.note_success(now)
 
 
-class Loading(Call):
+class Loading(RequestSlot):
     """A preload client, which writes keys from a shared iterator."""
 
     __slots__ = ("_key", "_keys", "_tried", "finished")

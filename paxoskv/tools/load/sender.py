@@ -45,7 +45,7 @@ class ScanProgress:
         """Maximum number of keys in the current page."""
 
 
-class Call:
+class RequestSlot:
     """Holds at most one operation in flight. `connection` is None while idle."""
 
     __slots__ = ("connection", "home", "identifier", "kind", "link", "modifies", "scan", "sender", "sent")
@@ -135,12 +135,12 @@ class Sender:
             self._routes[is_read][key] = link
         return link
 
-    def preload(self, call: Call, key: bytes, avoid: Container[Link]) -> bool:
+    def preload(self, call: RequestSlot, key: bytes, avoid: Container[Link]) -> bool:
         """Send a key's initial value. Returns False if no node outside `avoid` is connected."""
         is_number = self.plan.op == "incr" or self.plan.transfers
         return self._submit(call, PUT, key, b"0" if is_number else self._values[0], None, avoid)
 
-    def send(self, call: Call) -> bool:
+    def send(self, call: RequestSlot) -> bool:
         """Draw an operation and send it. Returns False if no node is connected."""
         plan, keys = self.plan, self.keys
         random_number = self._rng.random()
@@ -166,7 +166,7 @@ class Sender:
             self.outcome.errors[NotReached.code] += 1
         return False
 
-    def modify(self, call: Call, status: int, version: int) -> int | None:
+    def modify(self, call: RequestSlot, status: int, version: int) -> int | None:
         """Advance a read-modify-write loop. Returns its final status, or None if another request was sent."""
         key = call.modifies
         assert key is not None
@@ -181,7 +181,7 @@ class Sender:
         call.modifies = None
         return status if submitted is None else UNSENT
 
-    def scanned(self, call: Call, status: int, items: int, cursor: bytes | None) -> int | None:
+    def scanned(self, call: RequestSlot, status: int, items: int, cursor: bytes | None) -> int | None:
         """Advance a scan after a page. Returns its final status, or None if another page was requested."""
         scan = call.scan
         assert scan is not None
@@ -203,7 +203,7 @@ class Sender:
 
     def _submit(
         self,
-        call: Call,
+        call: RequestSlot,
         kind: int,
         key: bytes,
         argument: Argument,
@@ -238,7 +238,7 @@ class Sender:
             )
         return True
 
-    def count(self, call: Call, status: int, began: float, now: float) -> bool:
+    def count(self, call: RequestSlot, status: int, began: float, now: float) -> bool:
         """Record a reply and return whether it was a success."""
         connection, call.connection = call.connection, None
         self.in_flight -= 1

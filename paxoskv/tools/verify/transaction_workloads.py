@@ -22,7 +22,7 @@ _AMOUNT_MAX: Final = 500
 _AUDIT_PROBABILITY: Final = 0.35
 
 
-class Call(NamedTuple):
+class DrawnCall(NamedTuple):
     """One call of the client, which is one transaction in the history."""
 
     kind: str
@@ -51,15 +51,15 @@ class Workload:
         """None until the final reads have ended."""
         self._prefix = prefix
 
-    def draw(self, rng: random.Random) -> Call:
+    def draw(self, rng: random.Random) -> DrawnCall:
         """Return a random call."""
         raise NotImplementedError
 
-    def final_reads(self) -> list[Call]:
+    def final_reads(self) -> list[DrawnCall]:
         """Return calls that together read every key that was used."""
         raise NotImplementedError
 
-    async def record(self, kv: paxoskv.Client, client: int | str, call: Call, timeout: float) -> bool:
+    async def record(self, kv: paxoskv.Client, client: int | str, call: DrawnCall, timeout: float) -> bool:
         """Perform and record a call. Return whether it ended without an error."""
         outcome = "unknown"
         with self.recorder.transaction(client=client) as txn:
@@ -96,28 +96,28 @@ class ListAppend(Workload):
         self._active = list(self._appends)
         self._elements = itertools.count(1)
 
-    def draw(self, rng: random.Random) -> Call:
+    def draw(self, rng: random.Random) -> DrawnCall:
         """Every transaction has at least two keys, and may use a key more than once."""
         [kind] = rng.choices(("atomic", "snapshot", "append", "get"), (5, 2, 2, 2))
         names = rng.sample(self._active, 2) + rng.choices(self._active, k=rng.randint(0, _STEPS_MAX - 2))
         if kind == "get":
-            return Call(kind, partial(self._get, names[0]))
+            return DrawnCall(kind, partial(self._get, names[0]))
         if kind == "append":
-            return Call(kind, partial(self._append, names[0], self._draw_element(names[0])))
+            return DrawnCall(kind, partial(self._append, names[0], self._draw_element(names[0])))
         if kind == "snapshot":
-            return Call(kind, partial(self._snapshot, names))
+            return DrawnCall(kind, partial(self._snapshot, names))
         steps = [
             (name, self._draw_element(name) if index == 0 or rng.random() < 0.5 else None)
             for index, name in enumerate(names)
         ]
         rng.shuffle(steps)
-        return Call(kind, partial(self._atomic, steps))
+        return DrawnCall(kind, partial(self._atomic, steps))
 
-    def final_reads(self) -> list[Call]:
+    def final_reads(self) -> list[DrawnCall]:
         """Retired lists are read too, because no other read follows their last appends."""
         names = list(self._appends)
         return [
-            Call("final read", partial(self._snapshot, names[first : first + _LISTS_PER_FINAL_READ]))
+            DrawnCall("final read", partial(self._snapshot, names[first : first + _LISTS_PER_FINAL_READ]))
             for first in range(0, len(names), _LISTS_PER_FINAL_READ)
         ]
 
@@ -184,18 +184,18 @@ class Bank(Workload):
             self.recorder.initially(name, _BALANCE)
         await atomic.commit()
 
-    def draw(self, rng: random.Random) -> Call:
+    def draw(self, rng: random.Random) -> DrawnCall:
         """Half of the transfers declare their keys to `transact`. The others read them one by one."""
         if rng.random() < _AUDIT_PROBABILITY:
-            return Call("audit", self._audit)
+            return DrawnCall("audit", self._audit)
         source, target = rng.sample(self._names, 2)
-        return Call(
+        return DrawnCall(
             "transfer", partial(self._transfer, source, target, rng.randint(1, _AMOUNT_MAX), rng.random() < 0.5)
         )
 
-    def final_reads(self) -> list[Call]:
+    def final_reads(self) -> list[DrawnCall]:
         """One audit."""
-        return [Call("final read", self._audit)]
+        return [DrawnCall("final read", self._audit)]
 
     async def _audit(self, kv: paxoskv.Client, txn: check.TransactionCall, timeout: float) -> None:
         entries = await kv.snapshot(map(self._key, self._names), timeout=timeout)

@@ -22,7 +22,7 @@ from paxoskv.sim.engine.refinement.terms import Value, pack
 _TRIES_MAX: Final = 5000
 
 
-class Step(NamedTuple):
+class ReplayedStep(NamedTuple):
     """One re-executed step: a write with its result, or an expiry with neither. `value` is the state after it."""
 
     operation: Operation | None
@@ -65,14 +65,16 @@ class Search:
         """The writes that the proposal may have applied."""
         return [write for writes in self._writes.values() for write in writes]
 
-    def __iter__(self) -> Iterator[tuple[Step, ...]]:
+    def __iter__(self) -> Iterator[tuple[ReplayedStep, ...]]:
         self._tries, self.is_cut_short = 0, False
         # Leading steps may change nothing, as in an identity write. Each write can add an expiry.
         earliest = max(self._first, self._last_write - 2 * len(self.writes))
         for step in range(earliest, min(self._origin_at, default=self._last + 1) + 1):
             yield from self._extend(self._parent, step, ())
 
-    def _extend(self, register: Register, step: int, steps: tuple[Step, ...]) -> Iterator[tuple[Step, ...]]:
+    def _extend(
+        self, register: Register, step: int, steps: tuple[ReplayedStep, ...]
+    ) -> Iterator[tuple[ReplayedStep, ...]]:
         self._tries += 1
         if self._tries > _TRIES_MAX:
             self.is_cut_short = True
@@ -93,11 +95,13 @@ class Search:
                 after, result = reference.apply(
                     register, Write(origin, write.number, partial(change, origin, write)), version
                 )
-                yield from self._extend(after, step + 1, (*steps, Step(write, result, after.value)))
+                yield from self._extend(after, step + 1, (*steps, ReplayedStep(write, result, after.value)))
         if register.value.expires_at and step not in self._origin_at and not guard.is_locked(register.value.guard):
             # Safety depends on no clock, so a value with an expiry may expire at any step, unless it is locked (X1).
             expired = register.value._replace(data=None, modified=pack(version), expires_at=0)
-            yield from self._extend(Register(expired, register.lineage), step + 1, (*steps, Step(None, None, expired)))
+            yield from self._extend(
+                Register(expired, register.lineage), step + 1, (*steps, ReplayedStep(None, None, expired))
+            )
 
     def _candidates(self, register: Register, step: int) -> list[tuple[int, Operation]]:
         """Return the writes that can take this step, with their origins, the likeliest first."""

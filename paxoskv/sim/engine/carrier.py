@@ -8,7 +8,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.sim.engine.call import FAILED, OK, UNKNOWN, Call
+from paxoskv.sim.engine.call import FAILED, OK, UNKNOWN, RecordedCall
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.retries import RetryableCall, RetryingClients
@@ -22,13 +22,13 @@ LIFETIMES_MS: Final = (0, 1, 3, 10, 50, 1000)
 _CLIENT_GRACE_S: Final = 0.1
 
 
-class Caller:
+class CallCarrier:
     """Sends calls and decides their outcomes. Each process of the history has at most one pending call."""
 
     def __init__(self, timeline: Timeline, members: Members, configuration: Configuration, trace: Trace | None) -> None:
-        self.calls: list[Call] = []
+        self.calls: list[RecordedCall] = []
         self.retries = RetryingClients(timeline, members, configuration)
-        self.on_completed: Callable[[Call], None] = lambda call: None
+        self.on_completed: Callable[[RecordedCall], None] = lambda call: None
         self._timeline = timeline
         self._members = members
         self._trace = trace
@@ -36,7 +36,7 @@ class Caller:
         self._lifetimes = configuration.new_rng("lifetimes")
         self._client_count = configuration.clients + configuration.scanners
         self._processes = self._client_count
-        self._pending: dict[int, Call] = {}
+        self._pending: dict[int, RecordedCall] = {}
         """The pending call of each process."""
 
     @property
@@ -44,7 +44,7 @@ class Caller:
         """The number of calls that have not completed."""
         return len(self._pending)
 
-    def is_pending(self, call: Call) -> bool:
+    def is_pending(self, call: RecordedCall) -> bool:
         """Whether the call has not completed."""
         return self._pending.get(call.process) is call
 
@@ -53,31 +53,31 @@ class Caller:
         self._processes += self._client_count
         return self._processes + client
 
-    def issue(self, process: int, node: int, request: Request, timeout_s: float, may_resend: bool) -> Call:
+    def issue(self, process: int, node: int, request: Request, timeout_s: float, may_resend: bool) -> RecordedCall:
         """Send a request to a node. With `may_resend`, a write may be made retryable."""
-        call = Call(process, node, request, self._timeline.now)
+        call = RecordedCall(process, node, request, self._timeline.now)
         if request[0] == operations.PUT and self._lifetimes.random() < self._expiring:
             call.lifetime_ms = self._lifetimes.choice(LIFETIMES_MS)
         call.is_retryable = may_resend and self.retries.selects(request)
         return self._send(call, Operation(*request, reply=call), timeout_s)
 
-    def scan(self, process: int, node: int, page: ScanOperation, timeout_s: float) -> Call:
+    def scan(self, process: int, node: int, page: ScanOperation, timeout_s: float) -> RecordedCall:
         """Request one scan page from a node."""
-        call = Call(process, node, (operations.GET, page.key, None, None), self._timeline.now)
+        call = RecordedCall(process, node, (operations.GET, page.key, None, None), self._timeline.now)
         call.page, page.reply = page, call
         return self._send(call, page, timeout_s)
 
     def record_event(self, node: int, event: Item, start: float) -> None:
         """Record a watch event as a get that began at `start` and completes now."""
         request: Request = (operations.GET, event.key, None, None)
-        call = Call(self.new_process(0), node, request, start, self._timeline.now, OK, operations.OK)
+        call = RecordedCall(self.new_process(0), node, request, start, self._timeline.now, OK, operations.OK)
         call.value, call.version, call.expires_at = event.value, event.version, event.expires_at
         self.calls.append(call)
         if self._trace is not None:
             self._trace.called(call)
             self._trace.completed(call)
 
-    def _send(self, call: Call, operation: Operation, timeout_s: float) -> Call:
+    def _send(self, call: RecordedCall, operation: Operation, timeout_s: float) -> RecordedCall:
         process, node = call.process, call.node
         self.calls.append(call)
         self._pending[process] = call
@@ -101,17 +101,17 @@ class Caller:
         self._timeline.after(timeout_s + _CLIENT_GRACE_S, lambda: self._complete(call, UNKNOWN))
         return call
 
-    def node_answered(self, reply: Call | Callable[[Result], None], result: Result) -> None:
+    def node_answered(self, reply: RecordedCall | Callable[[Result], None], result: Result) -> None:
         """Carry a node's result back to the call or callback that waits for it."""
         assert not operations.LOCKED <= result.status < operations.ERROR_STATUS_MIN, (
             f"a client got {result}, whose status is only for the transaction layer"
         )
-        if isinstance(reply, Call):
+        if isinstance(reply, RecordedCall):
             self._timeline.after(_CLIENT_DELAY_S, self._record_result, reply, result)
         else:
             reply(result)
 
-    def _record_result(self, call: Call, result: Result) -> None:
+    def _record_result(self, call: RecordedCall, result: Result) -> None:
         if not self.is_pending(call):
             return
         if result.status < operations.ERROR_STATUS_MIN:
@@ -131,7 +131,7 @@ class Caller:
             if call.node == node and not call.is_retryable:
                 self._timeline.after(_CLIENT_DELAY_S, self._complete, call, UNKNOWN)
 
-    def _complete(self, call: Call, outcome: str) -> None:
+    def _complete(self, call: RecordedCall, outcome: str) -> None:
         if not self.is_pending(call):
             return
         del self._pending[call.process]
