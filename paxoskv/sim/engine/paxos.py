@@ -17,9 +17,8 @@ from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import decode, is_tombstone
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
-from paxoskv.sim.engine.join_invariants import JoinInvariants
 from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
-from paxoskv.sim.engine.paxos_invariants import RecoveryCheck, SyncInvariant
+from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncInvariant
 from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.wire import paxos
 

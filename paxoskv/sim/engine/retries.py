@@ -8,6 +8,7 @@ answer is lost shows up in the linearizability check instead.
 import random
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -30,17 +31,15 @@ _NOT_SENT: Final = Result(errors.Unavailable.status, None, 0)
 _UNKNOWN: Final = Result(errors.OutcomeUnknown.status, None, 0)
 
 
+@dataclass(slots=True, eq=False)
 class RetryableCall:
     """A write as the application sees it. `finish` receives its final result."""
 
-    def __init__(
-        self, request: Request, lifetime_ms: int | None, deadline: float, finish: Callable[[Result], None]
-    ) -> None:
-        self.request = request
-        self.lifetime_ms = lifetime_ms
-        self.deadline = deadline
-        self.finish = finish
-        self.ids_used = 0
+    request: Request
+    lifetime_ms: int | None
+    deadline: float
+    finish: Callable[[Result], None]
+    ids_used: int = 0
 
 
 class _Write:

@@ -1,14 +1,17 @@
 """The whole-system simulator: real nodes, clients and operator commands, in one process and in virtual time.
 
-    simulation     the phases of a run
-    scenario       the parameters drawn from a seed; `seeds` applies overrides and shrinks a failure
-    faults, commands                              the nemesis and the operator
-    clients, redis_client, coordination, expiry   the workloads, each with its own checks
-    transactions   the workloads and checks of transactions
-    recovery       the check that service returns
-    history        the record of calls, and its checks
-    world, nodes   the shared state of a run, and the machines that run nodes
-    loop, network, disk                           the simulated operating system
+    simulation            the phases of a run
+    scenario, seeds       the parameters drawn from a seed, and overrides of them
+    faults, commands      the nemesis and the operator
+    clients, borrower     the workload of the native client, and its stand-in for a blocking caller
+    redis_client, lockers, leases, watchers, expiry, transactions/
+                          the other workloads, each with its own checks
+    trials/               runs without random faults, in which every call must succeed
+    recovery              the check that service returns
+    history               the record of calls, and its checks
+    branches              the rare branches that random seeds must reach
+    world, nodes          the shared state of a run, and the machines that run nodes
+    loop, network, disk   the simulated operating system
 
 docs/internals/system-simulation.md describes the faults and checks.
 """

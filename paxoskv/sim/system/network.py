@@ -14,12 +14,15 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from paxoskv.sim.system.bandwidth import PACKET_BYTES, Lane
 from paxoskv.sim.system.loop import Host, ProcessLoop, Scheduler
 
 Route = tuple[str, str]
 """The addresses of a sending and a receiving host."""
 
+PACKET_BYTES: Final = 1448
+_HEADER_BYTES: Final = 52
+# A large write crosses the link in pieces that grow from one packet to this long. An event per packet costs too much.
+_PIECE_S: Final = 0.02
 _SYN_RETRY_S: Final = 1.0
 _RETRANSMIT_S_MAX: Final = 0.4
 _SPLIT_SHARE: Final = 0.05
@@ -36,6 +39,26 @@ _DEFAULT_OPTIONS: Final = {_KEEPALIVE_IDLE: 7200, _KEEPALIVE_INTERVAL: 75, _KEEP
 _RETRANSMISSIONS_END_S: Final = 924.6
 # Of `struct tcp_info`: unacked, last_data_recv, last_ack_recv, bytes_acked, bytes_received and notsent_bytes.
 _TCP_INFO_FIELDS: Final = struct.Struct("=24xI24xII60xQQ8xI84x")
+
+
+class Lane:
+    """One direction of a host's link, shared by its connections: a first-in, first-out queue with a fixed rate.
+
+    A connection adds its next piece once its previous one is within `queue_s` of leaving. As with TCP's congestion
+    control, a large write thus keeps the queue full, but delays other connections only by about `queue_s`.
+    """
+
+    def __init__(self, bits_per_s: float, queue_s: float) -> None:
+        self.queue_s = queue_s
+        self._bytes_per_s = bits_per_s / 8
+        self.piece_bytes = PACKET_BYTES * max(1, int(self._bytes_per_s * _PIECE_S / PACKET_BYTES))
+        self.empty_at = 0.0
+
+    def add(self, size: int, now: float) -> float:
+        """Queue this many bytes of a stream, and return when the last of them has crossed the link."""
+        packets = -(-size // PACKET_BYTES)
+        self.empty_at = max(self.empty_at, now) + (size + packets * _HEADER_BYTES) / self._bytes_per_s
+        return self.empty_at
 
 
 class _Control(enum.Enum):

@@ -2,15 +2,18 @@
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from collections.abc import Awaitable, Iterable, Iterator
 from typing import Any, Final, TypeVar, cast
 
 from paxoskv.client.client import Client
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.limits import Limits
 from paxoskv.sim.system.loop import Host, ProcessLoop
 from paxoskv.sim.system.nodes import Cluster, Server
-from paxoskv.sim.system.trials.copies import CopyCounter
 from paxoskv.sim.system.world import new_client
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
 
 T = TypeVar("T")
 
@@ -21,6 +24,30 @@ _IDLE_BYTES_PER_S: Final = 2000
 
 class TrialFailed(Exception):
     """A check of a trial has failed. The arguments are the kind of failure and its description."""
+
+
+class CopyCounter:
+    """Counts repeated requests in a client host's output, independently of the client's own bookkeeping.
+
+    The calls that it sees must all differ, so that equal requests are copies.
+    """
+
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        self.copied_bytes = 0
+        self._seen: set[bytes] = set()
+        self._buffers: dict[asyncio.Transport, framing.FrameBuffer] = defaultdict(
+            lambda: framing.FrameBuffer(Limits().frame_bytes_max)
+        )
+
+    def __call__(self, transport: asyncio.Transport, data: bytes) -> None:
+        """Count the requests that `data` completes."""
+        for body in self._buffers[transport].feed(data):
+            for request in wire.parse_requests(body) if body.startswith(wire.REQUESTS_BEGIN) else ():
+                contents = framing.encode((request.kind, request.key, request.argument, request.condition))
+                self.total_bytes += len(contents)
+                self.copied_bytes += len(contents) * (contents in self._seen)
+                self._seen.add(contents)
 
 
 class Trial:
