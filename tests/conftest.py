@@ -12,7 +12,7 @@ import pytest
 
 from paxoskv.tools.local import launcher
 
-pytest_plugins = ["harness.process_guard", "harness.shared", "harness.steady_clock"]
+pytest_plugins = ["harness.cpu_time", "harness.process_guard", "harness.shared", "harness.steady_clock"]
 # These need root, so they run only when they are named, as by `make test-hosts`.
 collect_ignore = ["hosts"]
 
