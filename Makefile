@@ -4,6 +4,8 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 # Which engine demo, sim and verify run: paxos or raft.
 MODE ?= paxos
+# Only the runtime dependencies, and then the development tools too.
+RUNTIME := $(VENV)/.runtime-installed
 INSTALLED := $(VENV)/.installed
 # The compiled build has its own virtual environment and is rebuilt when a source changes.
 COMPILED_VENV ?= .venv-compiled
@@ -17,17 +19,18 @@ MAKE_VENV = -m venv $(if $(wildcard $(1)/pyvenv.cfg),--clear) $(1)
 # Install by path. The setuptools import finder ranks below the working directory, where a clone named paxoskv
 # would shadow the package.
 EDITABLE := --config-settings editable_mode=compat --editable
-# More than four workers contend for the disk. The tests of a file share fixtures, so they run on one worker. Stopping
-# after ten failures keeps the log readable.
-PARALLEL := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
+# More than four workers contend for the disk. tests/harness/scheduling.py groups the tests. Stopping after ten
+# failures keeps the log readable.
+PARALLEL = --numprocesses auto --maxprocesses 4 --dist loadgroup --no-loadscope-reorder --maxfail 10 \
+	--cpu-times $(VENV)/cpu-times-$@.json
 
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
 DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
-.PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-lowest lint types lint-and-types pytest \
-	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled docs test-docs test-hosts soak clean
+.PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
+	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled test-compiled-short docs test-docs test-hosts soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -37,6 +40,8 @@ help:
 	@echo "make test-slow     run the long searches and soaks"
 	@echo "make test-long     run test-extended and test-slow together"
 	@echo "make test-all      run test and test-long"
+	@echo "make test-ci       run the part of test-long that CI runs, with a fixed sample of the long searches"
+	@echo "make test-release  run every check except test-hosts and soak; takes over an hour"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
@@ -53,10 +58,15 @@ help:
 	@echo "make clean         remove the virtual environments, the site and caches"
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
-$(INSTALLED): pyproject.toml
+$(RUNTIME): pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11")'
 	@$(PYTHON) $(call MAKE_VENV,$(VENV)) || { echo "python3 cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }
-	@echo "installing into $(VENV) ..."
+	@echo "installing paxoskv into $(VENV) ..."
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) .
+	@touch $@
+
+$(INSTALLED): $(RUNTIME)
+	@echo "installing the development tools into $(VENV) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[dev]'
 	@touch $@
 
@@ -66,7 +76,8 @@ bytecode: $(INSTALLED)
 
 install: bytecode
 
-demo: bytecode
+demo: $(RUNTIME)
+	@$(BIN)/python -m compileall -q paxoskv
 	@$(BIN)/paxoskv demo --mode $(MODE)
 
 # Lint and mypy run beside pytest. Their output is printed last, so that it does not mix with pytest's.
@@ -105,6 +116,15 @@ test-long: bytecode
 
 test-all: test test-long
 
+test-ci: bytecode
+	$(BIN)/python -m pytest $(PARALLEL) -m "(extended or slow) and not release"
+
+# One at a time, even under --jobs, because each uses every core.
+test-release:
+	$(MAKE) --no-print-directory --jobs 1 test-docs lint-js test-lowest
+	$(MAKE) --no-print-directory test
+	$(MAKE) --no-print-directory --jobs 1 test-long test-compiled
+
 # These tests mostly wait for slow links and timeouts, so two run at a time.
 test-hosts: bytecode
 	$(BIN)/python -m pytest --numprocesses 2 tests/hosts
@@ -113,14 +133,14 @@ test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
 
 # Use the faster compiled build (`make compiled`) if it is up to date.
-sim: $(INSTALLED)
+sim: $(RUNTIME)
 	@if $(MAKE) --question --no-print-directory $(COMPILED) 2>/dev/null; then \
 		$(COMPILED_VENV)/bin/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
 	else \
 		$(BIN)/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
 	fi
 
-verify: $(INSTALLED)
+verify: $(RUNTIME)
 	$(BIN)/paxoskv verify --mode $(MODE) --duration 60
 
 soak: bytecode
@@ -178,10 +198,17 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@$(COMPILED_VENV)/bin/paxoskv --version
 
 # PYTHONSAFEPATH makes the tests import the installed build instead of the working directory.
-test-compiled: $(INSTALLED) compiled
+COMPILED_PYTEST = PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL)
+
+# Identical simulator traces cover the engines. Real nodes cover the compiled parts of the server in both modes.
+test-compiled-short: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
-	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL) tests/server tests/wire tests/server/redis \
-		tests/storage tests/cli/data/test_ttl_and_scan.py -m "not interpreted and not slow"
+	$(COMPILED_PYTEST) tests/server/test_cluster.py tests/server/test_raft.py tests/server/redis/test_cluster.py \
+		tests/server/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted and not slow"
+
+test-compiled: test-compiled-short
+	$(COMPILED_PYTEST) tests/server tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \
+		tests/cli/data/test_ttl_and_scan.py -m "not interpreted and not slow"
 
 clean:
 	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist site *.egg-info

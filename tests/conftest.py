@@ -8,15 +8,22 @@ import sys
 import tempfile
 from collections.abc import Iterator
 
+import hypothesis
 import pytest
 
 from paxoskv.tools.local import launcher
 
-pytest_plugins = ["harness.cpu_time", "harness.process_guard", "harness.shared", "harness.steady_clock"]
+pytest_plugins = [
+    f"harness.{name}" for name in ("cpu_time", "process_guard", "shared", "steady_clock", "tiers", "scheduling")
+]
 # These need root, so they run only when they are named, as by `make test-hosts`.
 collect_ignore = ["hosts"]
 
-_SLOW_FOLDERS = {"bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify"}
+# The same examples in every run, and no deadline that a busy machine could miss.
+hypothesis.settings.register_profile(
+    "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
+hypothesis.settings.load_profile("seeded")
 
 # Many containers set PYTHONDONTWRITEBYTECODE. Every worker of every run would then spend 20 s rewriting assertions.
 sys.dont_write_bytecode = False
@@ -44,16 +51,6 @@ def pytest_report_header() -> str:
     folder = tempfile.gettempdir()
     free_gb = shutil.disk_usage(folder).free / 1e9
     return f"free space in {folder}: {free_gb:.1f} GB (the tests need 2 GB; set TMPDIR to use another disk)"
-
-
-def pytest_xdist_auto_num_workers() -> int:
-    """Use one worker more than there are cores, because many tests mostly wait for nodes."""
-    return (os.cpu_count() or 1) + 1
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run slow files first, so that workers finish at about the same time."""
-    items.sort(key=lambda item: _SLOW_FOLDERS.isdisjoint(item.path.parts[-3:-1]))
 
 
 def pytest_collection_finish() -> None:

@@ -11,7 +11,7 @@ One test chooses other kinds with `pytest.mark.parametrize("cluster", ["sharded"
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,7 @@ _KINDS: dict[str, dict[str, Any]] = {
     "sharded": {"nodes": 4, "options": [], "replicas": 3},
 }
 _CALL_TIMEOUT_S = 60
+_shared: list[LocalCluster] = []
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -55,6 +56,23 @@ def pytest_itemcollected(item: pytest.Function) -> None:
     """List `shared_cluster` only for the tests that use a shared cluster, because those run on one worker."""
     if any(marker.kwargs.get("private") for marker in item.iter_markers("cluster")):
         item.fixturenames = [name for name in item.fixturenames if name != "shared_cluster"]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
+    """Stop the shared clusters after their last test. Their heartbeats would otherwise take a quarter of a core."""
+    try:
+        return (yield)
+    finally:
+        if _shared and nextitem is not None and nextitem.path != item.path:
+            items = item.session.items
+            if not any(map(uses_shared_cluster, items[items.index(nextitem) :])):
+                while _shared:
+                    _shared.pop().stop_all()
+
+
+def uses_shared_cluster(item: pytest.Item) -> bool:
+    return "shared_cluster" in getattr(item, "fixturenames", ())
 
 
 @pytest.fixture(scope="module")
@@ -107,6 +125,8 @@ def shared_cluster(request: pytest.FixtureRequest) -> SharedCluster:
 
     def get(kind: str) -> LocalCluster:
         cluster: LocalCluster = request.getfixturevalue(f"_{kind}_cluster")
+        if cluster not in _shared:
+            _shared.append(cluster)
         eventually(lambda: all(map(_reports_healthy, cluster.endpoints)))
         wait_for_nodes(cluster, lambda node: node["clock"]["known"])
         delete_all_keys(cluster)
