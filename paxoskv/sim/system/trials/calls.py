@@ -108,8 +108,8 @@ async def _read(trial: Trial, kv: Client, values: dict[bytes, bytes]) -> None:
 
 
 async def distant_client(trial: Trial) -> None:
-    """A round trip from the client takes so long that connecting takes seconds."""
-    delay_s, own = trial.rng.choice((0.3, 0.8, 1.5)), trial.host.address
+    """A round trip from the client takes so long that connecting takes seconds. The client allows 2 s for each."""
+    delay_s, own = trial.rng.choice((0.3, 0.8, 0.95)), trial.host.address
     trial.log(f"delays the client's packets by {delay_s} s each way")
     for server in trial.cluster.servers:
         trial.network.slow[own, server.host.address] = trial.network.slow[server.host.address, own] = delay_s
