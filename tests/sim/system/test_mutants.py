@@ -43,7 +43,7 @@ FIRST_SEEDS = {
     "a read leaves a stray guard (X16)": 3077,
     "a lock's holder ignores the time": 114,
     "deleting a prefix ignores failures": 77,
-    "a read ignores the anchor's decision (X8)": 76,
+    "a read ignores the anchor's decision (X8)": 185,
     "a lease deletes unconditionally (E1)": 3,
     "a lease ignores the time (E4)": 334,
 }
