@@ -22,7 +22,7 @@ EDITABLE := --config-settings editable_mode=compat --editable
 # More than four workers contend for the disk. tests/harness/scheduling.py groups the tests. Stopping after ten
 # failures keeps the log readable.
 PARALLEL = --numprocesses auto --maxprocesses 4 --dist loadgroup --no-loadscope-reorder --maxfail 10 \
-	--cpu-times $(VENV)/cpu-times-$@.json
+	--cpu-times=$(VENV)/cpu-times-$@.json
 
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
