@@ -133,6 +133,11 @@ def _import_exports() -> None:
             globals().setdefault(name, getattr(module, name))
 
 
+def _import_sync() -> None:
+    _import_exports()
+    globals()["sync"] = importlib.import_module("paxoskv.sync")
+
+
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__, "sync"})
 
@@ -141,16 +146,15 @@ def __dir__() -> list[str]:
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        if name == "sync":
-            return importlib.import_module("paxoskv.sync")
         if name == "__version__":
             # This import takes a sixth of a short command's run time.
             from importlib.metadata import version
 
             return version("paxoskv")
-        if name not in __all__:
+        if name != "sync" and name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         # A fork in another thread must wait for the imports, or the child would inherit their locks and hang.
-        os.register_at_fork(before=_import_exports)
-        _import_exports()
+        load = _import_sync if name == "sync" else _import_exports
+        os.register_at_fork(before=load)
+        load()
         return globals()[name]

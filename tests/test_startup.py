@@ -107,7 +107,12 @@ with ThreadPoolExecutor(len(package.__all__)) as pool:
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "attribute", "dependency"),
-    [("paxoskv", "connect", "paxoskv.client.results"), ("paxoskv.check", "check", "paxoskv.check.verdict")],
+    [
+        ("paxoskv", "connect", "paxoskv.client.results"),
+        ("paxoskv", "sync", "paxoskv.client.results"),
+        ("paxoskv.check", "check", "paxoskv.check.verdict"),
+        ("paxoskv.check", "formats", "paxoskv.check.history"),
+    ],
 )
 def test_a_child_forked_during_the_first_use_has_the_whole_package(name: str, attribute: str, dependency: str) -> None:
     script = f"""
@@ -130,7 +135,7 @@ if not os.fork():
     os._exit(0)
 os.wait()
 """
-    assert run(script) == f"{attribute}\n"
+    assert run(script).removeprefix(f"{name}.") == f"{attribute}\n"
 
 
 @pytest.mark.extended

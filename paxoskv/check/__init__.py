@@ -103,6 +103,8 @@ def _import_exports() -> None:
         module = importlib.import_module(path)
         for name in names:
             globals().setdefault(name, getattr(module, name))
+    for name in _SUBMODULES:
+        globals().setdefault(name, importlib.import_module(f"{__name__}.{name}"))
 
 
 def __dir__() -> list[str]:
@@ -113,9 +115,7 @@ def __dir__() -> list[str]:
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        if name in _SUBMODULES:
-            return importlib.import_module(f"{__name__}.{name}")
-        if name not in __all__:
+        if name not in __all__ and name not in _SUBMODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         # A fork in another thread must wait for the imports, or the child would inherit their locks and hang.
         os.register_at_fork(before=_import_exports)

@@ -391,7 +391,7 @@ PAXOS = (
         "B8",
         "paxoskv.paxos.read.expiry:ExpiredReads.propose",
         "self._propose_read(operation)",
-        "operation.kind = operations.DELETE\n            self._propose_read(operation)",
+        "from paxoskv.core.operations import DELETE; operation.kind = DELETE; self._propose_read(operation)",
     ),
     Mutant(
         "expired by the reader's clock alone",

@@ -19,7 +19,7 @@ RELEASE_ONLY = (
     r"compat/test_(?!data|interface|key_filter).*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
 )
-# CI runs the first case of each of these tests, and then every nth.
+# CI runs the first case of each of these tests in each mode, and then every nth.
 SAMPLED = {
     r"check/.*::test_.*(brute_force|catches)": 4,
     r"raft/test_schedules": 6,
@@ -36,10 +36,10 @@ def is_long(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    cases: Counter[str] = Counter()
+    cases: Counter[tuple[str, bool]] = Counter()
     for item in filter(is_long, items):
         name = item.nodeid.removeprefix("tests/")
-        test = name.partition("[")[0]
+        test = name.partition("[")[0], "raft" in name
         step = next((step for pattern, step in SAMPLED.items() if re.match(pattern, name)), 1)
         if cases[test] % step or any(re.match(pattern, name) for pattern in RELEASE_ONLY):
             item.add_marker("release")

@@ -10,7 +10,7 @@ unanswered ones are optional. Four reductions preserve both the verdict and the 
   step itself, and still has the first operation to spare.
 - Of interchangeable unanswered operations, only the earliest unused one is tried.
 
-`model_hints` finds the read-only and the interchangeable operations, and `search_states` runs the model.
+`hints` finds the read-only and the interchangeable operations, and `state_cache` runs the model.
 """
 
 import contextlib

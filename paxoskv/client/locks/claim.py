@@ -14,7 +14,8 @@ ended    unchanged      0                                 none; `_removal` clean
 
 Invariants:
 
-- Every write and delete is conditional on `_version`, so a delayed one cannot change another holder's key.
+- Every write and delete is conditional on a version at which the key was absent or had this claim's value, so a
+  delayed one cannot change another holder's key.
 - A key that has this claim's value, or may get it later, is `key` with `_version` set or a write in flight, or is in
   `_in_doubt`, or has been passed to `Strays`. So the clean-up finds it, and no waiter has to sit out a TTL.
 - In HOLDING, `held` never turns true again once it is false: the application may have stopped its work by then.
@@ -26,6 +27,7 @@ any task has run, and a renewal task that was cancelled from outside reports not
 
 import asyncio
 import contextlib
+import os
 import re
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
@@ -121,7 +123,7 @@ class Claim:
         self._keys = keys
         self._ttl = ttl
         self._call_s = min(ttl * _RENEW_AFTER, _CALL_S_MAX)
-        self._machine = current_machine()
+        self._machine, self._process = current_machine(), os.getpid()
         self._value = b"%032x %s" % (self._machine.rng.getrandbits(128), label)
         self._version = 0
         """The last version at which `key` had this claim's value, or 0."""
@@ -141,7 +143,12 @@ class Claim:
     def held(self) -> bool:
         """Whether the application has the lock now, by this process's clock. Any thread may ask."""
         has_stopped = self._renewer is not None and self._renewer.done()
-        return self.phase is ClaimPhase.HOLDING and self._is_valid() and not has_stopped
+        return self.phase is ClaimPhase.HOLDING and self._is_valid() and not has_stopped and not self.is_inherited
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child's copy. The lock and the client's connections still belong to the parent."""
+        return self._process != os.getpid()
 
     @property
     def is_lost(self) -> bool:
@@ -362,7 +369,7 @@ class Claim:
         if self._removal is None:
             if self.phase is ClaimPhase.WAITING:
                 self._enter(ClaimPhase.WITHDRAWN)
-            else:
+            elif not self.is_ended:  # An earlier call may have failed to start the clean-up.
                 self._enter(ClaimPhase.RELEASED if self.held else ClaimPhase.FORFEITED)
             self._removal = self._background.finish(self._remove())
             self._stop()

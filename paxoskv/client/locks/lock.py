@@ -170,14 +170,15 @@ class Lock:
             already been released.
         """
         claim = self._claim
-        if claim is None or claim.is_ended:
+        if claim is None or claim.is_ended or claim.is_inherited:
             return False
         await asyncio.wait([claim.end()])
         return claim.phase is ClaimPhase.RELEASED
 
     def _abandon(self) -> asyncio.Task[None] | None:
         """Start to release, without suspending."""
-        return None if self._claim is None or self._claim.is_ended else self._claim.end()
+        claim = self._claim
+        return None if claim is None or claim.is_ended or claim.is_inherited else claim.end()
 
     def lost_error(self) -> LockLost:
         """Return the error that ends a block whose lock was lost. Applications use `loss`.

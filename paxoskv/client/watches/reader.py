@@ -259,6 +259,7 @@ class WatchReader:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         error = ClientClosed(CLOSED) if task.cancelled() else task.exception()
         self.error = None if self._is_stop_requested else error
+        self.phase = ReaderPhase.IDLE  # A KeyboardInterrupt can end the task before its request has restored this.
         self._enter(ReaderPhase.ENDED)
         self._polls.close()
         self._rereads.close()

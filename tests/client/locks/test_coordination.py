@@ -416,3 +416,22 @@ def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lo
     (first_id, first_value), (second_id, second_value) = map(str.split, done.stdout.splitlines())
     assert abs(int(first_id, 16) - int(second_id, 16)) > 2**32, "the id ranges must be far apart"
     assert first_value != second_value
+
+
+@one_mode
+@pytest.mark.extended
+def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(cluster):
+    script = f"""
+import asyncio, os, signal, sys, paxoskv.sync
+run = asyncio.new_event_loop().run_until_complete
+awaited = run(paxoskv.connect({cluster.endpoints!r})).lock("fork/awaited", 60)
+run(awaited.acquire())
+with paxoskv.sync.connect({cluster.endpoints!r}) as kv, kv.lock("fork/blocking", 60) as lock:
+    if (child := os.fork()) == 0:
+        signal.alarm(20)
+        print(lock.held, lock.release(), awaited.held, asyncio.run(awaited.release()), flush=True)
+        os._exit(0)
+    print(os.waitpid(child, 0)[1], lock.held, run(awaited.release()))
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
+    assert done.stdout.split() == [*["False"] * 4, "0", "True", "True"], done
