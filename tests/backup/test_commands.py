@@ -54,7 +54,7 @@ def contents(cluster):
         return {key: value for key, value, _ in kv.scan()}
 
 
-@pytest.mark.smoke
+@pytest.mark.extended
 def test_values_expiry_and_rising_versions_survive_restores_across_modes(sharded, raft, tmp_path):
     expected = {b"%04d" % number: (b"%d" % number, 0) for number in range(1100)}
     expected |= {b"empty": (b"", 0), b"large": (bytes(1 << 20), 0), b"\xff\xff\xff": (b"\0\xff", YEAR_9999_MS)}

@@ -28,6 +28,7 @@ def fingerprint(root):
     return {path: (hash(path.read_bytes()), path.stat().st_mtime_ns) for path in root.glob("node-*/*")}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 def test_released_directories_are_merged_and_left_unchanged(tmp_path, mode):
     expected = unpack_data(mode, "killed", tmp_path)
@@ -43,6 +44,7 @@ def test_released_directories_are_merged_and_left_unchanged(tmp_path, mode):
     assert fingerprint(tmp_path) == before
 
 
+@pytest.mark.extended
 def test_unusable_directories_are_refused_by_name(tmp_path):
     unpack_data("paxos", "killed", tmp_path / "ours")
     unpack_data("paxos", "clean", tmp_path / "theirs")

@@ -136,6 +136,7 @@ def test_the_redis_api_is_compared_with_a_real_redis(tmp_path: Path) -> None:
     assert "Requests a second" in printed
 
 
+@pytest.mark.extended
 def test_each_redis_run_is_compared_with_the_preceding_etcd_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

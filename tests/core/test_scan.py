@@ -249,6 +249,7 @@ def test_the_key_index_is_dropped_a_minute_after_the_last_scan() -> None:
     assert page_keys(pages, asked, 300.0) == [b"a", b"b"]
 
 
+@pytest.mark.extended
 def test_the_key_index_is_dropped_early_once_most_of_its_keys_are_saved() -> None:
     """Otherwise it would hold every key written in the minute after a scan, regardless of the cache limit."""
     records = Records(1 << 20)

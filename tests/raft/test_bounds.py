@@ -119,6 +119,7 @@ def test_far_ahead_term_is_adopted_once_two_peers_confirm_it() -> None:
     assert cluster.run(cluster.leader(), Operation(operations.PUT, b"k", b"w")).status == operations.OK
 
 
+@pytest.mark.extended
 def test_heartbeats_do_not_resend_the_window_to_a_stalled_follower() -> None:
 
     def build(*arguments: Any, **options: Any) -> RaftEngine:

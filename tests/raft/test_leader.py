@@ -99,6 +99,7 @@ def test_appends_are_pipelined() -> None:
     assert (leader.followers[2].match, leader.followers[2].next) == (before + 4, before + 10)
 
 
+@pytest.mark.extended
 def test_messages_in_flight_are_bounded_per_follower() -> None:
     cluster, leader, _ = led_cluster()
     for number in range(3 * Flow().window_messages):

@@ -150,6 +150,7 @@ def test_snapshot_is_incremental() -> None:
     assert dirty == 50, "the other 47 records come from its own journal"
 
 
+@pytest.mark.extended
 def test_far_behind_follower_refuses_requests_immediately(small_chunks: None) -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)

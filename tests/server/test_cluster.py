@@ -90,6 +90,7 @@ async def test_the_node_validates_requests_itself(cluster: LocalCluster) -> None
     connection.close()
 
 
+@pytest.mark.extended
 async def test_thousands_of_calls_share_a_connection(cluster: LocalCluster) -> None:
     async with only(cluster, 2) as kv:
         await asyncio.gather(*[kv.put(f"many/{i}", str(i)) for i in range(3000)])
@@ -141,7 +142,7 @@ async def test_a_paused_node_does_not_affect_the_others(cluster: LocalCluster) -
         assert (await two.get("paused")).value == b"60"
 
 
-@pytest.mark.smoke
+@pytest.mark.extended
 async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
     cluster: LocalCluster,
 ) -> None:

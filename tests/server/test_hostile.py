@@ -47,6 +47,7 @@ HOSTILE = {
 }
 
 
+@pytest.mark.extended
 async def test_scans_over_the_connection_limit_are_refused(
     cluster: LocalCluster,
 ) -> None:

@@ -156,7 +156,7 @@ async def _write(kv: paxoskv.Client, key: str, count: int) -> None:
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.smoke
+@pytest.mark.extended
 async def test_a_dead_leader_is_replaced_and_nothing_that_was_acknowledged_is_lost(cluster: LocalCluster) -> None:
     leader = await leader_of(cluster)
     others = tuple(number for number in (1, 2, 3) if number != leader)

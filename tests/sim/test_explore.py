@@ -64,6 +64,7 @@ def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
     assert found.states > 20
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "other"),
     [
@@ -431,6 +432,7 @@ REPLACING = Bounds((), move_to=(1, 2, 4), rivals=(1, 3))
 _CHOOSE_VALUE = "paxoskv.paxos.move.abort:Abort._choose_value"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "bounds",
     [
@@ -448,6 +450,7 @@ def test_an_abort_that_races_with_a_finish_violates_nothing(bounds: Bounds) -> N
     assert found.states > 20
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("bounds", "rule"), [(GROWING, "M1"), pytest.param(REPLACING, "M13", marks=pytest.mark.slow)])
 def test_search_catches_an_abort_that_overwrites_the_final_map(bounds: Bounds, rule: str) -> None:
     def choose(self: Any, found: ClusterMap) -> ClusterMap:

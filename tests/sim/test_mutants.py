@@ -123,6 +123,7 @@ def test_skipping_steps_alone_causes_no_failure() -> None:
             assert run.simulate(draw(seed)).failure is None
 
 
+@pytest.mark.extended
 def test_a_shrunk_run_is_smaller_and_still_fails() -> None:
     mutant = next(mutant for mutant in PAXOS if mutant.name == "no lineage")
     with planted(mutant):

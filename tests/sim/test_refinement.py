@@ -30,6 +30,7 @@ def counts_of(configuration: Configuration) -> Counter[str]:
     return Counter({name.removeprefix(prefix): n for name, n in report.marks.items() if name.startswith(prefix)})
 
 
+@pytest.mark.extended
 def test_each_write_of_an_uncontended_run_is_checked_on_every_replica():
     changes = ["faults=", "clients=1", "in_flight=1", "reads=0", "loss=0", "workload=counter", "expiring=0"]
     counts = counts_of(run.change(draw(0, nodes=3, operations=50), changes))
@@ -72,6 +73,7 @@ def extended(*arguments: str):
     return pytest.param(*arguments, marks=pytest.mark.extended)
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("only_refinement")
 @pytest.mark.parametrize(
     ("name", "words"),
@@ -107,6 +109,7 @@ def test_the_refinement_check_alone_catches_a_move_that_copies_an_unchosen_vote(
         assert any(is_reported(simulations.configuration(seed), "from a minority") for seed in SEEDS)
 
 
+@pytest.mark.extended
 def test_a_violation_that_no_client_sees_fails_the_run():
     with planted(BY_NAME["acceptance acknowledged before its commit"]):
         failure = run.simulate(run.change(draw(0, nodes=3, operations=20), ["faults="])).failure

@@ -76,6 +76,7 @@ FAULT_FREE_CONTENTION = (
 )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", quick_then_extended((1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56)))
 def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
     """These seeds depend on remembered results of duplicates and on late forward replies."""
@@ -178,6 +179,7 @@ def test_healing_succeeds_when_no_event_is_pending() -> None:
     )
 
 
+@pytest.mark.extended
 def test_the_cluster_recovers_from_overlapping_faults() -> None:
     configuration = draw(0, nodes=3)
     faults = [
@@ -188,6 +190,7 @@ def test_the_cluster_recovers_from_overlapping_faults() -> None:
     assert run.simulate(replace(configuration, faults=tuple(faults))).failure is None
 
 
+@pytest.mark.extended
 def test_simulations_restore_the_garbage_collector_settings() -> None:
     """A raised threshold would delay collection in the calling process."""
     before = gc.get_threshold(), gc.get_freeze_count()

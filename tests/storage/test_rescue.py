@@ -83,6 +83,7 @@ async def test_a_row_with_a_damaged_key_is_named_by_the_index(tmp_path):
     assert (damage.keys, damage.has_unnamed, RECORDS.keys() ^ records.keys()) == ({b"key-0300"}, False, {b"key-0300"})
 
 
+@pytest.mark.extended
 async def test_a_truncated_database_keeps_its_first_rows(tmp_path):
     path = await create(tmp_path / "node")
     path.write_bytes(path.read_bytes()[: -8 * PAGE_BYTES])

@@ -193,6 +193,7 @@ def test_the_sweep_reports_guarded_keys(build):
     assert found == {b"b", b"c", b"d"}
 
 
+@pytest.mark.extended
 @catches("X16", "paxos_sweep_needs_checkpoint", SWEEP_TICK, " or self._is_idle:", ":", PaxosCluster)
 @catches("X16", "raft_sweep_needs_checkpoint", SWEEP_TICK, " or self._is_idle:", ":", RaftCluster)
 @pytest.mark.interpreted

@@ -267,6 +267,7 @@ def find_false_pass(seed):
 MORE_SEEDS = pytest.param(range(60, 2_500), marks=pytest.mark.slow)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seeds", [range(60), MORE_SEEDS], ids=lambda seeds: f"{seeds.start}:{seeds.stop}")
 def test_damage_never_gives_a_silent_false_pass(seeds):
     for seed in seeds:

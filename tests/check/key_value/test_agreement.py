@@ -44,6 +44,7 @@ def test_verdicts_match_brute_force() -> None:
         assert min(ways[f"{way} ok"], ways[f"{way} illegal"]) >= 3, ways
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seeds", [500, pytest.param(4000, marks=pytest.mark.extended)])
 def test_arbitrary_responses_match_brute_force(seeds: int) -> None:
     """Includes contradictory versions that no realistic store defect produces."""
@@ -64,6 +65,7 @@ def has_order_by_permutation(operations: list[Operation], initial: oracle.State)
     )
 
 
+@pytest.mark.extended
 def test_the_oracle_matches_the_definition_of_linearizability() -> None:
     verdicts: collections.Counter[bool] = collections.Counter()
     for seed in range(1500):
@@ -77,6 +79,7 @@ def test_the_oracle_matches_the_definition_of_linearizability() -> None:
     assert min(verdicts.values()) > 100, verdicts
 
 
+@pytest.mark.extended
 def test_verdicts_on_longer_histories_match_the_general_search() -> None:
     """These are too long for the oracle, and long enough to exercise planning and backtracking in the gap walk."""
     verdicts: collections.Counter[tuple[Way, Verdict]] = collections.Counter()
@@ -104,6 +107,7 @@ def test_verdicts_on_longer_histories_match_the_general_search() -> None:
     assert min(verdicts[Way.CHAIN, Verdict.OK], verdicts[Way.CHAIN, Verdict.ILLEGAL]) > 20, verdicts
 
 
+@pytest.mark.extended
 def test_verdicts_survive_serialization_and_shuffled_lines() -> None:
     for seed in range(500):
         rng = random.Random(f"file {seed}")

@@ -149,6 +149,7 @@ def compare(subject: Subject, seed: int) -> Verdict:
     return found.verdict
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SUBJECTS)
 @pytest.mark.parametrize("seeds", [60, pytest.param(600, marks=pytest.mark.extended)])
 def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> None:

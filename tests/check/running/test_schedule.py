@@ -43,11 +43,13 @@ def test_a_hard_key_does_not_delay_a_violation_on_a_later_key(jobs: int) -> None
     assert sorted(reported, key=lambda each: each.key) == result.keys
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("option", ["exhaustive", "orders"])
 def test_hard_keys_are_decided_on_request(option: str) -> None:
     assert len(check(history_of(12, 1), **{option: True}).violations) == 2
 
 
+@pytest.mark.extended
 def test_every_key_gets_the_full_budget_while_there_is_no_violation() -> None:
     for found in check(history_of(14, 14), budget=3000).keys:
         assert "budget of 3,000 states" in found.sentence

@@ -45,6 +45,7 @@ def compare_seed(seed, tally):
     return None
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seeds", [range(400), pytest.param(range(400, 2000), marks=pytest.mark.extended)], ids=str)
 def test_the_checker_agrees_with_exhaustive_search(seeds):
     tally = collections.Counter()

@@ -57,6 +57,7 @@ def under_leader(paxoskv: Call, number: int, observe: Callable[[], Any] = lambda
     return eventually(attempt)[0]
 
 
+@pytest.mark.extended
 def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
     for number in (1, 2, 3, 3):
         under_leader(paxoskv, number)

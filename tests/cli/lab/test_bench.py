@@ -55,6 +55,7 @@ def test_redirected_output_is_an_80_column_table_without_a_progress_bar(paxoskv:
     assert "\x1b" not in result.output
 
 
+@pytest.mark.extended
 def test_increments_of_one_key_add_up(paxoskv: Call) -> None:
     result = measure(paxoskv, *SHORT, "--op", "incr", "--distribution", "one-key", "--json")
     assert result.exit_code == 0
@@ -63,6 +64,7 @@ def test_increments_of_one_key_add_up(paxoskv: Call) -> None:
     assert counter["final"] == counter["acknowledged"] > 0
 
 
+@pytest.mark.extended
 def test_the_process_count_is_capped_at_the_client_count(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--clients", "1", "--processes", "3", "--json")
     assert json.loads(result.stdout)["processes"] == 1

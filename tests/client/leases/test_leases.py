@@ -60,6 +60,7 @@ def test_closing_a_blocking_client_ends_the_wait_and_leaves_the_keys(cluster, kv
     assert (lease.holds("left"), kv.get("left").value) == (False, b"mine")
 
 
+@pytest.mark.extended
 @one_mode
 def test_a_blocking_lease_keeps_its_client_from_being_collected(cluster, kv):
     lease = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S).lease(60)

@@ -253,6 +253,7 @@ def test_repair_loads_only_one_batch_of_records() -> None:
     assert cluster.engine(1).records.loads <= 40
 
 
+@pytest.mark.extended
 def test_a_pass_over_equal_replicas_slows_down_when_the_cpu_budget_is_spent() -> None:
     def audited_keys(cpu_share):
         cluster = MovingCluster(sweeps=True)

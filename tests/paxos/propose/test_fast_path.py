@@ -54,6 +54,7 @@ def build(request: tuple[int, int, int | None, int | None]) -> Operation:
     return Operation(kind, KEY, value, condition, LATER, None, expiry)
 
 
+@pytest.mark.extended
 @settings(max_examples=60)
 @given(st.lists(REQUESTS, min_size=1, max_size=8))
 def test_proposals_and_results_match_the_general_path(

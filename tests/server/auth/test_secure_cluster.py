@@ -64,7 +64,7 @@ def variables(folder, monkeypatch):
     return exported
 
 
-@pytest.mark.smoke
+@pytest.mark.extended
 async def test_all_clients_connect_with_client_env(folder, variables):
     assert (folder / "client.env").stat().st_mode & 0o777 == 0o600
     endpoints, value = variables["PAXOSKV_ENDPOINTS"].split(","), bytes(range(256)) * 4096
@@ -167,6 +167,7 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
             eventually(lambda: alone.run(operations.PUT, b"k", b"v").status == operations.OK)
 
 
+@pytest.mark.extended
 def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monkeypatch):
     root = {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "pw"}
     with node_in_thread(tmp_path) as (_, address), NativeConnection(address) as anonymous:

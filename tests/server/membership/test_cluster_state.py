@@ -83,6 +83,7 @@ async def read_frame(reader: asyncio.StreamReader, kind: int) -> tuple[Any, ...]
                 return body
 
 
+@pytest.mark.extended
 async def test_a_new_cluster_gets_one_durable_id(cluster: Cluster) -> None:
     nodes = await asyncio.gather(*map(cluster.start, (1, 2, 3)))
     await eventually_async(lambda: all(node.cluster.has_stored_id for node in nodes))
@@ -267,6 +268,7 @@ async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
     assert move_plan.from_file(joint.finish_move(), cluster.config, {4: "disk"}, (1, 2, 3)) is None
 
 
+@pytest.mark.extended
 async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours", features="cluster-map")
@@ -277,6 +279,7 @@ async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(clust
     assert one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
 
 
+@pytest.mark.extended
 async def test_a_founder_stores_the_common_features_before_it_votes(cluster, monkeypatch):
     stored, remember = [], SqliteStorage.remember
 
@@ -319,6 +322,7 @@ async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_remo
     assert "stop node 3" in removed.peers.refusal()
 
 
+@pytest.mark.extended
 @pytest.mark.interpreted
 async def test_a_peer_without_transactions_is_sent_no_notes(cluster, monkeypatch):
     one, *_ = await asyncio.gather(

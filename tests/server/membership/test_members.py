@@ -52,7 +52,7 @@ async def test_a_dry_run_waits_for_a_late_heartbeat_but_not_for_a_move(monkeypat
         await members.begin_change(None, Remove((1,)), dry_run=True)
 
 
-@pytest.mark.smoke
+@pytest.mark.extended
 async def test_a_single_node_grows_to_three_and_is_removed(tmp_path):
     with growable_cluster(tmp_path, 1) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:

@@ -65,7 +65,7 @@ def open_dashboard(page, address):
     wait_for_banner(page, "healthy")
 
 
-@pytest.mark.smoke
+@pytest.mark.extended
 def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
     with running_cluster(tmp_path, 4, replicas=3, http=True) as cluster:
         open_dashboard(page, http_address(cluster, 1))

@@ -225,6 +225,7 @@ def run_seed(seed):
     assert set(network.errors()) == {0}, seed
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 200), marks=pytest.mark.slow)])
 def test_a_minority_of_wrong_clocks_never_moves_the_time(seeds):
     for seed in seeds:
@@ -321,6 +322,7 @@ def run_drifting_seed(seed):
     assert set(network.errors()) == {0}, seed
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 100), marks=pytest.mark.slow)])
 def test_a_minority_of_drifting_clocks_cuts_no_ttl_short(seeds):
     for seed in seeds:

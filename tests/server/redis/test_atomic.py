@@ -33,6 +33,7 @@ def patient_executor(server, monkeypatch):
     monkeypatch.setattr(batch, "_GRACE_S", 100.0)
 
 
+@pytest.mark.extended
 async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
     for script, message in [
         ("while true do end", "instruction limit"),

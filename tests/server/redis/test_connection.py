@@ -411,6 +411,7 @@ async def test_unread_large_replies_stop_commands_and_close_the_connection(
     assert server.host.submitted <= 256
 
 
+@pytest.mark.extended
 async def test_a_reading_client_receives_many_large_replies(server: Server) -> None:
     server.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(20)}
     reader, writer = await server.connect()
@@ -655,6 +656,7 @@ async def test_a_refused_long_command_is_not_mistaken_for_http(server: Server) -
     assert await reader.readline() == b"+PONG\r\n"
 
 
+@pytest.mark.extended
 async def test_an_oversized_reply_is_refused(server: Server) -> None:
     server.host.values[b"k"] = (LARGE, 1, 0)
     reader, writer = await server.connect()
@@ -727,6 +729,7 @@ async def test_finished_calls_leave_no_reference_cycles(server: Server) -> None:
         gc.enable()
 
 
+@pytest.mark.extended
 async def test_a_pipeline_can_be_sent_whole_while_its_first_commands_wait(server: Server) -> None:
     """redis.asyncio resends a pipeline if sending takes five seconds, which would repeat its writes."""
     server.host.held_keys.add(b"k")
@@ -806,6 +809,7 @@ async def test_a_time_to_live_does_not_run_while_its_command_waits(
     assert host.values[b"k"][2] == expires_at
 
 
+@pytest.mark.extended
 async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
     """Without a shared limit, operations in a busy cluster would time out with UNKNOWN."""
     host = server.host

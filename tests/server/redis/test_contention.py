@@ -282,6 +282,7 @@ def test_msets_that_wait_for_transactions_in_vain_set_their_keys_in_time(monkeyp
     run_with_clients(script, via=(1,) * 6)
 
 
+@pytest.mark.extended
 @both_modes
 @pytest.mark.interpreted
 def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quorum(mode, monkeypatch):

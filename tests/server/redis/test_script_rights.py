@@ -155,6 +155,7 @@ def test_a_mutant_accepts_a_denial_too_early(monkeypatch):
         assert deny_during_upgrade(monkeypatch, "paxos")[0] == "accepted"
 
 
+@pytest.mark.extended
 @both_modes
 def test_only_a_denial_with_all_nodes_up_enables_the_feature(mode):
     def enabled(stage):

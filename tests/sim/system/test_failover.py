@@ -78,6 +78,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.extended
 @MODES
 @pytest.mark.parametrize("keys", [pytest.param(1000, marks=pytest.mark.extended), 1], ids=["random keys", "hot key"])
 @pytest.mark.parametrize("fault", FAULTS)

@@ -49,6 +49,7 @@ def test_all_reports_agree_on_a_broken_link(mode):
     run(script, mode)
 
 
+@pytest.mark.extended
 @MODES
 @pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8)]])
 def test_the_cluster_serves_after_every_stop_that_is_called_safe(mode, seed):
@@ -74,6 +75,7 @@ def test_the_cluster_serves_after_every_stop_that_is_called_safe(mode, seed):
     run(script, mode, len(nodes))
 
 
+@pytest.mark.extended
 def test_a_lost_shard_fails_the_cluster_probe_but_not_the_node_probe():
     async def script(stage, kv):
         # The shard of the system keys is the hardest one to lose.
@@ -99,6 +101,7 @@ def test_only_the_isolated_node_fails_the_node_probe(mode):
     run(script, mode)
 
 
+@pytest.mark.extended
 def test_no_stop_is_safe_while_a_raft_follower_catches_up():
     async def script(stage, kv):
         leader = leader_of(stage)
@@ -121,6 +124,7 @@ def test_no_stop_is_safe_while_a_raft_follower_catches_up():
     run(script, "raft")
 
 
+@pytest.mark.extended
 def test_a_raft_follower_that_reaches_only_its_leader_has_a_quorum():
     async def script(stage, kv):
         lonely, *others = {1, 2, 3, 4, 5} - {leader_of(stage)}
@@ -132,6 +136,7 @@ def test_a_raft_follower_that_reaches_only_its_leader_has_a_quorum():
     run(script, "raft", 5)
 
 
+@pytest.mark.extended
 @MODES
 def test_a_full_disk_fails_the_node_probe_unless_all_are_full(mode):
     async def script(stage, kv):
@@ -193,6 +198,7 @@ def test_nodes_that_have_just_hung_are_not_vouched_for():
     run(script)
 
 
+@pytest.mark.extended
 def test_hung_nodes_are_not_vouched_for_by_a_peer_that_notices_later():
     async def script(stage, kv):
         with stage.killed(1):  # Its liveness checks then run out of phase with those of node 2.
@@ -206,6 +212,7 @@ def test_hung_nodes_are_not_vouched_for_by_a_peer_that_notices_later():
     run(script, nodes=5)
 
 
+@pytest.mark.extended
 def test_a_raft_follower_that_reaches_only_its_leader_confirms_the_quorum():
     async def script(stage, kv):
         lonely, *others = {1, 2, 3, 4, 5} - {leader_of(stage)}

@@ -46,6 +46,7 @@ def forget_peer_connections(stage):
         stage.forget_connections(node, other)
 
 
+@pytest.mark.extended
 @catches("progress", "no second dial", f"{LINK}_wait_until_lost", "not connection.has_receipts", "True", "paxos", 0, [])
 @MODES
 @pytest.mark.parametrize("idle_s", [0.0, 0.3])

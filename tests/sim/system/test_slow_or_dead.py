@@ -35,6 +35,7 @@ def connections(kv):
     return [link.connection for link in kv._router.links]
 
 
+@pytest.mark.extended
 @catches(
     "progress", "no second dial", "client.nodes.link:Link._on_stalled", "self._needs_dial.set()", "pass", "paxos", 0
 )
@@ -95,6 +96,7 @@ def test_a_node_that_resumes_keeps_its_connection_and_the_write_on_it():
     run(script, retry_writes=False)
 
 
+@pytest.mark.extended
 def test_idle_time_does_not_delay_the_replacement_of_a_connection_with_a_write_that_cannot_be_resent():
     async def script(stage, kv):
         await asyncio.sleep(30)
@@ -107,6 +109,7 @@ def test_idle_time_does_not_delay_the_replacement_of_a_connection_with_a_write_t
     run(script, retry_writes=False)
 
 
+@pytest.mark.extended
 @catches(
     "progress",
     "no receipts",
@@ -135,6 +138,7 @@ def test_an_upload_over_a_thin_link_is_sent_about_once(mode, count, size, bits_p
     run(script, mode)
 
 
+@pytest.mark.extended
 @both_modes
 @pytest.mark.parametrize(("count", "size"), [(1, MB), (10, 100_000)])
 def test_a_download_over_a_thin_link_is_sent_about_once(mode, count, size):
@@ -159,6 +163,7 @@ def test_a_timeout_during_an_upload_names_the_remedy():
     run(script)
 
 
+@pytest.mark.extended
 def test_one_stall_does_not_delay_the_failover_of_later_large_values():
     async def script(stage, kv):
         await warm_up(kv)
@@ -175,6 +180,7 @@ def test_one_stall_does_not_delay_the_failover_of_later_large_values():
     run(script, prefer=0)
 
 
+@pytest.mark.extended
 def test_late_replies_do_not_keep_a_busy_client_on_a_slow_node():
     async def script(stage, kv):
         async def timed_get():
@@ -220,6 +226,7 @@ def test_a_large_value_finds_a_node_behind_forgotten_idle_connections():
     run(script, prefer=0)
 
 
+@pytest.mark.extended
 def test_small_calls_go_around_a_long_upload():
     async def script(stage, kv):
         await warm_up(kv)
@@ -248,6 +255,7 @@ def test_an_upload_moves_on_when_its_node_fails_halfway():
     run(script)
 
 
+@pytest.mark.extended
 @catches("progress", "the queue is not reported", "transactions.layer:TransactionLayer.idle_s", "tasks is None", "True")
 def test_queued_transactions_get_no_copies_while_the_queue_moves():
     async def script(stage, kv):
@@ -276,6 +284,7 @@ def test_queued_transactions_leave_a_node_that_loses_its_quorum():
     run(script)
 
 
+@pytest.mark.extended
 @both_modes
 @pytest.mark.parametrize(("buyers", "names_keys"), [(50, False), pytest.param(150, True, marks=pytest.mark.extended)])
 def test_a_burst_of_transactions_on_one_key_succeeds(mode, buyers, names_keys, monkeypatch):

@@ -139,6 +139,7 @@ def fast_network(monkeypatch):
     monkeypatch.setattr(scripted, "ROOMY", scripted.ROOMY | {"latency_s": 2e-5, "disk_s": 2e-5})
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("fast_network")
 @key_and_prefix
 @pytest.mark.parametrize("phase", ["first state", "change", "stale event"])
@@ -676,6 +677,7 @@ def test_a_watch_with_a_long_read_timeout_stops_being_current_as_soon_as_any_oth
     run(script)
 
 
+@pytest.mark.extended
 @catches("W7", READER + "_still_holds", " and link.health.has_contact", "")
 @catches("W7", READER + "_poll", " and link.health.has_contact", "")
 def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
@@ -760,6 +762,7 @@ def test_the_random_workload_catches_its_mutant(where, old, new):
         assert any(failure is not None and failure.kind in ("watch", "illegal") for failure in failures)
 
 
+@pytest.mark.extended
 def test_a_delete_that_a_scan_has_inferred_is_read_again_before_its_delivery():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -780,6 +783,7 @@ def test_a_delete_that_a_scan_has_inferred_is_read_again_before_its_delivery():
     run(script)
 
 
+@pytest.mark.extended
 def test_an_outage_of_a_shard_does_not_make_later_ones_delay_events_longer():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -794,6 +798,7 @@ def test_an_outage_of_a_shard_does_not_make_later_ones_delay_events_longer():
     run(script, nodes=5, replicas=3)
 
 
+@pytest.mark.extended
 def test_a_prefix_with_a_hash_tag_depends_only_on_its_own_shard():
     async def script(stage, kv):
         prefixes = [b"{%d}/" % number for number in range(40)]

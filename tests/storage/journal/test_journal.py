@@ -295,6 +295,7 @@ async def test_a_rejected_submission_can_be_retried(tmp_path: Path, lock: int) -
     file.close()
 
 
+@pytest.mark.extended
 async def test_the_buffer_of_an_abandoned_write_is_kept(tmp_path: Path, lock: int) -> None:
     """The kernel may still read from it."""
     path = tmp_path / "journal"
