@@ -1,6 +1,6 @@
 # For `promtool test rules`. An alert about one node must fire for instance a and not for instance b.
 # test_alerts.py runs this, and also checks which alerts fire together for a whole cluster.
-rule_files: [../../deploy/prometheus/alerts.yml]
+rule_files: [../../../deploy/prometheus/alerts.yml]
 tests:
   - interval: 1m
     input_series:
