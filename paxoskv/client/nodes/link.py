@@ -258,6 +258,15 @@ class Link:
             connection.on_route = self._hooks.route
             connection.on_hello = self._verify
             self._lost.clear()
+            if not connection.verified:
+                connection.loop.call_later(CONNECT_S, self._probe_while_unverified, connection)
+
+    def _probe_while_unverified(self, connection: Connection) -> None:
+        """No request is sent before the node announces its cluster id, so only a probe can show that it never will."""
+        if connection is self.connection and not connection.closed and not connection.verified:
+            connection.probe()
+            self.health.watch(connection)
+            connection.loop.call_later(CONNECT_S, self._probe_while_unverified, connection)
 
     async def _close_if_still_silent(self, old: Connection, new: Connection) -> None:
         """A node that resumes from a pause answers on both connections, and the old one has the pending requests."""
