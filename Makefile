@@ -41,7 +41,7 @@ help:
 	@echo "make test-long     run test-extended and test-slow together"
 	@echo "make test-all      run test and test-long"
 	@echo "make test-ci       run the part of test-long that CI runs, with a fixed sample of the long searches"
-	@echo "make test-release  run every check except test-hosts and soak; takes over an hour"
+	@echo "make test-release  run test-docs, lint-js, test-lowest, test, test-long and test-compiled"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
