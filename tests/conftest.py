@@ -1,4 +1,4 @@
-"""Loads the shared fixtures, and isolates pytest-xdist workers from each other and from inherited signal settings."""
+"""Loads the shared fixtures, and isolates the tests from inherited signal settings."""
 
 import gc
 import os
@@ -10,8 +10,6 @@ from collections.abc import Iterator
 
 import hypothesis
 import pytest
-
-from paxoskv.tools.local import launcher
 
 pytest_plugins = [
     f"harness.{name}" for name in ("cpu_time", "process_guard", "shared", "steady_clock", "tiers", "scheduling")
@@ -38,7 +36,6 @@ def _ignore(_number: int, _frame: object) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    _partition_ports()
     # Under nohup, nodes would inherit an ignored SIGHUP. A no-op handler protects only this process. The xdist
     # controller keeps SIG_IGN so that its workers can detect it.
     runs_tests = "PYTEST_XDIST_WORKER" in os.environ or not config.getoption("numprocesses", None)
@@ -74,12 +71,3 @@ def without_garbage_collector() -> Iterator[None]:
     gc.disable()
     yield
     gc.enable()
-
-
-def _partition_ports() -> None:
-    """Give each worker its own range of base ports, so that two cannot pick the same free port."""
-    count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % count
-    ports = launcher.FREE_BASE_PORTS
-    share = len(ports) // count
-    launcher.FREE_BASE_PORTS = ports[number * share : (number + 1) * share]

@@ -37,6 +37,9 @@ PEER_PORT_OFFSET: Final = 100
 HTTP_PORT_OFFSET: Final = 200
 # Below the ephemeral port range.
 FREE_BASE_PORTS = range(20_000, 31_000)
+_CLUSTER_SPAN: Final = HTTP_PORT_OFFSET + PEER_PORT_OFFSET
+"""A cluster's ports lie within this distance above its base port."""
+_WORKER_VARIABLES: Final = ("PYTEST_XDIST_WORKER", "PYTEST_XDIST_WORKER_COUNT")
 READY_S_MAX: Final = 180.0
 """Startup timeout. Replaying a long journal on a busy machine can take over a minute."""
 STOP_S_MAX: Final = 20.0
@@ -276,16 +279,32 @@ def _without_data(configuration: ClusterConfig) -> list[int]:
     return [node.id for node in configuration.nodes.values() if not (node.data / datafile.FILE).exists()]
 
 
+def own_base_ports() -> range:
+    """Return the base ports that this process may choose from.
+
+    A port is free while its node restarts, so parallel tests could take each other's. Each pytest-xdist worker
+    therefore has its own share, which the commands that it runs inherit through the environment.
+    """
+    worker = re.fullmatch(r"gw(\d+)/([1-9]\d*)", "/".join(os.environ.get(name, "") for name in _WORKER_VARIABLES))
+    count = min(int(worker[2]), len(FREE_BASE_PORTS) // (2 * _CLUSTER_SPAN)) if worker else 1
+    if worker is None or count < 2:
+        return FREE_BASE_PORTS
+    share = len(FREE_BASE_PORTS) // count
+    first = int(worker[1]) % count * share
+    return FREE_BASE_PORTS[first : first + share - _CLUSTER_SPAN]
+
+
 def free_base_port(nodes: int) -> int:
     """Return a base port whose client, peer and HTTP ports are all currently free. Raises OSError if there is none."""
-    first = random.Random().randrange(len(FREE_BASE_PORTS))
-    for base in itertools.chain(FREE_BASE_PORTS[first:], FREE_BASE_PORTS[:first]):
+    bases = own_base_ports()
+    first = random.Random().randrange(len(bases))
+    for base in itertools.chain(bases[first:], bases[:first]):
         with contextlib.suppress(OSError):
             for offset, number in itertools.product((0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET), range(1, nodes + 1)):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", base + offset + number))
             return base
-    raise OSError(errno.EADDRINUSE, f"no base port from {FREE_BASE_PORTS[0]} to {FREE_BASE_PORTS[-1]} is free")
+    raise OSError(errno.EADDRINUSE, f"no base port from {bases[0]} to {bases[-1]} is free")
 
 
 def free_ports(count: int) -> list[int]:

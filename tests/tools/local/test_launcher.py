@@ -3,6 +3,7 @@
 import os
 import shutil
 import socket
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -297,3 +298,22 @@ def test_the_cluster_directory_and_its_files_are_private(tmp_path: Path) -> None
     with running_cluster(tmp_path / "kv", 1):
         assert (tmp_path / "kv").stat().st_mode & 0o777 == 0o700
         assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("kv/*") if path.is_file()} == {0o600}
+
+
+@pytest.mark.parametrize("workers", [2, 3, 4, 16])
+def test_parallel_test_workers_never_share_a_port(workers, monkeypatch):
+    monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", str(workers))
+    highest = 0
+    for worker in range(workers):
+        monkeypatch.setenv("PYTEST_XDIST_WORKER", f"gw{worker}")
+        bases = launcher.own_base_ports()
+        assert bases[0] > highest
+        highest = bases[-1] + launcher.HTTP_PORT_OFFSET + 99
+
+
+@pytest.mark.extended
+def test_a_command_that_a_test_runs_chooses_among_the_ports_of_its_worker(monkeypatch):
+    monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "16")
+    monkeypatch.setenv("PYTEST_XDIST_WORKER", "gw5")
+    program = "from paxoskv.tools.local.launcher import free_base_port; print(free_base_port(3))"
+    assert int(subprocess.check_output([sys.executable, "-c", program])) in launcher.own_base_ports()
