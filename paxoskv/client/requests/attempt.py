@@ -27,6 +27,9 @@ from paxoskv.client.requests.kinds import Request
 
 # A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
 _UPLOAD_TIMES: Final = 3
+# An overdue attempt is not probed while another copy makes progress. Its queue may have resumed meanwhile, so an answer
+# that is older than this many limits does not justify a further copy.
+_STALE_LIMITS: Final = 2
 
 
 class Limits(NamedTuple):
@@ -80,6 +83,8 @@ class Attempt:
                 self.progress_at, self.probe, self._probe_at = probe.answered_at, None, probe.answered_at + half_s
             elif now < max(self.progress_at + self._patience_s, self._replicated_at(request)):
                 self.probe, self._probe_at = None, probe.sent_at + half_s
+            elif now > probe.answered_at + _STALE_LIMITS * self.limit_s:
+                self.probe, self._probe_at = None, now
         if self.probe is None:
             if now < self._probe_at:
                 return self._probe_at

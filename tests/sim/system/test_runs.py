@@ -151,12 +151,3 @@ def test_invalid_options_are_refused(arguments, message, tmp_path, monkeypatch):
     assert result.exit_code == 2
     assert message in result.stderr
     assert not list(tmp_path.iterdir())
-
-
-@pytest.mark.extended
-def test_a_client_replaces_connections_that_died_before_the_cluster_had_an_id():
-    """Power cuts kill both of a watcher's connections before the nodes have agreed on the id."""
-    result = CliRunner().invoke(
-        main, ["simulate", "--system", "--mode", "raft", "--seeds", "2491", "--jobs", "1", "--no-shrink"]
-    )
-    assert result.exit_code == 0, result.output

@@ -7,7 +7,11 @@ import pytest
 from harness.rules import Rules
 
 from paxoskv.client.nodes.health import State
+from paxoskv.client.nodes.hedging import WRITE
+from paxoskv.client.requests.attempt import Attempt, Limits
+from paxoskv.client.requests.kinds import KeyRequest
 from paxoskv.client.transactions.execution import begin_hold
+from paxoskv.core import operations
 from paxoskv.core.errors import OutcomeUnknown
 from paxoskv.sim.system.world import new_client
 from sim.system import scripted
@@ -55,6 +59,28 @@ def test_forgotten_connections_cost_under_a_second_and_no_lock(mode, idle_s):
             assert lock.held
 
     run(script, mode)
+
+
+@catches(
+    "progress",
+    "no probe before the id",
+    "client.nodes.link:Link._probe_while_unverified",
+    "connection is self",
+    "not self",
+)
+def test_a_client_replaces_a_connection_that_died_before_the_cluster_had_an_id():
+    async def script(stage, _):
+        await stage.start(1)
+        kv = stage.through(1)
+        put = asyncio.create_task(kv.put("k", "v", timeout=60))
+        await asyncio.sleep(1)
+        stage.forget_connections()
+        await stage.start(2, 3)
+        await stage.until(put.done, within_s=10)
+        assert put.result()
+        await kv.close()
+
+    run(script, is_formed=False)
 
 
 def test_a_client_with_one_endpoint_replaces_its_forgotten_connection():
@@ -265,6 +291,26 @@ def test_queued_transactions_get_no_copies_while_the_queue_moves():
         await asyncio.sleep(1)
         layers = [server.node.driver.transactions.counters for server in stage.cluster.servers]
         assert sum(layer["commits"] + layer["aborts"] for layer in layers) == 38
+
+    run(script)
+
+
+@catches("progress", "an old answer counts", "client.requests.attempt:Attempt.review", "_STALE_LIMITS", "math.inf")
+def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy():
+    async def script(stage, kv):
+        await warm_up(kv)
+        router, request = kv._router, KeyRequest(WRITE, operations.PUT, b"k", b"v", None, None, None)
+        link = router.links[0]
+        attempt = Attempt(lambda: None, link, link.connection, now(), Limits(0.1, 0.0, 0.0))
+
+        async def wait_until_overdue():
+            began = now()
+            await stage.until(lambda: attempt.review(router, request, now()) <= now())
+            return now() - began
+
+        assert await wait_until_overdue() == pytest.approx(0.1, abs=0.025)
+        await asyncio.sleep(1)
+        assert await wait_until_overdue() == pytest.approx(0.05, abs=0.025)
 
     run(script)
 
