@@ -330,8 +330,8 @@ class WatchReader:
                 raise
             # A watch that lacks a shard tries other nodes (W6). One failure there does not disconnect it, because the
             # node that it has left can still serve the other shards.
-            self._is_served, self._coverage = self._coverage is Coverage.PARTIAL, Coverage.BEHIND
-            self.error = error
+            self._is_served &= self._coverage is Coverage.PARTIAL
+            self._coverage, self.error = Coverage.BEHIND, error
             return
         finally:
             self._enter(ReaderPhase.IDLE)

@@ -10,6 +10,7 @@ from harness.mutants import Mutant, planted
 
 import paxoskv
 from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.watch.messages import WATCH_CALL
 from paxoskv.sim.system.disk import CHANNELS, JOURNAL
@@ -512,6 +513,30 @@ def test_events_of_a_lost_shard_neither_delay_the_others_nor_disconnect_the_watc
                         assert (await anext(watch)).key == key
                     await asyncio.sleep(0.6)
         await assert_nothing_left(stage, kv)
+
+    run(script, nodes=5, replicas=3)
+
+
+@pytest.mark.extended
+@catches("W7", READER + "_poll", "self._is_served &=", "self._is_served =")
+def test_a_failed_poll_never_reconnects_a_watch_that_lacks_a_shard():
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS, "old"))
+        async with kv.watch(prefix="p/") as watch:
+            reader, statuses = watch._reader, []
+
+            async def fail_after_rereads(waits):
+                statuses.append(watch.is_connected)
+                await asyncio.sleep(0.01)
+                reader._is_served = False
+                raise Unavailable("no quorum")
+
+            await watch.first_state()
+            with stage.killed(1, 2):
+                await asyncio.sleep(3)
+                reader._polls.next_batch = fail_after_rereads
+                await stage.until(lambda: len(statuses) > 1, within_s=60)
+                assert statuses[:2] == [True, False]
 
     run(script, nodes=5, replicas=3)
 
