@@ -27,7 +27,6 @@ from paxoskv.sim.system.watchers import Watcher
 from paxoskv.sim.system.world import new_client
 from paxoskv.transactions.layer import TransactionLayer
 
-_CACHE_BYTES_FOR_QUEUES: Final = 1000
 _SERVICE_S: Final = 30.0
 # A move waits 10 s for an unreachable node that gains slots, and a minute for a reachable one.
 _MOVE_S: Final = 90.0
@@ -150,9 +149,7 @@ class Recovery:
             await self._repeat("reading the keys with a TTL", expirer.check_all)
         if world.scenario.lockers and world.trusts_clocks:
             await self._repeat("taking the lock", take_lock)
-            # With room for about one record, every write stalls a node until its checkpoint, and waiters time out.
-            if world.scenario.cache_bytes + world.scenario.capacity.excess_bytes >= _CACHE_BYTES_FOR_QUEUES:
-                await self._repeat("serving waiters in order", lambda kv: check_order(self._cluster.endpoints(), kv))
+            await self._repeat("serving waiters in order", lambda kv: check_order(self._cluster.endpoints(), kv))
         for watcher in watchers:
             await self._check_watcher(watcher)
 

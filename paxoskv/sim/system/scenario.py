@@ -55,6 +55,8 @@ _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
 # A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
 # all it would copy one record per resend.
 _CACHE_BYTES_MIN: Final = {"paxos": 1, "raft": 1000}
+# A Raft follower behind a shorter log gets only snapshots, which lose the results of its writes.
+_LOG_BYTES_MIN: Final = 300
 _FAULT_S_MIN: Final = 0.02
 _LONG_RUN_S: Final = 10.0
 _THRASHING_SHARE: Final = 0.25
@@ -139,7 +141,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
     is_sharded = rng.random() < 0.6 and mode == "paxos" and (nodes or drawn_nodes) > 3
     duration_s = rng.choices(list(_DURATIONS_S), list(_DURATIONS_S.values()))[0]
     capacity = draw_capacity(rng)
-    return Scenario(
+    scenario = Scenario(
         seed=seed,
         mode=mode,
         nodes=nodes or max(drawn_nodes, replicas),
@@ -169,6 +171,18 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         batch_s=rng.choice((0.00002, 0.0002, 0.001)),
         forked=rng.random() < 0.5,
     )
+    return _leave_room_for_progress(scenario)
+
+
+def _leave_room_for_progress(scenario: Scenario) -> Scenario:
+    """Raise the limits under which even a healthy cluster starves. The engine simulator checks safety under them."""
+    capacity = scenario.capacity
+    if scenario.mode == "raft":
+        capacity = replace(capacity, log_bytes=max(capacity.log_bytes, _LOG_BYTES_MIN))
+    elif scenario.cache_bytes == _CACHE_BYTES_MIN["paxos"]:
+        # One locked record would put the node so far over its cache that it stops voting.
+        capacity = replace(capacity, excess_bytes=Capacity().excess_bytes)
+    return replace(scenario, capacity=capacity)
 
 
 def economize(scenario: Scenario) -> Scenario:

@@ -88,8 +88,9 @@ async def thin_peers(trial: Trial) -> None:
     trial.limit_bandwidth([server.host for server in thin], rng.choice((2e6, 4e6, 20e6)))
     async with trial.connect(timeout=_AMPLE_S) as kv:
         with contextlib.ExitStack() as checks:
-            # Until the first receipt has crossed a full queue, a node looks cut off from its peers, and must be hedged.
-            checks.enter_context(trial.expecting_few_copies(free_bytes=size))
+            # A node's answers to probes wait in the queue that its proposal has filled. Until the first one has crossed
+            # it, the node looks paused, and must be hedged.
+            checks.enter_context(trial.expecting_few_copies(free_bytes=size * min(count, len(thin))))
             for server in servers:
                 # A node may get a value from the client, in a proposal, and from a replica that it reads or repairs.
                 checks.enter_context(trial.expecting_traffic("the values", server.host, 3.5 * size * count))

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar, cast
 from paxoskv.client.client import Client
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.limits import Limits
+from paxoskv.core.operations import GET
 from paxoskv.sim.system.loop import Host, ProcessLoop
 from paxoskv.sim.system.nodes import Cluster, Server
 from paxoskv.sim.system.world import new_client
@@ -29,7 +30,7 @@ class TrialFailed(Exception):
 class CopyCounter:
     """Counts repeated requests in a client host's output, independently of the client's own bookkeeping.
 
-    The calls that it sees must all differ, so that equal requests are copies.
+    The writes that it sees must all differ, so that equal ones are copies. Equal gets may belong to different calls.
     """
 
     def __init__(self) -> None:
@@ -46,7 +47,7 @@ class CopyCounter:
             for request in wire.parse_requests(body) if body.startswith(wire.REQUESTS_BEGIN) else ():
                 contents = framing.encode((request.kind, request.key, request.argument, request.condition))
                 self.total_bytes += len(contents)
-                self.copied_bytes += len(contents) * (contents in self._seen)
+                self.copied_bytes += len(contents) * (request.kind != GET and contents in self._seen)
                 self._seen.add(contents)
 
 
