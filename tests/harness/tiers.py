@@ -15,6 +15,7 @@ RELEASE_ONLY = (
     r"bench/",
     r"comparison/",
     r"check/transactions/test_benchmark",
+    r"cli/lab/test_compare.py::test_every_scenario",
     # Running beside releases before 0.2.0. Their data directories and backups are tested in CI.
     r"compat/test_(?!data|interface|key_filter).*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
