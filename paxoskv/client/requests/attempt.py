@@ -27,9 +27,6 @@ from paxoskv.client.requests.kinds import Request
 
 # A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
 _UPLOAD_TIMES: Final = 3
-# An overdue attempt is not probed while another copy makes progress. Its queue may have resumed meanwhile, so an answer
-# that is older than this many limits does not justify a further copy.
-_STALE_LIMITS: Final = 2
 
 
 class Limits(NamedTuple):
@@ -68,8 +65,11 @@ class Attempt:
         self.reply = reply
         self._wake()
 
-    def review(self, router: Router, request: Request, now: float) -> float:
-        """Record progress and probe if it is time. Returns when to review again, or at most `now` if it is overdue."""
+    def review(self, router: Router, request: Request, now: float, call_progress_at: float) -> float:
+        """Record progress and probe if it is time. Returns when to review again, or at most `now` if it is overdue.
+
+        `call_progress_at` is the latest progress of any copy of the request.
+        """
         half_s, probe = self.limit_s / 2, self.probe
         if probe is not None and self.connection.probes.held_s(probe, self.connection.heard_at) > half_s / 8:
             self._was_held = True
@@ -83,7 +83,8 @@ class Attempt:
                 self.progress_at, self.probe, self._probe_at = probe.answered_at, None, probe.answered_at + half_s
             elif now < max(self.progress_at + self._patience_s, self._replicated_at(request)):
                 self.probe, self._probe_at = None, probe.sent_at + half_s
-            elif now > probe.answered_at + _STALE_LIMITS * self.limit_s:
+            elif probe.answered_at < call_progress_at:
+                # Another copy's progress has postponed the next hedge. This one's queue may have resumed meanwhile.
                 self.probe, self._probe_at = None, now
         if self.probe is None:
             if now < self._probe_at:

@@ -317,14 +317,18 @@ class RetryingRequest:
             return self._deadline
         if len(router.links) == 1:
             return min(self._deadline, now + BACKOFF_S_MAX)  # The client may yet discover other nodes.
-        times = [attempt.review(router, self._request, now) for attempt in attempts]
+        times = self._review_attempts(now)
         if max(*times, self._hedge_at) <= now:
             self._hedge(now)
             # Further hedges come at growing intervals.
             wait_s = max(router.hedging.probe_s, min(now - attempts[0].progress_at, BACKOFF_S_MAX))
             self._hedge_at = now + min(wait_s, _share_of(self._deadline - now))
-            times = [attempt.review(router, self._request, now) for attempt in attempts]
+            times = self._review_attempts(now)
         return min([self._deadline, *[time for time in (*times, self._hedge_at) if time > now]])
+
+    def _review_attempts(self, now: float) -> list[float]:
+        progress_at = max([attempt.progress_at for attempt in self._attempts])
+        return [attempt.review(self._router, self._request, now, progress_at) for attempt in self._attempts]
 
     def _hedge(self, now: float) -> None:
         """Send another copy if a responsive node is free and the budget allows it."""

@@ -1,6 +1,8 @@
 """The client tells a slow connection from a dead one by its progress."""
 
 import asyncio
+import contextlib
+import itertools
 import statistics
 
 import pytest
@@ -295,7 +297,7 @@ def test_queued_transactions_get_no_copies_while_the_queue_moves():
     run(script)
 
 
-@catches("progress", "an old answer counts", "client.requests.attempt:Attempt.review", "_STALE_LIMITS", "math.inf")
+@catches("progress", "an old answer counts", "client.requests.attempt:Attempt.review", "< call_progress_at", "< 0")
 def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy():
     async def script(stage, kv):
         await warm_up(kv)
@@ -303,16 +305,39 @@ def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy()
         link = router.links[0]
         attempt = Attempt(lambda: None, link, link.connection, now(), Limits(0.1, 0.0, 0.0))
 
-        async def wait_until_overdue():
+        async def wait_until_overdue(call_progress_at):
             began = now()
-            await stage.until(lambda: attempt.review(router, request, now()) <= now())
+            await stage.until(lambda: attempt.review(router, request, now(), call_progress_at) <= now())
             return now() - began
 
-        assert await wait_until_overdue() == pytest.approx(0.1, abs=0.025)
+        assert await wait_until_overdue(attempt.progress_at) == pytest.approx(0.1, abs=0.025)
         await asyncio.sleep(1)
-        assert await wait_until_overdue() == pytest.approx(0.05, abs=0.025)
+        assert await wait_until_overdue(attempt.progress_at) == 0
+        assert await wait_until_overdue(now() - 0.1) == pytest.approx(0.05, abs=0.025)
 
     run(script)
+
+
+@pytest.mark.parametrize(("nodes", "iteration_s"), [(3, 0.04), (3, 0.1), (5, 0.04)])
+def test_a_client_with_a_busy_event_loop_leaves_nodes_that_are_cut_off(nodes, iteration_s):
+    async def script(stage, kv):
+        async def keep_busy():
+            while True:
+                asyncio.get_running_loop().pause(iteration_s)
+                await asyncio.sleep(0)
+
+        await warm_up(kv)
+        first = kv._router.pick(b"k", (), False)
+        minority = {first.node, kv._router.pick(b"k", {first}, False).node} if nodes == 5 else {first.node}
+        with contextlib.ExitStack() as stack:
+            for node, other in itertools.product(minority, set(range(1, nodes + 1)) - minority):
+                stack.enter_context(stage.cut_link(node, other))
+            stack.callback(asyncio.create_task(keep_busy()).cancel)
+            began = now()
+            await kv.put("k", "v")
+            assert now() - began < 30 * iteration_s
+
+    run(script, nodes=nodes)
 
 
 def test_queued_transactions_leave_a_node_that_loses_its_quorum():
