@@ -358,8 +358,8 @@ class Claim:
         on_lost()
 
     async def wait_ended(self, timeout: float | None) -> None:
-        """Wait until the key is no longer renewed."""
-        if self._renewer is not None:
+        """Wait until the key is no longer renewed by this process."""
+        if self._renewer is not None and not self.is_inherited:
             await asyncio.wait([self._renewer], timeout=timeout)
 
     # Ending.

@@ -187,6 +187,8 @@ class Lock:
         """
         claim = self._claim
         reason = (claim and claim.loss) or "it could not be renewed in time, or its key was changed"
+        if claim is not None and claim.is_inherited:
+            reason = "this process is a fork of the one that acquired it"
         cause = None if claim is None else claim.error
         error = LockLost(f"{self._shown} was lost: {reason}" + ("" if cause is None else f": {cause}"))
         error.__cause__ = cause

@@ -430,8 +430,9 @@ with paxoskv.sync.connect({cluster.endpoints!r}) as kv, kv.lock("fork/blocking",
     if (child := os.fork()) == 0:
         signal.alarm(20)
         print(lock.held, lock.release(), awaited.held, asyncio.run(awaited.release()), flush=True)
+        print(asyncio.run(awaited.wait_lost()), "fork of" in str(lock.loss), flush=True)
         os._exit(0)
     print(os.waitpid(child, 0)[1], lock.held, run(awaited.release()))
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
-    assert done.stdout.split() == [*["False"] * 4, "0", "True", "True"], done
+    assert done.stdout.split() == [*["False"] * 4, "True", "True", "0", "True", "True"], done
