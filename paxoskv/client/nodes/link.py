@@ -262,7 +262,7 @@ class Link:
                 connection.loop.call_later(CONNECT_S, self._probe_while_unverified, connection)
 
     def _probe_while_unverified(self, connection: Connection) -> None:
-        """No request is sent before the node announces its cluster id, so only a probe can show that it never will."""
+        """No request is sent before the node announces its cluster id, so nothing else would soon show a dead path."""
         if connection is self.connection and not connection.closed and not connection.verified:
             connection.probe()
             self.health.watch(connection)

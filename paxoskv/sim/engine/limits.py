@@ -11,7 +11,7 @@ _TINY_SHARE: Final = 0.5
 
 
 def draw_capacity(rng: random.Random) -> Capacity:
-    """Draw limits of which about half are tiny. The cluster must stay correct and live with any of them.
+    """Draw limits of which about half are tiny. The cluster must stay correct with any of them.
 
     Limits that make a node reject clients keep their defaults. Give all nodes of a cluster the same result.
     """

@@ -175,7 +175,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
 
 
 def _leave_room_for_progress(scenario: Scenario) -> Scenario:
-    """Raise the limits under which even a healthy cluster starves. The engine simulator checks safety under them."""
+    """Raise the limits under which even a healthy cluster starves, since every run must end with service."""
     capacity = scenario.capacity
     if scenario.mode == "raft":
         capacity = replace(capacity, log_bytes=max(capacity.log_bytes, _LOG_BYTES_MIN))
