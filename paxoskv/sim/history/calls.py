@@ -2,10 +2,11 @@
 
 import itertools
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from paxoskv.check.history import Answer, Operation
+from paxoskv.check.history import Answer, History, Operation
 from paxoskv.check.recording.recorder import Recorder
 from paxoskv.client.key_operations import KeyOperations
 from paxoskv.core import operations
@@ -79,13 +80,36 @@ async def _send(kv: KeyOperations, request: Request, timeout: float | None) -> t
 
 
 class CallRecorder(Recorder):
-    """Makes and records calls in real time. A call that is cancelled stays unanswered."""
+    """Makes and records calls in real time. A call that is cancelled stays unanswered.
+
+    Unlike a `Recorder`, it serves one event loop and adds each call to one `History`, which bounds a long run's memory.
+    """
 
     def __init__(self) -> None:
         super().__init__(time.monotonic)
         self.began = self._origin
         """The monotonic time at which the history's time is 0."""
         self._clients = itertools.count(1)
+        self._numbers = itertools.count(1)
+        self._unanswered: dict[int, Operation] = {}
+        self._history = History()
+
+    def history(self) -> History:
+        """Return the history itself, not a copy. Calls that are still in progress stay unanswered in it."""
+        for call in list(self._unanswered.values()):
+            self._end(call)
+        self._history.faults = list(self._faults)
+        self._history.initial.update(self._initial)
+        return self._history
+
+    def _begin(self, create: Callable[[int, float], Operation]) -> Operation:
+        call = create(next(self._numbers), self.now())
+        self._unanswered[call.number] = call
+        return call
+
+    def _end(self, operation: Operation) -> None:
+        if self._unanswered.pop(operation.number, None) is not None:
+            self._history.add(operation)
 
     def new_client(self) -> int:
         """Return an unused client id. A client takes a new id after an unknown outcome."""
