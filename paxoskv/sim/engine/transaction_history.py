@@ -69,6 +69,7 @@ def _is_well_formed(call: RecordedCall) -> bool:
     return len(answer.results) in (0, len(actions)) and all(
         (result.status == operations.OK or (result.status, action.kind) == (operations.ABSENT, operations.DELETE))
         and operations.is_answer(action.kind, result)
+        and (result.status == operations.OK or result.value is None)
         for action, result in zip(actions, answer.results, strict=False)
     )
 
