@@ -119,7 +119,9 @@ test-all: test test-long
 test-ci: bytecode
 	$(BIN)/python -m pytest $(PARALLEL) -m "(extended or slow) and not release"
 
-# One at a time, even under --jobs, because each uses every core.
+# One at a time, even under --jobs, because each uses every core. As in CI, a test that needs a missing program or
+# commit fails instead of being skipped, since no other run would notice.
+test-release: export CI = 1
 test-release:
 	$(MAKE) --no-print-directory --jobs 1 test-docs lint-js test-lowest
 	$(MAKE) --no-print-directory test

@@ -20,8 +20,9 @@ RELEASE_ONLY = (
     r"compat/test_(?!data|interface|key_filter).*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
 )
-# CI runs the first case of each of these tests in each mode, and then every nth.
+# CI runs the first case of each of these tests in each mode, and then every nth. The first match applies.
 SAMPLED = {
+    r"sim/test_simulation.py::test_regression": 1,
     r"check/.*::test_.*(brute_force|catches)": 4,
     r"raft/test_schedules": 6,
     r"sim/test_explore": 8,
