@@ -8,7 +8,7 @@ sends a probe halfway through (see `probes`), so it knows by the limit whether a
 | The request or its reply is being transferred | Receipts or parts of a long frame arrive ahead of the probe's answer |
 | The request waits behind transactions | The probe's answer says that the key's queue has moved |
 | A large request is being replicated | The probe's answer says that transfers to the node's peers are moving |
-| A large request waits behind other large ones | Earlier requests are answered, or anything overtakes the probe |
+| A large request waits behind other large ones | Earlier requests are answered, or anything overtakes the first probe |
 
 Without progress, the node is silent, or it has the request and cannot complete it: it is cut off from its quorum, its
 disk hangs, or it is slow. Another node may do better in each of these cases.
@@ -122,7 +122,9 @@ class Attempt:
         connection = self.connection
         times = [probe.moved_at.get(request.key, -math.inf)]
         held_s = connection.probes.held_s(probe, connection.heard_at)
-        if held_s > self.limit_s / 2 and self._moved_at(request) > probe.sent_at:
+        # Once the node has the request, lateness alone proves nothing: on a busy event loop, every answer is late.
+        moved_at = self._moved_at(request) if probe.sent_at < self._received_at else connection.transferred_at
+        if held_s > self.limit_s / 2 and moved_at > probe.sent_at:
             times.append(probe.sent_at + held_s)  # The node may have got the request only then.
         if transfer_s(connection.incoming_bytes):
             times.append(connection.heard_at)

@@ -318,8 +318,19 @@ def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy()
     run(script)
 
 
+@catches(
+    "progress",
+    "a late answer is progress",
+    "client.requests.attempt:Attempt._latest_progress",
+    "probe.sent_at < self._received_at",
+    "True",
+    3,
+    0.04,
+    8000,
+)
 @pytest.mark.parametrize(("nodes", "iteration_s"), [(3, 0.04), (3, 0.1), (5, 0.04)])
-def test_a_client_with_a_busy_event_loop_leaves_nodes_that_are_cut_off(nodes, iteration_s):
+@pytest.mark.parametrize("size", [1, 8000])
+def test_a_client_with_a_busy_event_loop_leaves_nodes_that_are_cut_off(nodes, iteration_s, size):
     async def script(stage, kv):
         async def keep_busy():
             while True:
@@ -334,8 +345,8 @@ def test_a_client_with_a_busy_event_loop_leaves_nodes_that_are_cut_off(nodes, it
                 stack.enter_context(stage.cut_link(node, other))
             stack.callback(asyncio.create_task(keep_busy()).cancel)
             began = now()
-            await kv.put("k", "v")
-            assert now() - began < 30 * iteration_s
+            await kv.put("k", bytes(size))
+            assert now() - began < 20 * len(minority) * iteration_s
 
     run(script, nodes=nodes)
 
