@@ -123,7 +123,8 @@ class Attempt:
         times = [probe.moved_at.get(request.key, -math.inf)]
         held_s = connection.probes.held_s(probe, connection.heard_at)
         # Once the node has the request, lateness alone proves nothing: on a busy event loop, every answer is late.
-        moved_at = self._moved_at(request) if probe.sent_at < self._received_at else connection.transferred_at
+        may_be_held = probe.sent_at < self._received_at or probe.is_replicating
+        moved_at = self._moved_at(request) if may_be_held else connection.transferred_at
         if held_s > self.limit_s / 2 and moved_at > probe.sent_at:
             times.append(probe.sent_at + held_s)  # The node may have got the request only then.
         if transfer_s(connection.incoming_bytes):

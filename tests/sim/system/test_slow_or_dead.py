@@ -167,6 +167,29 @@ def test_an_upload_over_a_thin_link_is_sent_about_once(mode, count, size, bits_p
 
 
 @pytest.mark.extended
+@catches(
+    "progress",
+    "replication is no reason",
+    "client.requests.attempt:Attempt._latest_progress",
+    "probe.is_replicating",
+    "0",
+    "raft",
+)
+@both_modes
+def test_a_value_that_needs_most_of_the_timeout_to_reach_the_peers_is_sent_once(mode):
+    async def script(stage, kv):
+        await warm_up(kv)
+        for node in (1, 2, 3):
+            stage.limit_bandwidth(THIN, node)
+        sent = stage.sent_bytes()
+        await kv.put("k", bytes(300_000))
+        await asyncio.sleep(1)
+        assert stage.sent_bytes() - sent < 1.2 * 300_000
+
+    run(script, mode)
+
+
+@pytest.mark.extended
 @both_modes
 @pytest.mark.parametrize(("count", "size"), [(1, MB), (10, 100_000)])
 def test_a_download_over_a_thin_link_is_sent_about_once(mode, count, size):
