@@ -20,3 +20,15 @@ def seen_by(stage, number):
 
 def leader_of(stage):
     return next(server.node for server in stage.cluster.servers if server.node).driver.engine.leader_hint
+
+
+async def probe(stage, number, check):
+    """Run a probe on the node's own loop."""
+    node, results = stage.cluster.servers[number - 1].node, []
+
+    async def ask():
+        results.append(await check(node.dispatcher, seen_by(stage, number)))
+
+    node.context.spawn(ask())
+    assert await stage.world.wait_until(lambda: results, 10)
+    return results[0]

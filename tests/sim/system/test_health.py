@@ -14,23 +14,11 @@ from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
 from paxoskv.server.monitoring.survey import ask_cluster, assess, view_of
 from paxoskv.sim.system.world import new_client
-from sim.system.faults import break_links, leader_of, pause, seen_by
+from sim.system.faults import break_links, leader_of, pause, probe, seen_by
 from sim.system.scripted import run
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 DETECTION_S = 6
-
-
-async def probe(stage, number, check):
-    """Run a probe on the node's own loop."""
-    node, results = stage.cluster.servers[number - 1].node, []
-
-    async def ask():
-        results.append(await check(node.dispatcher, seen_by(stage, number)))
-
-    node.context.spawn(ask())
-    assert await stage.world.wait_until(lambda: results, 10)
-    return results[0]
 
 
 @MODES

@@ -9,8 +9,8 @@ from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.survey import assess
 from paxoskv.wire.members import Remove, Replace
 from sim.system.changes import KEPT, apply, lose_joiner, read_kept, settled, write_kept
+from sim.system.faults import probe
 from sim.system.scripted import run
-from sim.system.test_health import probe
 
 pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
