@@ -90,6 +90,8 @@ class NodeProcess:
         self.node: Node | None = None
         self._cluster = cluster
         self._server = server
+        self._has_met_faults = not cluster.world.is_calm
+        self._has_failed = False
         self.loop = cluster.world.start_process(server.host, self._serve)
         self.loop.on_exit += [server.drive.crash, self._count_branches, self._restart_if_calm]
 
@@ -124,8 +126,9 @@ class NodeProcess:
             cluster.world.fail("exit", f"{server.host.name} is a member, but has exited: {reason}")
 
     def _restart_if_calm(self) -> None:
-        """Complete a graceful restart whose fault has been cancelled."""
-        if self.stop_wanted.is_set() and self._cluster.world.is_calm:
+        """Restart a process that a fault ends late: a graceful stop, or a write that had already failed."""
+        is_due_to_fault = self.stop_wanted.is_set() or (self._has_failed and self._has_met_faults)
+        if is_due_to_fault and self._cluster.world.is_calm:
             self._server.start()
 
     def _count_branches(self) -> None:
@@ -139,6 +142,7 @@ class NodeProcess:
         return _NodeLog(self._cluster, self._server, self.loop)
 
     def exit(self, code: int) -> NoReturn:
+        self._has_failed = True
         self.loop.exit()
 
     async def attach(self, node: Node, storage: Storage) -> None:

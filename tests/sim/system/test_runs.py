@@ -14,6 +14,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.engine import run
 from paxoskv.sim.system.branches import RARE_BRANCHES, TRANSACTION_BRANCHES, TRIAL_BRANCHES
+from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.nodes import INJECTED_FAILURE
 from paxoskv.sim.system.scenario import TRANSACTION_OPERATIONS, TRIALS, Fault, draw
 from paxoskv.sim.system.seeds import SystemSimulations
@@ -151,3 +152,16 @@ def test_invalid_options_are_refused(arguments, message, tmp_path, monkeypatch):
     assert result.exit_code == 2
     assert message in result.stderr
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.extended
+def test_a_node_whose_write_fails_as_the_faults_end_is_restarted(monkeypatch):
+    heal = Nemesis.heal
+
+    def heal_too_late(self):
+        heal(self)
+        process = self._cluster.servers[0].process
+        process.loop.call_soon(process.exit, 1)
+
+    monkeypatch.setattr(Nemesis, "heal", heal_too_late)
+    assert simulate(replace(draw(0, "paxos", nodes=3), faults=(), ambush=0.0, duration_s=0.5)).failure is None
