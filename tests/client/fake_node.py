@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, cast
 
+from harness.waiting import TIMEOUT_S
+
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.wire import client as wire
@@ -108,7 +110,7 @@ class FakeNode:
 
     async def until(self, happened: Callable[[], bool]) -> None:
         """Wait until the condition holds, checking it after each event on this node."""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(TIMEOUT_S):
             while not happened():
                 self._changed.clear()
                 await self._changed.wait()

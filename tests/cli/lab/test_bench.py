@@ -171,9 +171,11 @@ def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
         threaded_nodes(1) as nodes,
         subprocess.Popen([*command, "--endpoints", nodes.endpoints], env=environment, text=True) as process,
     ):
-        nodes.until(lambda node: len(node.seen) > 500)
-        workers = _workers(process)
-        process.kill()
+        try:
+            nodes.until(lambda node: len(node.seen) > 500)
+            workers = _workers(process)
+        finally:
+            process.kill()
         process.wait()
         assert len(workers) == 2
         eventually(lambda: not any(map(_is_running, workers)))
