@@ -4,7 +4,7 @@ An iteration is any number of calls to the engine, followed by one call of `take
 whole contract. Each part of a driver depends only on `Consensus`, `Persistence` or `Administration`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from paxoskv.core.interests import Interest
@@ -221,8 +221,11 @@ class Administration(Protocol):
     def caught_up(self) -> bool:
         """Whether a joining node has durably stored everything it needs in order to vote."""
 
-    def joined(self, founding: bool, now: float) -> None:
-        """Start voting, once the end of the join is durable. `founding`: the cluster has its initial configuration."""
+    def joined(self, now: float) -> None:
+        """Start voting, once the end of the join is durable."""
+
+    def use_features(self, enabled: Collection[str]) -> None:
+        """Report the cluster's durably enabled features (`core.features`), at startup and when they change."""
 
     def retire(self, now: float) -> None:
         """Prepare for shutdown by handing over any leadership."""

@@ -8,6 +8,7 @@ implement it with batching and storage. docs/internals/architecture.md follows o
     durable before replying      durability, vote_store           one journal row per iteration
     Proposer.write               propose.proposer, key_state      queues, pipelining, backoff
       its uncontended case       propose.fast_path                no per-key state
+      its take-over              propose.take_over                the floor rule
     apply                        propose.evaluate                 expiry, result tables
     Proposer._ask, is_chosen     propose.rounds                   batches, retransmission
     results by version           propose.evaluations              results that another node computed
@@ -22,7 +23,7 @@ Terms:
     step       an Accept's sequence number within its ballot; a version is (ballot, step)
     owner      the node that last finished phase 1 for a key
     origin     the coordinator: the node that received an operation from its client
-    home       a key's preferred coordinator
+    home       the replica that collects a key's tombstone
     lineage    a register's deduplication table; `horizon` is its low-water mark
     floor      an acceptor's garbage collection watermark
 """

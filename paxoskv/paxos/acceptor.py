@@ -1,16 +1,17 @@
-"""The acceptor's voting rules. Its records and floor are the only Paxos state that must survive a crash.
+"""The acceptor's voting rules. Its records and floors are the only Paxos state that must survive a crash.
 
-`prepare` and `accept` are those of the reference's acceptor, applied to a batch of keys. This module adds the floor,
-which stands in for the records of collected tombstones, and the rules by which records are dropped and copied.
-`vote_store` does the bookkeeping for every change.
+`prepare` and `accept` are those of the reference's acceptor, applied to a batch of keys, and `screen` has the further
+conditions of its `take_over`. This module adds the floor, which stands in for the records of collected tombstones, and
+the rules by which records are dropped and copied. `vote_store` does the bookkeeping for every change.
 
 The rules are deterministic and idempotent, so recovery can replay the journal over records from a later checkpoint.
+The exceptions are `screen` and the promise floor, so what they refuse must stay out of the journal.
 """
 
 from collections.abc import Sequence
 
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.messages import Refusal
+from paxoskv.paxos.messages import Proposals, Refusal, TakeOver
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import descends, highest_timestamp, is_tombstone
 from paxoskv.paxos.vote_store import VoteStore
@@ -34,9 +35,13 @@ class Acceptor:
         """Garbage collection watermark: the highest version of any dropped tombstone."""
         self.time_floor = 0
         """The highest timestamp of a retryable write in any dropped tombstone (R10)."""
+        self.reserved = 0
+        """This node takes keys over only at lower ballots. It is the promise floor of the next incarnation (P5)."""
+        self.promise_floor = 0
+        """A ballot that counts as promised for every key, in place of the promises that a crash may have lost."""
 
     def prepare(
-        self, keys: Sequence[bytes], prepared: Sequence[int], known: Sequence[int]
+        self, keys: Sequence[bytes], prepared: Sequence[int], known: Sequence[int], promise_floor: int = 0
     ) -> tuple[list[int], list[bytes | None], list[Refusal], int]:
         """Phase 1b. Returns accepted versions, registers, refusals and the journal row to wait for."""
         resident = self.records.resident
@@ -56,10 +61,11 @@ class Acceptor:
                     # The proposer takes this reply to mean that the original promise was already sent.
                     wait = record.sequence
                 continue
-            if not record.promised and ballot <= ballots.ballot_of(self.floor):
+            floor = promise_floor if record.promised else max(promise_floor, ballots.ballot_of(self.floor))
+            if ballot <= floor:
                 accepted.append(0)
                 registers.append(None)
-                refusals.append(Refusal(key, ballots.ballot_of(self.floor), True))
+                refusals.append(Refusal(key, floor, True))
                 continue
             accepted.append(record.accepted)
             registers.append(record.register if record.accepted != known[index] else None)
@@ -67,13 +73,60 @@ class Acceptor:
             assert record.accepted >> ballots.STEP_BITS <= ballot, "(A2)"
         return accepted, registers, refusals, wait
 
+    def screen(self, request: Proposals) -> tuple[Proposals, list[Refusal]]:
+        """Check Accepts against the promise floor and the conditions of a take-over.
+
+        Returns an ordinary request with the Accepts that may go on to `accept`, and the refusals of the others.
+        """
+        keys, versions, registers = request.accept_keys, request.accept_versions, request.accept_registers
+        refusals: dict[int, Refusal] = {}
+        if self.promise_floor and min(versions) >> ballots.STEP_BITS < self.promise_floor:
+            refusals = self._below_promise_floor(request)
+        if type(request) is TakeOver:
+            refusals = self._refuse_take_overs(request) | refusals
+        elif not refusals:
+            return request, []
+        if refusals:
+            granted = [index for index in range(len(keys)) if index not in refusals]
+            keys = tuple([keys[index] for index in granted])
+            versions = tuple([versions[index] for index in granted])
+            registers = tuple([registers[index] for index in granted])
+        prepares = (request.prepare_keys, request.prepare_ballots, request.prepare_known)
+        passed = Proposals(request.number, *prepares, keys, versions, registers, request.begins, epoch=request.epoch)
+        return passed, list(refusals.values())
+
+    def _below_promise_floor(self, request: Proposals) -> dict[int, Refusal]:
+        """Refuse, by index, the new votes that could break a promise which a crash has lost (P5)."""
+        refusals: dict[int, Refusal] = {}
+        for index, version in enumerate(request.accept_versions):
+            record, ballot = self.records.resident[request.accept_keys[index]], version >> ballots.STEP_BITS
+            if record.promised <= ballot < self.promise_floor and version > record.accepted:
+                refusals[index] = Refusal(record.key, self.promise_floor, True)
+        return refusals
+
+    def _refuse_take_overs(self, request: TakeOver) -> dict[int, Refusal]:
+        """Refuse, by index, the keys for which phase 1 would have failed or have led to another register."""
+        resident = self.records.resident
+        keys, versions, registers = request.accept_keys, request.accept_versions, request.accept_registers
+        has_higher_floor = self.floor > request.floor or self.time_floor > request.time_floor
+        refusals: dict[int, Refusal] = {}
+        for index, base in enumerate(request.bases):
+            record, version = resident[keys[index]], versions[index]
+            if record.accepted == version and record.register == registers[index]:
+                continue  # A duplicate. An equal version is not enough: a restarted sender may have reused it.
+            if version >> ballots.STEP_BITS <= record.promised or record.accepted > base:
+                refusals[index] = Refusal(record.key, record.promised, False)  # (P3)
+            elif has_higher_floor and not base:
+                refusals[index] = Refusal(record.key, ballots.ballot_of(self.floor), True)  # (P6)
+        return refusals
+
     def accept(
         self, keys: Sequence[bytes], versions: Sequence[int], registers: Sequence[bytes], begin: bool = False
     ) -> tuple[list[Refusal], int]:
         """Phase 2b. Returns refusals and the journal row to wait for.
 
-        With `begin`, the proposer claims that the keys were never written. If that is false its disk has lost data,
-        which a refusal at its own ballot tells it.
+        With `begin`, a proposer of release 0.2.0 or earlier claims that the keys were never written. If that is
+        false its disk has lost data, which a refusal at its own ballot tells it.
         """
         resident, store = self.records.resident, self.store
         refusals: list[Refusal] = []
@@ -194,6 +247,11 @@ class Acceptor:
     def raise_time_floor(self, timestamp: int) -> None:
         """Make registers that start from absent refuse timestamps up to this one. A higher value is always safe."""
         self.time_floor = max(self.time_floor, timestamp)
+
+    def raise_promise_floor(self, ballot: int) -> None:
+        """Refuse lower ballots for every key, now and after a restart."""
+        self.promise_floor = max(self.promise_floor, ballot)
+        self.reserved = max(self.reserved, ballot)
 
     def restore_floor(self, floor: int) -> None:
         """Install the floor that a checkpoint saved."""

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
+from msgspec.structs import replace
+
 from paxoskv.core.probes import Probe
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
@@ -30,6 +32,7 @@ from paxoskv.paxos.messages import (
     Refusal,
     Refused,
     Registers,
+    TakeOver,
     Versions,
 )
 from paxoskv.paxos.register import highest_timestamp
@@ -68,7 +71,9 @@ class AcceptorService:
         if self._durability.is_stalled:
             self.counters["ignored_while_disk_hangs"] += 1
             return
-        if self._context.joining and not self._bootstrap.has_promises_for(message.accept_keys):
+        if self._context.joining and (
+            type(message) is TakeOver or not self._bootstrap.has_promises_for(message.accept_keys)
+        ):
             return
         # Usually one tuple is empty, and the concatenation copies nothing.
         if self._pending_loads.has(sender, message, message.accept_keys + message.prepare_keys):
@@ -79,10 +84,12 @@ class AcceptorService:
         answers: list[Message] = []
         wait = 0
         refusals: list[Refusal] = []
-        if message.prepare_keys:
+        if type(message) is TakeOver:
+            self._result_cache.prepared(message.accept_keys)
+        elif message.prepare_keys:
             self._result_cache.prepared(message.prepare_keys)
             accepted, registers, refusals, wait = acceptor.prepare(
-                message.prepare_keys, message.prepare_ballots, message.prepare_known
+                message.prepare_keys, message.prepare_ballots, message.prepare_known, acceptor.promise_floor
             )
             if not self._context.joining:
                 answers = _split_promises(
@@ -94,10 +101,14 @@ class AcceptorService:
                     acceptor.time_floor,
                     self._context.capacity.batch_bytes,
                 )
+            if refusals and acceptor.promise_floor:
+                message = _without_prepares(message, refusals)
         if message.accept_keys:
+            message, screened = acceptor.screen(message)
             refused, accept_wait = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
             )
+            refused += screened
             # Accepted must follow the promises, because the proposer retires a fully acknowledged batch.
             answers.append(Accepted(message.number, tuple(refused)))
             if accept_wait > wait:
@@ -184,6 +195,19 @@ class AcceptorService:
                 if key in self._lookups or not is_past_retention(highest_timestamp(resident[key].register))
             ]
         )
+
+
+def _without_prepares(message: Proposals, refusals: list[Refusal]) -> Proposals:
+    """Remove refused Prepares, which a replay of the journal might grant because it applies no promise floor."""
+    refused = {refusal.key for refusal in refusals}
+    granted = [index for index, key in enumerate(message.prepare_keys) if key not in refused]
+    return replace(
+        message,
+        prepare_keys=tuple([message.prepare_keys[index] for index in granted]),
+        prepare_ballots=tuple([message.prepare_ballots[index] for index in granted]),
+        prepare_known=tuple([message.prepare_known[index] for index in granted]),
+        encoded=b"",
+    )
 
 
 def _split_promises(

@@ -24,10 +24,9 @@ def make_ballot(round_: int, node: int) -> int:
     return round_ << NODE_BITS | node
 
 
-def initial_ballot(node: int) -> int:
-    """The ballot (0, node), lower than any that `make_ballot` makes."""
-    assert 0 < node <= NODE_MAX
-    return node
+def start_of_round(round_: int) -> int:
+    """The ballot (round, 0). It belongs to no node, and is below exactly the ballots of this and later rounds."""
+    return round_ << NODE_BITS
 
 
 def round_of(ballot: int) -> int:

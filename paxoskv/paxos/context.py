@@ -14,7 +14,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.messages import Message
+from paxoskv.paxos.messages import Message, Refusal
 
 _NEVER: Final = float("-inf")
 # The driver ticks while anything is in flight, so a longer gap means that the process was paused.
@@ -54,12 +54,6 @@ class Timing:
     """Time after which an unanswered ping makes the peer unresponsive."""
     copy_byte_s: float = 2e-8
     """Extra silence allowed to an owner for each byte that it must copy."""
-    local_first_s: float = 0.015
-    """Maximum wait for the local commit of an initial-ballot vote."""
-    local_first_lag_s: float = 0.004
-    """Commit lag above which initial ballots are not used."""
-    local_first_pause_s: float = 1.000
-    """How long initial ballots are suspended after a high average commit latency."""
     repair_delay_s: float = 0.500
     forget_s: float = 1.000
     """Grace period before agreed tombstones are dropped, so that operations in flight end with a known outcome."""
@@ -101,12 +95,12 @@ class Context(EngineContext[Message]):
         """Moving average of the time from sending a batch until a quorum has answered it."""
         self.floor_ballot = 0
         """The highest ballot of any known floor."""
+        self.promise_floor = 0
+        """The highest promise floor that some acceptor has, or will have once it has restarted (P5)."""
         self.wake_at = float("inf")
         """The earliest requested wake-up."""
         self.iteration_bytes = 0
         """Bytes proposed in this iteration."""
-        self.founding = True
-        """Membership has never changed, so no key has had another home."""
         self.joining = False
         """The local acceptor is bootstrapping, and answers no Prepare or Read."""
         self.large_tables: OrderedDict[bytes, float] = OrderedDict()
@@ -162,9 +156,16 @@ class Context(EngineContext[Message]):
             self.wake_at = moment
 
     def note_floor(self, ballot: int) -> None:
-        """Record that some acceptor has, or will have, a floor at this ballot."""
-        if ballot > self.floor_ballot:
+        """Record that some acceptor has, or will have, a floor at this ballot. A promise floor names no node."""
+        if not ballots.node_of(ballot):
+            self.promise_floor = max(self.promise_floor, ballot)
+        elif ballot > self.floor_ballot:
             self.floor_ballot = ballot
+
+    def note_refusal(self, refusal: Refusal) -> None:
+        """Learn from a refusal that applies to other keys too."""
+        if refusal.by_floor:
+            self.note_floor(refusal.promised)
 
     def is_past_retention(self, timestamp: int) -> bool:
         """Whether results up to this timestamp are no longer needed, by this node's clock. 0 means no results."""

@@ -18,7 +18,7 @@ def message(sent: Message) -> list[Description]:
     """Describe a message, with one entry per key where possible. `batch` pairs replies with requests."""
     if isinstance(sent, messages.Proposals):
         prepares = zip(sent.prepare_keys, sent.prepare_ballots, strict=True)
-        accepts = zip(sent.accept_keys, sent.accept_versions, sent.accept_registers, strict=True)
+        accepts = enumerate(zip(sent.accept_keys, sent.accept_versions, sent.accept_registers, strict=True))
         return [
             {"kind": "Prepare", "batch": sent.number, "key": text(key), "ballot": show_ballot(ballot)}
             for key, ballot in prepares
@@ -28,9 +28,10 @@ def message(sent: Message) -> list[Description]:
                 "batch": sent.number,
                 "key": text(key),
                 "ballot": show_version(version),
+                **({"base": show_version(sent.bases[index])} if isinstance(sent, messages.TakeOver) else {}),
                 **_contents(encoded),
             }
-            for key, version, encoded in accepts
+            for index, (key, version, encoded) in accepts
         ]
     if isinstance(sent, messages.Promised):
         return [
@@ -107,6 +108,8 @@ def message(sent: Message) -> list[Description]:
         return [{"kind": "Owner", "batch": sent.number, "ballot": show_ballot(ballot)} for ballot in sent.ballots]
     if isinstance(sent, messages.MapStatus | messages.MapState | messages.Purged):
         return [{"kind": type(sent).__name__, "epoch": sent.epoch}]
+    if isinstance(sent, messages.Reserved):
+        return [{"kind": "Reserved", "ballot": show_ballot(sent.ballot)}]
     if isinstance(sent, messages.Subscribe | messages.Hints):
         return [{"kind": type(sent).__name__, "batch": sent.session, "index": sent.sequence}]
     if isinstance(sent, messages.KeepAlive):

@@ -27,7 +27,9 @@ class Durability(Component):
         self._store = store
         self._deliver_locally = deliver_locally
         self.entries: list[Message] = []
-        """Journal entries of the current iteration."""
+        """The entries of the next row."""
+        self.is_row_due = False
+        """The row must be written at the end of this iteration."""
         self._iteration_bytes = 0
         self._held: deque[tuple[int, int, list[Message]]] = deque()
         """Replies that wait for a commit: (sequence number, recipient, messages)."""
@@ -49,8 +51,22 @@ class Durability(Component):
 
     def journal(self, message: JournalEntry) -> None:
         """Add a message that changed the acceptor to this iteration's row."""
+        self.journal_later(message)
+        self.is_row_due = True
+
+    def journal_later(self, message: JournalEntry) -> None:
+        """Add a change that no reply waits for. It is written with the next one that is, or at the next tick."""
         self.entries.append(message)
         self._iteration_bytes += changes_bytes(message)
+
+    @property
+    def waiting(self) -> bool:
+        """Whether entries wait for a row."""
+        return bool(self.entries)
+
+    def tick(self) -> None:
+        """Write the entries that have waited."""
+        self.is_row_due = bool(self.entries)
 
     def reply_when_durable(self, sequence: int, peer: int, messages: list[Message]) -> bool:
         """Send replies once row `sequence` is committed. Returns whether they were sent immediately."""
@@ -70,7 +86,7 @@ class Durability(Component):
 
     def seal_row(self, effects: Effects[Message]) -> None:
         """Hand this iteration's entries to the driver as one row, and advance the sequence number."""
-        effects.journal, self.entries = self.entries, []
+        effects.journal, self.entries, self.is_row_due = self.entries, [], False
         effects.sequence = self._store.sequence
         self._backlog.append((effects.sequence, self._iteration_bytes, self._context.now))
         self._backlog_bytes += self._iteration_bytes

@@ -1,10 +1,10 @@
 """The `core.engine.Engine` interface: builds the Paxos components, and routes calls and messages to them."""
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
-from paxoskv.core import errors
+from paxoskv.core import errors, features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.cluster.reconfiguration import MoveProgress
@@ -60,9 +60,11 @@ from paxoskv.paxos.messages import (
     Reads,
     Refused,
     Registers,
+    Reserved,
     Subscribe,
     SyncPage,
     SyncRequest,
+    TakeOver,
     Versions,
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
@@ -103,19 +105,18 @@ class PaxosEngine:
         stored: int | None = None,
         sweeps: bool = False,
         sweep_pace: float = 1.0,
-        founding: bool = True,
         joining: bool = False,
     ) -> None:
         """Build the components.
 
         `stored` is the number of records in storage; 0 avoids all loads. `sweeps` enables background expiry, tombstone
-        collection and anti-entropy, and `sweep_pace` scales their intervals. `founding` means that the cluster has its
-        initial members, and `joining` that no incarnation has called `joined` yet.
+        collection and anti-entropy, and `sweep_pace` scales their intervals. `joining` means that no incarnation has
+        called `joined` yet.
         """
         self.node = node
         capacity = capacity or Capacity()
         context = Context(node, incarnation, Placement(cluster_map), rng, timing or Timing(), value_bytes_max, capacity)
-        context.founding, context.joining = founding, joining
+        context.joining = joining
         self.context = context
         self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
         self._incarnations: dict[int, int] = {}
@@ -210,6 +211,7 @@ class PaxosEngine:
             self.owner_service,
             self.publisher,
             self.write_back,
+            self.proposer.take_overs,
             self.proposer,
             self.intake,
             self.reader,
@@ -228,6 +230,7 @@ class PaxosEngine:
     def _list_handlers(self) -> dict[type, Callable[[int, Any], None]]:
         return {
             Proposals: self.service.on_proposals,
+            TakeOver: self._on_take_over,
             Accepted: self._on_accepted,
             Promised: self._on_promised,
             Refused: self.proposer.rounds.on_refused,
@@ -250,6 +253,7 @@ class PaxosEngine:
             Owners: self.proposer.owners.on_owners,
             MapStatus: self.mover.on_status,
             MapState: self._ignore,
+            Reserved: self._ignore,
             Purged: self.purge.apply,
             Subscribe: self.publisher.on_subscribe,
             Hints: self.subscriber.on_hints,
@@ -299,7 +303,6 @@ class PaxosEngine:
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
-        self.reader.record_loads(records)
         for key, blob in records.items():
             if key == FLOOR_KEY:
                 self.recovery.restore_floor(blob)
@@ -390,6 +393,10 @@ class PaxosEngine:
     def _deliver_locally(self, message: Message) -> None:
         self._dispatch(self.node, message)
 
+    def _on_take_over(self, sender: int, message: TakeOver) -> None:
+        self.proposer.take_overs.peer_reservations[sender] = message.reserved
+        self.service.on_proposals(sender, message)
+
     def _on_accepted(self, sender: int, message: Accepted) -> None:
         if not self.proposer.rounds.on_accepted(sender, message):
             self.write_back.on_accepted(sender, message)
@@ -440,9 +447,12 @@ class PaxosEngine:
     def caught_up(self) -> bool:
         return self.bootstrap.caught_up
 
-    def joined(self, founding: bool, now: float) -> None:
+    def joined(self, now: float) -> None:
         self.context.advance(now)
-        self.context.founding, self.context.joining = founding, False
+        self.context.joining = False
+
+    def use_features(self, enabled: Collection[str]) -> None:
+        self.proposer.take_overs.is_enabled = features.TAKE_OVER in enabled
 
     def record_peer_activity(self, peer: int, now: float) -> None:
         self.context.advance(now)
@@ -581,7 +591,7 @@ class PaxosEngine:
         if self.storage.loads or self.storage.scans:
             effects.loads, effects.scans = self.storage.take_requests()
         context.end_iteration(effects)
-        if self.durability.entries:
+        if self.durability.is_row_due:
             if self.acceptor.store.deleted_or_expiring and self.sweeps is not None:
                 self.sweeps.gc_scheduler.accepted(self.acceptor.store.deleted_or_expiring)
             self.durability.seal_row(effects)

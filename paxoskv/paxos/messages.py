@@ -2,6 +2,7 @@
 
     request      reply                        purpose
     Proposals    Promised, Accepted, Refused  phases 1 and 2
+    TakeOver     Accepted, Refused            both phases in one round
     Reads        Versions                     quorum read, or ping
     Fetches      Registers                    fetch values for a read
     Forwards     ForwardReplies               forward writes to a key's owner
@@ -11,14 +12,15 @@
     FindOwners   Owners                       find where a non-replica can forward writes
     Subscribe    Hints                        watches
 
-A request's `epoch` is that of the cluster map under which it was built. MapState and Purged occur only in the journal.
-The other messages have no reply. A reply repeats its request's `number`, which is unique within the
+A request's `epoch` is that of the cluster map under which it was built. MapState, Purged and Reserved occur only in
+the journal. The other messages have no reply. A reply repeats its request's `number`, which is unique within the
 requester's incarnation. Frame headers name the incarnation, so stale replies never reach an engine (B9).
 """
 
 from typing import Annotated
 
 from msgspec import Meta
+from msgspec.structs import astuple
 
 from paxoskv.core.interests import Interest
 from paxoskv.core.message import Fields, Key, Number
@@ -35,7 +37,7 @@ Timestamp = Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX)]
 
 
 class Refusal(Fields):
-    """One key of a batch was refused because of ballot `promised`, which is a promise or the floor."""
+    """One key of a batch was refused because of ballot `promised`: a promise, the floor or the promise floor."""
 
     key: Key
     promised: BallotOrZero
@@ -57,10 +59,28 @@ class Proposals(Fields, tag=0):
     accept_versions: tuple[Version, ...]
     accept_registers: tuple[bytes, ...]
     begins: bool = False
-    """The Accepts are the first of their keys, at an initial ballot."""
+    """The Accepts are the first of their keys, in round 0. Only releases up to 0.2.0 send this."""
     encoded: Annotated[bytes, Meta(max_length=0)] = b""
     """Cached encoding, set by the codec. Always empty on the wire."""
     epoch: Number = 0
+
+
+class TakeOver(Proposals, tag=37):
+    """Accepts that carry their own Prepares (P1 to P6). The journal gets those that were granted, as `Proposals`."""
+
+    bases: tuple[VersionOrZero, ...] = ()
+    """The sender's vote on each key, from which its register continues."""
+    floor: VersionOrZero = 0
+    """The horizon of the registers without a base."""
+    time_floor: Timestamp = 0
+    reserved: BallotOrZero = 0
+    """The sender's reservation, which will be its promise floor if it restarts."""
+
+
+class Reserved(Fields, tag=38):
+    """This node may take keys over at ballots below this one (P5)."""
+
+    ballot: Ballot
 
 
 class Accepted(Fields, tag=1):
@@ -280,6 +300,7 @@ class SyncPage(Fields, tag=15):
     fraction: Annotated[float, Meta(ge=0, le=1)] = 0.0
     """Estimated part of the sender's keys that the page spans."""
     time_floor: Timestamp = 0
+    promise_floor: BallotOrZero = 0
 
 
 class Missed(Fields, tag=19):
@@ -363,12 +384,22 @@ class Metadata(Fields):
 
     map_state: MapState | None = None
     time_floor: Timestamp = 0
+    reserved: BallotOrZero = 0
 
 
-FENCED: frozenset[type] = frozenset((Proposals, Reads, Fetches, Pages, GcRequest, SyncRequest, Missed, FindOwners))
+def compatible_form(message: SyncPage | Metadata) -> object:
+    """Return what to encode. Release 0.2.0 rejects the last field, which stays 0 until take-overs are enabled."""
+    *fields, last = astuple(message)
+    tag = message.__struct_config__.tag
+    return message if last else fields if tag is None else [tag, *fields]
+
+
+FENCED: frozenset[type] = frozenset(
+    (Proposals, TakeOver, Reads, Fetches, Pages, GcRequest, SyncRequest, Missed, FindOwners)
+)
 """The requests that are valid only in their own epoch."""
 
-JournalEntry = Proposals | GcRequest | SyncPage | MapState | Purged
+JournalEntry = Proposals | GcRequest | SyncPage | MapState | Purged | Reserved
 
 # Tags 17 and 18 belonged to removed messages and must not be reused.
 Message = (
@@ -398,4 +429,6 @@ Message = (
     | Purged
     | Subscribe
     | Hints
+    | TakeOver
+    | Reserved
 )

@@ -11,13 +11,14 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import (
     GcRequest,
-    JournalEntry,
     MapState,
     Message,
     Metadata,
     Proposals,
     Purged,
+    Reserved,
     SyncPage,
+    compatible_form,
 )
 from paxoskv.paxos.move.store import MapStore
 
@@ -61,6 +62,7 @@ class Recovery:
         self._acceptor.restore_floor(int.from_bytes(blob[:_FLOOR_BYTES], "big"))
         metadata = msgspec.msgpack.decode(blob[_FLOOR_BYTES:], type=Metadata) if blob[_FLOOR_BYTES:] else Metadata()
         self._acceptor.raise_time_floor(metadata.time_floor)
+        self._acceptor.raise_promise_floor(metadata.reserved)
         if metadata.map_state is not None:
             self._checkpointed = metadata.map_state
             self._maps.restore(metadata.map_state)
@@ -79,6 +81,7 @@ class Recovery:
             self._records.evict()
         self._replayed = 0
         self._context.note_floor(ballots.ballot_of(self._acceptor.floor))
+        self._context.note_floor(self._acceptor.promise_floor)
         return []
 
     def _missing_of(self, journal: Sequence[Message]) -> list[bytes]:
@@ -92,8 +95,11 @@ class Recovery:
 
     def _replay_next(self, journal: Sequence[Message]) -> None:
         acceptor, message = self._acceptor, journal[self._replayed]
-        assert isinstance(message, Proposals | GcRequest | SyncPage | MapState | Purged)
         self._replayed += 1
+        if isinstance(message, Reserved):
+            acceptor.raise_promise_floor(message.ballot)
+            return
+        assert isinstance(message, Proposals | GcRequest | SyncPage | MapState | Purged)
         if isinstance(message, GcRequest | SyncPage):
             acceptor.raise_time_floor(message.time_floor)
         if self._is_checkpointed(message):
@@ -110,6 +116,7 @@ class Recovery:
         elif isinstance(message, SyncPage):
             acceptor.adopt(message.keys, message.promised, message.versions, message.registers)
             acceptor.raise_floor(message.floor)
+            acceptor.raise_promise_floor(message.promise_floor)
         else:
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
@@ -117,7 +124,7 @@ class Recovery:
         acceptor.store.end_iteration()
         acceptor.store.committed(acceptor.store.sequence - 1)
 
-    def _is_checkpointed(self, entry: JournalEntry) -> bool:
+    def _is_checkpointed(self, entry: Proposals | GcRequest | SyncPage | MapState | Purged) -> bool:
         """Whether the entry precedes the stored map state, as after a crash just before the journal is trimmed.
 
         Replaying such a purge would erase later votes, which the stored floor could then refuse.
@@ -135,9 +142,9 @@ class Recovery:
         row = self._row = max(sequence, self._acceptor.store.durable)
         self._due = self._acceptor.store.floor_at(row).to_bytes(_FLOOR_BYTES, "big")
         map_state = self._maps.at(row)
-        metadata = Metadata(map_state if map_state.epoch else None, self._acceptor.time_floor)
+        metadata = Metadata(map_state if map_state.epoch else None, self._acceptor.time_floor, self._acceptor.reserved)
         if metadata != Metadata():
-            self._due += msgspec.msgpack.encode(metadata)
+            self._due += msgspec.msgpack.encode(compatible_form(metadata))
 
     def checkpoint_slice(self, limit: int, bytes_max: int) -> list[tuple[bytes, bytes | None]]:
         """Return the checkpoint's next records, then the floor, then nothing."""

@@ -52,14 +52,28 @@ Operations are linearizable in the order of the chain, because each returns only
 chosen. A reader that finds an undecided vote must therefore *write it back* first. An owner cannot answer a read from
 memory: it would not know that a higher ballot had replaced it.
 
+Taking a key over in one round
+------------------------------
+
+With three replicas, a proposer's own acceptor and any one other are a quorum. The proposer can therefore run its own
+half of phase 1 first, guess that the other half will find nothing newer, and send the Accept with the Prepare (P1):
+
+    proposer, with its own acceptor             each other acceptor
+       |    promise the ballot, and build on the own vote, the *base* (P2)
+       | -- TakeOver(proposal, base) -----------> |   promise, and vote unless its vote is above the base (P3)
+       | <--------------------------- its vote -- |
+       |    one such vote completes phase 1: only now may the proposer vote too (P4)
+
+The base is then the highest vote in a quorum of promises, so the argument above applies unchanged. After a refusal, the
+proposer falls back to two phases. Waiting for its own promise to reach the disk would cost most of what the take-over
+saves. So it reserves ballots on disk in advance, and after a crash behaves as if it had promised them all (P5).
+
 What the engine adds
 --------------------
 
-The engine adds batching, storage, forwarding, tombstone collection and moves; `paxoskv.paxos` maps them to modules. Two
-additions matter on a first put. One node per key has an *initial ballot*, the lowest that the key can have. It may skip
-phase 1 there, which could find nothing, if its own vote is durable before it sends the Accept (B16). And the lineage
-covers only a node's retries: a client that resends through another node is recognised by a *result table* in the
-register (docs/internals/retryable-writes.md).
+The engine adds batching, storage, forwarding, tombstone collection and moves; `paxoskv.paxos` maps them to modules. One
+addition matters on a first put. The lineage covers only a node's retries: a client that resends through another node is
+recognised by a *result table* in the register (docs/internals/retryable-writes.md).
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
@@ -121,6 +135,9 @@ class Write(NamedTuple):
 NO_BALLOT: Final = Ballot(0, 0)
 NO_VOTE: Final = Vote(Version(NO_BALLOT, 0), Register(None, {}))
 """The root of the tree. Every acceptor starts with this vote, so it is chosen from the beginning."""
+TAKE_OVER_REPLICAS_MAX: Final = 3
+"""The most replicas among which any two are a quorum (P1)."""
+RESERVED_ROUNDS: Final = 64
 
 
 # Messages. An acceptor answers each request with its vote, or with a refusal.
@@ -141,6 +158,14 @@ class Accept:
 
 
 @dataclass(frozen=True)
+class TakeOver:
+    """Both phases: asks for a promise and, unless the acceptor has voted above `base`, for a vote."""
+
+    proposal: Vote
+    base: Version
+
+
+@dataclass(frozen=True)
 class Read:
     """Asks for the current vote, and changes nothing."""
 
@@ -152,16 +177,22 @@ class Refusal:
     promised: Ballot
 
 
-Request = Prepare | Accept | Read
+Request = Prepare | Accept | TakeOver | Read
 Reply = Vote | Refusal
 
 
 @dataclass
 class Acceptor:
-    """One replica of the key. Both fields survive a crash, and neither ever decreases."""
+    """One replica of the key. No field ever decreases, even in a crash."""
 
     promised: Ballot = NO_BALLOT
     vote: Vote = NO_VOTE
+    reserved: Ballot = NO_BALLOT
+    """Promises to this node's own take-overs need not be durable if they are below this ballot, which is."""
+
+    def recover(self) -> None:
+        """Make up for the promises that a crash may have lost (P5). Call this after loading the fields from disk."""
+        self.promised = max(self.promised, self.reserved)
 
     def receive(self, request: Request) -> Reply:
         """Handle one request. The reply may be sent only when the acceptor's state is durable (D1)."""
@@ -169,6 +200,8 @@ class Acceptor:
             return self.prepare(request.ballot)
         if isinstance(request, Accept):
             return self.accept(request.proposal)
+        if isinstance(request, TakeOver):
+            return self.take_over(request.proposal, request.base)
         return self.vote
 
     def prepare(self, ballot: Ballot) -> Reply:
@@ -189,6 +222,15 @@ class Acceptor:
         self.promised = proposal.version.ballot
         self.vote = proposal
         return self.vote
+
+    def take_over(self, proposal: Vote, base: Version) -> Reply:
+        """Promise and vote at once, if phase 1 would have let the sender build on `base` (P3)."""
+        if self.vote == proposal:
+            return self.vote  # A duplicate. An equal version is not enough: a restarted sender may have reused it.
+        # The sender's own acceptor refuses too, because it has promised this very ballot.
+        if proposal.version.ballot <= self.promised or self.vote.version > base:
+            return Refusal(self.promised)
+        return self.accept(proposal)
 
 
 # The rules that a proposer follows.
@@ -245,13 +287,17 @@ class Proposer:
     """Runs one node's operations on the key, one at a time. An operation may be abandoned at any point.
 
     Nothing here is durable, except that `last_number` must be at least every number that the node used before it
-    restarted. Otherwise new writes would look like duplicates (B13).
+    restarted. Otherwise new writes would look like duplicates (B13). `acceptor` is the node's own, without which it
+    always runs two phases.
     """
 
-    def __init__(self, node: NodeId, replicas: Collection[NodeId], last_number: int = 0) -> None:
+    def __init__(
+        self, node: NodeId, replicas: Collection[NodeId], last_number: int = 0, acceptor: Acceptor | None = None
+    ) -> None:
         self.node = node
         self.replicas = replicas
         self.last_number = last_number
+        self.acceptor = acceptor
         self.round = 0
         """The highest round that this proposer has used or been refused by."""
         self.tail: Vote | None = None
@@ -262,6 +308,11 @@ class Proposer:
         self.last_number += 1
         write = Write(self.node, self.last_number, change)
         results: dict[Version, Any] = {}
+        if self.tail is None and self.acceptor is not None and len(self.replicas) <= TAKE_OVER_REPLICAS_MAX:
+            version, base = self._promise_locally(self.acceptor)
+            register, results[version] = apply(base.register, write, version)
+            if (yield from self._take_over(self.acceptor, Vote(version, register), base.version)):
+                return results[version]
         while True:
             version, parent = yield from self._next_step()
             register, results[version] = apply(parent, write, version)
@@ -283,6 +334,25 @@ class Proposer:
             version, register = yield from self._next_step()
             if (yield from self._propose(Vote(version, register))):
                 return register.value
+
+    def _promise_locally(self, own: Acceptor) -> tuple[Version, Vote]:
+        """Run the own acceptor's half of phase 1 (P2). Returns a new ballot's first version, and the base."""
+        self.round = max(self.round, own.promised.round) + 1
+        ballot = Ballot(self.round, self.node)
+        if ballot >= own.reserved:
+            own.reserved = Ballot(self.round + RESERVED_ROUNDS, 0)  # This waits for the disk, and the promise does not.
+        own.prepare(ballot)
+        return Version(ballot, 1), own.vote
+
+    def _take_over(self, own: Acceptor, proposal: Vote, base: Version) -> Exchange[bool]:
+        """Run the rest of phase 1 together with phase 2. Returns whether the proposal is known to be chosen."""
+        votes = yield from self._ask(TakeOver(proposal, base))
+        # Until another acceptor has voted, the base may be out of date, and a vote could replace a chosen value (P4).
+        if is_quorum({self.node, *votes}, self.replicas) and isinstance(vote := own.accept(proposal), Vote):
+            votes[self.node] = vote
+        if is_chosen(proposal.version, votes, self.replicas):
+            self.tail = proposal
+        return self.tail is not None
 
     def _next_step(self) -> Exchange[tuple[Version, Register]]:
         """Return the next proposal's version and its parent's register. Runs phase 1 unless this node owns the key."""

@@ -48,7 +48,7 @@ class StorageReads:
         keys = [operation.key for operation in operations]
         for _, messages in received:
             for message in messages:
-                if type(message) is Proposals:
+                if isinstance(message, Proposals):
                     keys += message.accept_keys + message.prepare_keys
                 elif type(message) is Reads:
                     keys += message.keys

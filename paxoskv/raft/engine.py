@@ -6,7 +6,7 @@ election safety (`election`), leader append-only (`leader`), log matching (`foll
 """
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from paxoskv.core.cluster.map import ClusterMap
@@ -472,9 +472,12 @@ class RaftEngine:
             and election.is_durable
         )
 
-    def joined(self, founding: bool, now: float) -> None:
+    def joined(self, now: float) -> None:
         self.context.advance(now)
         self.election.joining = False
+
+    def use_features(self, enabled: Collection[str]) -> None:
+        """Do nothing: no feature changes this engine's messages."""
 
     def _hand_over(self) -> None:
         assert self.leader is not None

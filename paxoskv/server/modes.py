@@ -51,7 +51,6 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
         capacity=options.capacity,
         stored=storage.record_count,
         sweeps=True,
-        founding=storage.membership.founding,
         joining=storage.membership.joining,
     )
 

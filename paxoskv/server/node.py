@@ -66,6 +66,7 @@ class Node:
         self._heartbeat_due = False
         self.context = context = NodeContext(config, number, options, codec, log, engine.cluster_map)
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
+        engine.use_features(self.cluster.features)
         self.driver = self._create_driver(engine)
         self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
@@ -160,6 +161,7 @@ class Node:
             self._drained.set()
 
     def _on_cluster_change(self) -> None:
+        self.driver.engine.use_features(self.cluster.features)
         self.peers.send_heartbeats()
         self.peers.join_if_ready()
         self.clients.announce_cluster_state()

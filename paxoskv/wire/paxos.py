@@ -24,6 +24,12 @@ def _proposals(message: messages.Proposals) -> messages.Proposals:
     return message
 
 
+def _take_over(message: messages.TakeOver) -> messages.Proposals:
+    if len(message.bases) != len(message.accept_keys) or message.prepare_keys:
+        raise ValueError(_UNEQUAL)
+    return _proposals(message)
+
+
 def _promised(message: messages.Promised) -> messages.Promised:
     if len(message.accepted) != len(message.registers):
         raise ValueError(_UNEQUAL)
@@ -90,9 +96,10 @@ def _sync_page(message: messages.SyncPage) -> messages.SyncPage:
 CODEC: Final[Codec[messages.Message]] = make_codec(
     messages.Message,
     shared=messages.Proposals,
-    leaving={},
+    leaving={messages.SyncPage: messages.compatible_form},
     arriving={
         messages.Proposals: _proposals,
+        messages.TakeOver: _take_over,
         messages.Promised: _promised,
         messages.Registers: _registers,
         messages.Forwards: _forwards,

@@ -11,7 +11,7 @@ from typing import Final
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
-from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, SyncPage
+from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, Reserved, SyncPage
 
 # Memory overhead of one uncommitted change: the record and its previous state.
 _CHANGE_BYTES: Final = 512
@@ -141,6 +141,8 @@ def changes_bytes(message: JournalEntry) -> int:
         return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
     if isinstance(message, MapState):
         return len(message.map)
+    if isinstance(message, Reserved):
+        return 0
     if isinstance(message, SyncPage):
         return _CHANGE_BYTES * len(message.keys) + sum(map(len, message.registers))
     return _CHANGE_BYTES * len(message.keys)

@@ -152,6 +152,7 @@ class Bootstrap(Component):
         self._acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
         self._acceptor.raise_floor(page.floor)
         self._acceptor.raise_time_floor(page.time_floor)
+        self._acceptor.raise_promise_floor(page.promise_floor)
         self._journal(page)
         self._sequence = self._acceptor.store.sequence
         self._cursor, self._merged = page.following, None

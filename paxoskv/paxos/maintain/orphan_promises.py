@@ -18,7 +18,7 @@ _OTHERS_S: Final = 15.0
 # Rate limit: _WAVE keys per _WAVE_S.
 _WAVE: Final = 128
 _WAVE_S: Final = 0.1
-# The first floor disables initial ballots permanently, and a short outage can leave thousands of promises. So the
+# A short outage can leave thousands of promises, which should not give a store that never deletes a floor. So the
 # threshold is this multiple of the one for tombstones.
 _FLOOR_SHARE: Final = 64
 

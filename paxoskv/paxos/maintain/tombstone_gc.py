@@ -87,7 +87,7 @@ class TombstoneCollector(Component):
 
     @property
     def _offers_min(self) -> int:
-        # The first collection disables initial ballots, which a few tombstones do not justify.
+        # Once there is a floor, a retried first write can have an unknown outcome (B6). A few tombstones are cheaper.
         return 1 if self._context.floor_ballot else max(1, self._context.capacity.tombstones)
 
     def tick(self) -> None:

@@ -51,6 +51,7 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) 
         epoch=shortest.epoch,
         fraction=shortest.fraction,
         time_floor=max([page.time_floor for page in pages.values()]),
+        promise_floor=max([page.promise_floor for page in pages.values()]),
     )
     return merged, disputed
 

@@ -268,5 +268,6 @@ class PageSource(Component):
             epoch=request.epoch,
             fraction=examined / max(records.estimated_count, examined, 1),
             time_floor=self._acceptor.time_floor,
+            promise_floor=self._acceptor.promise_floor,
         )
         return page, uncommitted

@@ -3,7 +3,7 @@
 One pass in key order covers all ranges. Each page goes through these steps before the next is requested:
 
 1. Collect it from a majority of every old replica set.
-2. Store its promises, floor and chosen registers (`merge`).
+2. Store its promises, floors and chosen registers (`merge`).
 3. Get an identity write chosen for each disputed key. A read would not do: it can leave unchosen votes in place.
 
 A page is requested from a bare majority at first. The other replicas are asked too once one of those stops sending.
@@ -250,7 +250,9 @@ class Sync(Component):
         acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
         acceptor.raise_floor(page.floor)
         acceptor.raise_time_floor(page.time_floor)
+        acceptor.raise_promise_floor(page.promise_floor)
         context.note_floor(ballots.ballot_of(page.floor))
+        context.note_floor(page.promise_floor)
         self._durability.journal(page)
         self._is_installed = True
         self.copied_keys += len(page.keys)

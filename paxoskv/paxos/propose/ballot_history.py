@@ -27,5 +27,5 @@ class BallotHistory:
         if (record is None or not record.accepted) and ballot < self._context.floor_ballot:
             # An acceptor without a record refuses every ballot up to its floor.
             ballot = self._context.floor_ballot
-        round_ = ballot >> ballots.NODE_BITS
+        round_ = max(ballot, self._context.promise_floor) >> ballots.NODE_BITS
         return max(round_, self._round_min, self._context.round_min)

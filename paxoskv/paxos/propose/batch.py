@@ -2,19 +2,21 @@
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally
 from paxoskv.core.errors import StorageError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
-from paxoskv.paxos.messages import Evaluated, Proposals
+from paxoskv.paxos.messages import Evaluated, Proposals, TakeOver
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 from paxoskv.paxos.records import Record
 
 # Kinds of batch, by when the local acceptor votes.
 PARALLEL: Final = 0  # At the same time as the peers.
 UNLOADED: Final = 1  # After storage has loaded all of the batch's records.
-LOCAL_FIRST: Final = 2  # First: peers get the batch once the local vote is durable.
+TAKE_OVER: Final = 2  # After a peer, whose vote completes phase 1.
 
 LARGE_BYTES: Final = 64 * 1024
 """Records and batches above this size count as large."""
@@ -38,15 +40,15 @@ def lost_writes(key: bytes) -> StorageError:
 class FastAccepts:
     """The fast-path Accepts of one batch, including those demoted since."""
 
-    __slots__ = ("accepts", "deadline", "local_first", "prepared", "rows")
+    __slots__ = ("accepts", "deadline", "is_unconfirmed", "prepared", "rows")
 
     def __init__(self, outbox: "Outbox") -> None:
         self.rows: dict[Record, tuple[Operation, int, bytes, Result]] = {}
         """(operation, version, register, result to return once chosen)."""
         self.accepts = outbox.accepts
         """The batch's general-path Accepts. Demoted rows are appended here."""
-        self.local_first = outbox.kind == LOCAL_FIRST
-        """See `KeyState.local_first`."""
+        self.is_unconfirmed = outbox.kind == TAKE_OVER
+        """See `KeyState.is_unconfirmed`."""
         self.prepared = 0
         """Operations up to this number have just run phase 1, and back off before running it again."""
         self.deadline = _NEVER
@@ -89,10 +91,12 @@ class Outbox:
 
     __slots__ = (
         "accepts",
+        "bases",
         "bytes",
         "evaluated",
         "fast_accepts",
         "fast_prepares",
+        "floors",
         "group",
         "keys",
         "kind",
@@ -114,6 +118,10 @@ class Outbox:
         self.keys: list[bytes] = []
         self.versions: list[int] = []
         self.registers: list[bytes] = []
+        self.bases: list[int] = []
+        """Like `floors`, for take-overs only."""
+        self.floors = (0, 0)
+        """The floor and time floor from which the registers without a base start."""
         self.bytes = 0
 
     def add_accept(self, key: bytes, version: int, register: bytes, record: Record | None, node: int) -> int:
@@ -137,22 +145,25 @@ class Outbox:
         Prepares superseded within the iteration are left out: refusals name only the key, so a batch must use one
         ballot per key.
         """
-        begins = self.kind == LOCAL_FIRST
-        message = Proposals(number, (), (), (), tuple(self.keys), tuple(self.versions), tuple(self.registers), begins)
-        message.epoch = epoch
+        keys, registers = tuple(self.keys), tuple(self.registers)
+        if self.kind == TAKE_OVER:
+            take_over = TakeOver(number, (), (), (), keys, tuple(self.versions), registers, epoch=epoch)
+            take_over.bases, (take_over.floor, take_over.time_floor) = tuple(self.bases), self.floors
+            return take_over, {}
+        message = Proposals(number, (), (), (), keys, tuple(self.versions), registers, epoch=epoch)
         fast_batch = self.fast_prepares
         if fast_batch is None:
             if not self.preparing:
                 return message, {}
             fast_batch = FastPrepares(self.group, _NEVER)
-        keys, ballots, versions = list(fast_batch.rows), fast_batch.ballots[:], fast_batch.known[:]
+        prepared, ballots, versions = list(fast_batch.rows), fast_batch.ballots[:], fast_batch.known[:]
         for state, ballot, known in self.preparing:
             if state.is_preparing(ballot):
-                fast_batch.asked[len(keys)] = state, ballot
-                keys.append(state.key)
+                fast_batch.asked[len(prepared)] = state, ballot
+                prepared.append(state.key)
                 ballots.append(ballot)
                 versions.append(known)
-        message.prepare_keys = tuple(keys)
+        message.prepare_keys = tuple(prepared)
         message.prepare_ballots = tuple(ballots)
         message.prepare_known = tuple(versions)
         return message, fast_batch.asked
@@ -163,7 +174,6 @@ class ProposalBatch:
 
     __slots__ = (
         "_accepts_by_key",
-        "_begins",
         "_epoch",
         "_preparing_by_key",
         "accepts",
@@ -173,13 +183,14 @@ class ProposalBatch:
         "fast_accepts",
         "fast_prepares",
         "group",
+        "is_take_over",
         "keys",
         "number",
         "prepare_keys",
         "preparing",
         "resent_at",
         "sent_at",
-        "unsent",
+        "unconfirmed",
         "wake",
     )
 
@@ -196,13 +207,13 @@ class ProposalBatch:
         self.preparing = asked
         self.prepare_keys = message.prepare_keys
         self.bytes = outbox.bytes
-        self._begins = message.begins
         self._epoch = message.epoch
         self.sent_at = now
         self.resent_at: dict[int, float] | None = None
         """Time of the last retransmission, by node."""
-        self.unsent: Proposals | None = None
-        """The message, while it is withheld from peers until the local vote is durable."""
+        self.is_take_over = outbox.kind == TAKE_OVER
+        self.unconfirmed = message if type(message) is TakeOver else None
+        """The take-over, until a peer has answered it."""
         self.wake = wake
         self.attempt = 0
         self.acks = Tally(outbox.group)
@@ -232,7 +243,11 @@ class ProposalBatch:
                 if record.fast_batch is fast_batch
             ]
         keys, versions, registers = zip(*rows, strict=True) if rows else ((), (), ())
-        return Proposals(self.number, (), (), (), keys, versions, registers, self._begins, epoch=self._epoch)
+        if (take_over := self.unconfirmed) is None:
+            return Proposals(self.number, (), (), (), keys, versions, registers, epoch=self._epoch)
+        base_of = dict(zip(take_over.accept_keys, take_over.bases, strict=True))
+        bases = tuple([base_of[key] for key in keys])
+        return replace(take_over, accept_keys=keys, accept_versions=versions, accept_registers=registers, bases=bases)
 
     def resent(self, node: int, now: float) -> None:
         """Record a retransmission to `node`."""

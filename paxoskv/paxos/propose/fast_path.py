@@ -3,18 +3,17 @@
 It implements the reference's `Proposer.write` for the case in which the first attempt succeeds, and adds no rule. It
 shares `evaluate`, the outbox's assertions and `rounds` with the general path.
 
-Such a write continues from the local record: immediately if this node owns the key or can use its initial ballot,
-otherwise once a quorum has promised and reported the same version. It needs no `KeyState`. It is one row of a batch,
-and votes count for all rows at once. `Record.fast_write` holds it until it is chosen.
+Such a write continues from the local record: immediately if this node owns the key or can take it over in one round
+(`take_over`), otherwise once a quorum has promised and reported the same version. It needs no `KeyState`. It is one row
+of a batch, and votes count for all rows at once. `Record.fast_write` holds it until it is chosen.
 
 Any other event on the key (a second operation, a refusal, a different version, a timeout) demotes the write: it gets
-the `KeyState` that it would have had, and continues on the general path. Both paths send identical messages.
+the `KeyState` that it would have had, and continues on the general path. Only this path sends take-overs.
 """
 
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.result_table import FirstCopies
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
@@ -23,23 +22,22 @@ from paxoskv.paxos.messages import Promised
 from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import (
     LARGE_BYTES,
-    LOCAL_FIRST,
     PARALLEL,
     ROW_BYTES,
+    TAKE_OVER,
     FastAccepts,
     FastPrepares,
     Outbox,
     ProposalBatch,
 )
 from paxoskv.paxos.propose.evaluate import apply_single
-from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.propose.rounds import Rounds
+from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.records import Record
 
 # One step for the operation, and one each for an expiry before and after it.
 _STEPS_OF_ONE: Final = 3
-_NEVER_WRITTEN: Final = registers.beginning(0)
 
 
 class FastPathHost(Protocol):
@@ -47,7 +45,7 @@ class FastPathHost(Protocol):
 
     counters: dict[str, int]
     history: BallotHistory
-    initial: InitialBallots
+    take_overs: TakeOvers
 
     def open(self, key: bytes, record: Record | None) -> KeyState:
         """Create the key's state, demoting its fast-path write."""
@@ -87,38 +85,34 @@ class FastPath:
         last_step = ballots.STEP_MAX - _STEPS_OF_ONE
         owned: list[Record] = []
         others: list[Record] = []
+        promise_floor = self._context.promise_floor
         for record in records:
+            if promise_floor and record.promised < promise_floor:
+                record.disown()  # Some replica would refuse another step of this ballot.
             (owned if record.owned and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
         if owned:
-            self._propose_writes(owned, PARALLEL, _NEVER_WRITTEN)
+            self._propose_writes(owned, PARALLEL, 0, 0)
         if others:
             self._acquire(others)
 
     def _acquire(self, records: list[Record]) -> None:
-        """Acquire each key by its initial ballot or by phase 1, or demote its write."""
-        host = self._host
-        initial, forwarded = host.initial, self._forward_until
-        own: list[Record] = []
-        wanted: list[Record] = []
-        group: ReplicaSet | None = None
-        can_skip_prepare = False
-        voting = self._rounds.voting
+        """Acquire each key by a take-over or by phase 1, or demote its write."""
+        forwarded, voting = self._forward_until, self._rounds.voting
+        wanted: dict[Record, None] = {}
         for record in records:
             if record.key in forwarded and forwarded[record.key] <= self._context.now:
                 del forwarded[record.key]
             if record.owned or not voting or record.key in forwarded or len(record.register) > LARGE_BYTES:
                 self.demote((record,))
-            elif initial.is_eligible(record):
-                if (replicas := self._context.placement.replicas(record.key)) is not group:
-                    group, can_skip_prepare = replicas, initial.can_skip_prepare(replicas)
-                (own if can_skip_prepare else wanted).append(record)
-            else:
-                wanted.append(record)
-        if own:
-            begun = self._propose_writes(own, LOCAL_FIRST, _NEVER_WRITTEN)
-            host.counters["initial_ballots"] += begun
-        if wanted:
-            self._prepare(wanted)
+            elif record.fast_write is not None and record.fast_batch is None:
+                wanted[record] = None
+        take_overs = self._host.take_overs
+        promised, others = take_overs.promise_locally(list(wanted))
+        if promised:
+            taken = self._propose_writes(promised, TAKE_OVER, take_overs.floor, take_overs.time_floor)
+            self._host.counters["one_round_takeovers"] += taken
+        if others:
+            self._prepare(others)
 
     def _prepare(self, records: list[Record]) -> None:
         context = self._context
@@ -132,8 +126,7 @@ class FastPath:
             if outbox is None or outbox.group is not group or outbox.bytes > batch_bytes_max:
                 outbox = self._rounds.outbox(group, PARALLEL)
             operation = record.fast_write
-            if operation is None or record.fast_batch is not None:
-                continue  # Already demoted, or listed twice.
+            assert operation is not None
             round_ = host.history.last_round(record)
             if round_ >= ballots.ROUND_MAX or context.iteration_bytes > iteration_bytes_max:
                 self._open(key, record)
@@ -192,14 +185,14 @@ class FastPath:
                 held.append(record)
             else:
                 self._open(record.key, record)
-        self._propose_writes(held, PARALLEL, registers.beginning(fast.floor, fast.time_floor))
+        self._propose_writes(held, PARALLEL, fast.floor, fast.time_floor)
 
-    def _propose_writes(self, records: list[Record], kind: int, absent: bytes) -> int:
-        """Queue an Accept for each owned key and return their number. New keys start from the register `absent`."""
+    def _propose_writes(self, records: list[Record], kind: int, floor: int, time_floor: int) -> int:
+        """Queue an Accept for each acquired key and return their number. New keys start from these floors."""
+        absent = registers.beginning(floor, time_floor)
         context = self._context
         host = self._host
         node = context.node
-        initial = ballots.initial_ballot(node)
         placement = context.placement
         copies = FirstCopies(context.wall_ms, context.capacity.retention)
         count = 0
@@ -211,6 +204,7 @@ class FastPath:
             if outbox is None or outbox.group is not group or outbox.bytes > batch_bytes_max:
                 outbox = self._rounds.outbox(group, kind)
                 fast = outbox.fast_accepts = outbox.fast_accepts or FastAccepts(outbox)
+                outbox.floors = (floor, time_floor)
             operation = record.fast_write
             if operation is None or type(record.fast_batch) is FastAccepts:
                 continue  # Already demoted, or listed twice.
@@ -219,9 +213,11 @@ class FastPath:
                 continue
             # An owned key continues from its last step, and a newly acquired one from step 0 of its ballot.
             is_owned = record.owned
-            before = record.accepted if is_owned else (record.promised or initial) << ballots.STEP_BITS
+            before = record.accepted if is_owned else record.promised << ballots.STEP_BITS
             version, register, result = apply_single(context, operation, before, record.register or absent, copies)
-            if not is_owned and kind == PARALLEL:
+            if kind == TAKE_OVER:
+                outbox.bases.append(record.accepted)
+            elif not is_owned:
                 fast.prepared = operation.number
             record.disown()
             record.fast_batch = fast
@@ -320,7 +316,7 @@ class FastPath:
 
 def _hand_over_step(fast: FastAccepts, record: Record, state: KeyState) -> None:
     operation, version, register, result = fast.rows[record]
-    state.resume_ownership(version, register, fast.local_first)
+    state.resume_ownership(version, register, fast.is_unconfirmed)
     fast.accepts.append(state.resume_accept(register, operation, result))
     if operation.number <= fast.prepared:
         state.count_attempt()

@@ -8,7 +8,6 @@ Only `KeyState` writes its fields, and only these transitions change the phase:
 transition            from                to
 start_prepare         any but FORWARDING  PREPARING
 become_owner          PREPARING           OWNING
-become_initial_owner  IDLE                OWNING
 resume_ownership      IDLE                OWNING
 lose_ballot           PREPARING, OWNING   IDLE
 start_forwarding      IDLE                FORWARDING
@@ -92,9 +91,9 @@ class KeyState:
         "group",
         "identity_wanted",
         "in_doubt",
+        "is_unconfirmed",
         "key",
         "known_register",
-        "local_first",
         "phase",
         "promises",
         "record",
@@ -144,8 +143,8 @@ class KeyState:
         # While OWNING.
         self.draft: Draft | None = None
         self.accepts: list[PendingAccept] = []
-        self.local_first = False
-        """The key is owned at its initial ballot and the local vote is not durable yet."""
+        self.is_unconfirmed = False
+        """The only Accept is a take-over that no peer has voted for yet, so phase 1 is not complete (P4)."""
 
         # While FORWARDING.
         self.forward_ballot = 0
@@ -250,7 +249,7 @@ class KeyState:
         self.phase = Phase.PREPARING
         self.ballot = ballot
         self.draft = None
-        self.local_first = False
+        self.is_unconfirmed = False
         self.promises.clear()
         self.base_version = self.floor = self.time_floor = 0
         self.base_register = registers.EMPTY
@@ -276,18 +275,14 @@ class KeyState:
         self.draft = Draft(self.ballot << ballots.STEP_BITS, base)
         self.base_register = self.known_register = registers.EMPTY
 
-    def become_initial_owner(self, node: int) -> None:
-        """Own a never-written key at `node`'s initial ballot, without phase 1."""
-        self.resume_ownership(ballots.initial_ballot(node) << ballots.STEP_BITS, registers.EMPTY, True)
-
-    def resume_ownership(self, version: int, register: bytes, local_first: bool = False) -> None:
+    def resume_ownership(self, version: int, register: bytes, is_unconfirmed: bool = False) -> None:
         """Continue from the last step proposed at a ballot that this node already owns."""
         assert self.phase is Phase.IDLE
         assert not self.ballot
         self.phase = Phase.OWNING
         self.ballot = ballots.ballot_of(version)
         self.draft = Draft(version, register)
-        self.local_first = local_first
+        self.is_unconfirmed = is_unconfirmed
 
     # Phase 2.
 
@@ -311,9 +306,9 @@ class KeyState:
         self.accepts[-1].answers.extend(answers)
         self.accepts[-1].jobs.extend(jobs)
 
-    def end_local_first(self) -> None:
-        """Record that the local vote at the initial ballot is durable."""
-        self.local_first = False
+    def confirm_take_over(self) -> None:
+        """Record that a peer has voted for the take-over."""
+        self.is_unconfirmed = False
 
     def take_chosen(self, chosen: PendingAccept) -> tuple[list[tuple[Operation, Result]], list[ForwardedRequest]]:
         """Remove a chosen Accept and all earlier ones, whose effects its register includes. Returns their results."""

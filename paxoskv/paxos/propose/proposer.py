@@ -35,18 +35,14 @@ from paxoskv.paxos.messages import (
     Proposals,
 )
 from paxoskv.paxos.propose.ballot_history import BallotHistory
-from paxoskv.paxos.propose.batch import (
-    LARGE_BYTES,
-    ROW_BYTES,
-    ProposalBatch,
-)
+from paxoskv.paxos.propose.batch import LARGE_BYTES, ROW_BYTES
 from paxoskv.paxos.propose.deadlines import fail_overdue, unknown_outcome
 from paxoskv.paxos.propose.evaluate import UNKNOWN, Draft, ForwardedRequest, apply_queued
 from paxoskv.paxos.propose.evaluations import recall
 from paxoskv.paxos.propose.fast_path import FastPath
-from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept, Phase
 from paxoskv.paxos.propose.rounds import Rounds
+from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.records import Record
 
 # Per key.
@@ -56,19 +52,18 @@ _LARGE_TABLE_RESULTS: Final = 64
 _RENEWAL_S_MAX: Final = 10.0
 # These names are released keys of `status --json`. A "relay" is a forwarded request.
 _COUNTERS: Final = (
-    "initial_ballots",
-    "initial_ballots_given_up",
     "proposed_steps",
     "folded_operations",  # Operations evaluated into steps.
     "solo_operations",  # Writes that took the fast path.
     "solos_given_chains",  # Fast-path writes that moved to the general path.
+    "one_round_takeovers",
     "prepares",
     "prepare_retries",
     "preemptions",
     "relays_sent",
     "relays_taken",
     "relays_refused",
-    "takeovers",
+    "takeovers",  # Keys prepared after their owner failed to answer a forwarded request.
     "resends",
     "unknown_outcomes",
     "timeouts",
@@ -103,13 +98,13 @@ class Proposer(Component):
         self.receiver = ForwardReceiver(context, records, self.forward_outbox, self)
         self.owners = OwnerLookup(context, detector, self.forwarder, self.schedule_or_close)
         self.result_cache = ResultCache(context, self.states)
-        self.initial = InitialBallots(context, acceptor, durability)
+        self.history = BallotHistory(context)
+        self.take_overs = TakeOvers(context, acceptor, durability, self.history)
         self._full_at = float("-inf")
         """When the budget for Prepares of large records was last found exhausted."""
-        self.history = BallotHistory(context)
         self.counters = dict.fromkeys(_COUNTERS, 0)
         self.rounds = Rounds(
-            context, detector, records, durability, self.initial, self.result_cache, self, vote, behind
+            context, detector, records, durability, self.take_overs, self.result_cache, self, vote, behind
         )
         self.fast_path = FastPath(context, self, self.rounds, self.forwarder.forward_until)
 
@@ -281,8 +276,6 @@ class Proposer(Component):
             return
         if (ballot := self.forwarder.take_recent_owner(state)) and not self._blocks_move(state):
             self.forwarder.forward(state, ballot)
-        elif self._can_skip_prepare(state):
-            self._use_initial_ballot(state)
         elif not (self._prefers_replica(state) and self.owners.locate(state)):
             self._prepare(state)
 
@@ -295,31 +288,6 @@ class Proposer(Component):
     def _prefers_replica(self, state: KeyState) -> bool:
         """Whether to leave the key to a replica. Without a record, this node could not stay its owner."""
         return self._context.node not in state.group.nodes and not state.in_doubt and not state.identity_wanted
-
-    def _can_skip_prepare(self, state: KeyState) -> bool:
-        if not self.rounds.voting or state.identity_wanted or state.ballot or state.round_seen or state.record is None:
-            return False
-        return self.initial.is_eligible(state.record) and self.initial.can_skip_prepare(state.group)
-
-    def _use_initial_ballot(self, state: KeyState) -> None:
-        """Own the key without phase 1 and propose its first register."""
-        self.counters["initial_ballots"] += 1
-        state.become_initial_owner(self._context.node)
-        self._propose_queued(state)
-
-    def give_up_initial(self, batch: ProposalBatch) -> None:
-        """Abandon initial ballots because the local disk is slow. A normal ballot can proceed without it."""
-        self.initial.record_commit_latency(batch.sent_at)
-        if batch.fast_accepts is not None:
-            self.fast_path.demote(batch.fast_accepts.records())
-        for accept in batch.accepts:
-            state = accept.state
-            if state is None:
-                continue
-            self.counters["initial_ballots_given_up"] += 1
-            # If another node has prepared the key meanwhile, forward to that node.
-            promised = state.ballot if state.record is None else max(state.record.promised, state.ballot)
-            self._give_up_ballot(state, promised, False)
 
     def _prepare(self, state: KeyState) -> None:
         context = self._context
@@ -416,9 +384,8 @@ class Proposer(Component):
 
     def _ensure_capacity(self, state: KeyState, draft: Draft) -> bool:
         """Return whether the ballot has room for another Accept. If not, the key is rescheduled when it has."""
-        if state.local_first and state.accepts:
-            # A second Accept would wait for a separate commit and could be abandoned separately.
-            return False
+        if state.is_unconfirmed:
+            return False  # Peers would accept a second step without checking the base (P4).
         table = draft.register.table
         has_large_table = table is not None and len(table.results) > _LARGE_TABLE_RESULTS
         if len(state.accepts) >= (_PENDING_ACCEPTS_WITH_LARGE_TABLE if has_large_table else _PENDING_ACCEPTS_MAX):
@@ -484,10 +451,8 @@ class Proposer(Component):
     # Preemption.
 
     def on_preempted(self, state: KeyState, promised: int, by_floor: bool) -> None:
-        """Handle a higher promise, or a floor, that rules out the current ballot."""
+        """Handle a refusal that rules out the current ballot."""
         self.counters["preemptions"] += 1
-        if by_floor:
-            self._context.note_floor(promised)
         self._give_up_ballot(state, promised, by_floor)
 
     def _release_ballot(self, state: KeyState, promised: int, by_floor: bool) -> None:
@@ -568,6 +533,8 @@ class Proposer(Component):
         return {
             **self.counters,
             # Always zero. Published status keys are never removed.
+            "initial_ballots": 0,
+            "initial_ballots_given_up": 0,
             "solo_relays": 0,
             "followers": 0,
             "active_keys": len(self.states),

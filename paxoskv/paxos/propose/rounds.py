@@ -10,7 +10,6 @@ from typing import Final, Protocol
 
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.probes import Probe
-from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
@@ -18,15 +17,14 @@ from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
 from paxoskv.paxos.messages import Accepted, Missed, Promised, Proposals, Refusal, Refused
 from paxoskv.paxos.propose.batch import (
     LARGE_BYTES,
-    LOCAL_FIRST,
     PARALLEL,
     UNLOADED,
     Outbox,
     ProposalBatch,
     lost_writes,
 )
-from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
+from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.records import Record, Records
 
 # Maximum time to keep a Prepare batch for latency estimates.
@@ -57,7 +55,6 @@ class RoundsHost(Protocol):
     def on_chosen(self, state: KeyState, accept: PendingAccept) -> None: ...
     def on_preempted(self, state: KeyState, promised: int, by_floor: bool) -> None: ...
     def renew_ballot(self, state: KeyState) -> None: ...
-    def give_up_initial(self, batch: ProposalBatch) -> None: ...
     def schedule(self, state: KeyState) -> None: ...
 
 
@@ -74,7 +71,7 @@ class Rounds:
         detector: FailureDetector,
         records: Records,
         durability: Durability,
-        initial: InitialBallots,
+        take_overs: TakeOvers,
         result_cache: ResultCache,
         host: RoundsHost,
         vote: Callable[[Proposals], None],
@@ -84,7 +81,7 @@ class Rounds:
         self._detector = detector
         self._records = records
         self._durability = durability
-        self._initial = initial
+        self._take_overs = take_overs
         self._result_cache = result_cache
         self._host = host
         self._vote = vote
@@ -132,8 +129,7 @@ class Rounds:
         return outbox
 
     def _outbox_of(self, state: KeyState) -> Outbox:
-        kind = LOCAL_FIRST if state.local_first else UNLOADED if state.record is None else PARALLEL
-        return self.outbox(state.group, kind)
+        return self.outbox(state.group, UNLOADED if state.record is None else PARALLEL)
 
     def preparing_bytes(self) -> int:
         """Estimate the size of the large records whose promises are outstanding."""
@@ -148,22 +144,21 @@ class Rounds:
             message, asked = outbox.seal(context.next_batch(), context.epoch)
             if not message.accept_keys and not message.prepare_keys:
                 continue
-            local_first = outbox.kind == LOCAL_FIRST
-            timing = context.timing
-            wake = context.now + context.timeout(timing.local_first_s if local_first else timing.resend_s)
+            wake = context.now + context.timeout(context.timing.resend_s)
             batch = self.batches[message.number] = ProposalBatch(outbox, message, asked, context.now, wake)
             self._host.counters["proposed_steps"] += len(message.accept_keys)
-            if local_first:
-                batch.unsent = message
-                self._vote(message)
-                continue
+            if batch.unconfirmed is not None:
+                batch.unconfirmed.reserved = self._take_overs.reserved
             if outbox.evaluated:
                 self._result_cache.broadcast(outbox.group, outbox.evaluated)
             for node in outbox.group.nodes:
                 if node != context.node:
                     context.send(node, message)
-            if self.voting and context.node in outbox.group.nodes:
-                self._vote(message)
+            if batch.unconfirmed is None:
+                if self.voting and context.node in outbox.group.nodes:
+                    self._vote(message)
+            elif len(outbox.group.nodes) == 1:
+                self._confirm(batch)
 
     # Counting replies.
 
@@ -173,7 +168,7 @@ class Rounds:
         if batch is None:
             return
         if message.floor:
-            self._context.note_floor(ballots.ballot_of(message.floor))
+            self._take_overs.note_floors(message.floor, message.time_floor)
         start = message.start
         end = start + len(message.accepted)
         refused = {refusal.key for refusal in message.exceptions} if message.exceptions else ()
@@ -201,12 +196,11 @@ class Rounds:
             return False
         if batch.acks.has_vote(sender):
             return True
-        if batch.unsent is not None and sender != self._context.node:
-            return True  # The batch has not been sent to peers.
         for refusal in message.exceptions:
             self._refused(batch, refusal)
         is_chosen = batch.acks.add(sender)
-        if batch.unsent is not None and not self._release_deferred(batch, batch.unsent):
+        if batch.unconfirmed is not None:
+            self._confirm(batch)
             return True
         if is_chosen:
             self._context.record_round_trip(batch.sent_at)
@@ -228,6 +222,7 @@ class Rounds:
 
     def _refused(self, batch: ProposalBatch, refusal: Refusal, durable_at: int | None = None) -> None:
         """Handle one refusal. `durable_at` is the sender, if its promises for this batch are already on disk."""
+        self._context.note_refusal(refusal)
         record = self._records.resident.get(refusal.key)
         if (
             record is not None
@@ -237,7 +232,7 @@ class Rounds:
             self._host.fast_path.demote((record,))
         accept = batch.accept(refusal.key)
         if accept is not None and (holding := accept.state) is not None:
-            if refusal.promised > holding.ballot or refusal.by_floor:
+            if refusal.promised > holding.ballot or refusal.by_floor or batch.is_take_over:
                 self._host.on_preempted(holding, refusal.promised, refusal.by_floor)
             elif refusal.promised == holding.ballot:
                 raise lost_writes(holding.key)
@@ -257,39 +252,19 @@ class Rounds:
         if batch.fast_prepares is not None:
             self._host.fast_path.give_up_prepares(batch)
 
-    def _release_deferred(self, batch: ProposalBatch, message: Proposals) -> bool:
-        """Send initial-ballot Accepts after the local commit. Returns False if all were preempted meanwhile."""
-        context = self._context
-        batch.unsent = None
-        # Leave out keys that the local acceptor has since promised to another node.
+    def _confirm(self, batch: ProposalBatch) -> None:
+        """Finish phase 1 for the keys of a take-over that the first peer has not refused, and vote for them (P4)."""
+        batch.unconfirmed = None
         if batch.fast_accepts is not None:
-            batch.fast_accepts.local_first = False
-            initial = ballots.initial_ballot(context.node)
-            self._host.fast_path.demote(
-                [record for record in batch.fast_accepts.records() if record.promised > initial]
-            )
+            batch.fast_accepts.is_unconfirmed = False
         for accept in batch.accepts:
-            state = accept.state
-            if state is not None and state.record is not None and state.record.promised > state.ballot:
-                self._host.on_preempted(state, state.record.promised, False)
-        states = [accept.state for accept in batch.accepts if accept.state is not None]
-        lost = len(batch.accepts) - len(states)
-        if lost == len(batch.keys):
-            del self.batches[batch.number]
-            return False
-        if lost:
-            message = batch.unchosen()
-        self._initial.record_commit_latency(batch.sent_at)
-        batch.wake = context.now + context.timeout(context.timing.resend_s)
-        for node in batch.group.nodes:
-            if node != context.node:
-                context.send(node, message)
-                batch.sent_at = context.now
-        for state in states:
-            state.end_local_first()
-            if state.waiting or state.forwarded:
-                self._host.schedule(state)
-        return True
+            if (state := accept.state) is not None:
+                state.confirm_take_over()
+                if state.waiting or state.forwarded:
+                    self._host.schedule(state)
+        message = batch.unchosen()
+        if message.accept_keys and self.voting:
+            self._vote(message)
 
     # Retransmission.
 
@@ -301,25 +276,19 @@ class Rounds:
         """Make every batch that the peer has not answered due for retransmission."""
         now = self._context.now
         for batch in self.batches.values():
-            if not batch.acks.has_vote(peer) and batch.unsent is None:
+            if not batch.acks.has_vote(peer):
                 batch.wake = now
                 if batch.fast_prepares is not None:
                     batch.fast_prepares.wake = now
 
     def resend(self) -> None:
-        """Retransmit unchosen Accepts, retire old batches, and give up initial ballots whose local vote is overdue."""
+        """Retransmit unchosen Accepts, and retire old batches."""
         context = self._context
         now = context.now
         finished = []
-        given_up = []
         votes = []
         for number, batch in self.batches.items():
             if batch.wake > now:
-                continue
-            if batch.unsent is not None:
-                if not self._initial.needs_local_vote(batch.group):
-                    finished.append(number)
-                    given_up.append(batch)
                 continue
             message = batch.unchosen()
             lagging = [node for node in batch.group.nodes if not batch.acks.has_vote(node) and node != context.node]
@@ -330,7 +299,8 @@ class Rounds:
                         self._behind(node, batch.keys, () if context.node in batch.group.nodes else batch.accepts)
                     self._request_repair(batch)
                 continue
-            votes_again = self.voting and context.node in batch.group.nodes and not batch.acks.has_vote(context.node)
+            may_vote = self.voting and context.node in batch.group.nodes and batch.unconfirmed is None
+            votes_again = may_vote and not batch.acks.has_vote(context.node)
             if votes_again and self._context.iteration_bytes > self._context.capacity.iteration_bytes:
                 continue  # Retried at the next tick.
             is_large = batch.bytes > LARGE_BYTES
@@ -352,8 +322,6 @@ class Rounds:
                 self._context.iteration_bytes += sum(map(len, message.accept_registers))
         for number in finished:
             del self.batches[number]
-        for batch in given_up:
-            self._host.give_up_initial(batch)
         for message in votes:
             # The local acceptor drops requests under backpressure, so it needs retransmissions too.
             self._vote(message)

@@ -63,7 +63,7 @@ class ReadBatch:
         self.partial: dict[int, KeyRead | None] | None = None
         """Keys still unanswered after a quorum has replied, by index, with their read repair if started."""
         self.fastest: FastestQuorum | None = None
-        """Set if the replicas probably have to load these keys."""
+        """Set if only a quorum may have been asked, to learn from the replies."""
         self.unasked: Sequence[int] = ()
         """The replicas that are asked only if the others are late or disagree."""
         self.sent_at = now

@@ -1,4 +1,4 @@
-"""Chooses the replicas to ask first when each one must read its disk to answer.
+"""Chooses the replicas to ask first for a read or a page.
 
 Any quorum gives a correct answer, so this affects only cost and latency. The caller asks the other replicas once a
 reply is late, and those that answer take the place of the late one.
@@ -24,17 +24,23 @@ class FastestQuorum:
         self._groups = groups
         self._nodes: list[int] = []
         """Fastest first."""
+        self._minimal: list[int] = []
+        """The quorum among `_nodes`, once it has been computed."""
         self._took_s = 0.0
         self._compare_at = context.now + _COMPARE_S
 
     def record_answers(self, nodes: Iterable[int], sent_at: float) -> None:
         """Note the nodes that have completed a request, in the order of their replies."""
-        self._nodes, self._took_s = list(nodes), self._context.now - sent_at
+        answered, self._took_s = list(nodes), self._context.now - sent_at
+        if answered != self._nodes:
+            self._nodes, self._minimal = answered, []
 
     def choose(self) -> list[int]:
         """Return a minimal quorum to ask, or no nodes if all should be asked."""
         context = self._context
         nodes = [node for node in self._nodes if node == context.node or node in context.up]
+        if self._minimal and nodes == self._nodes and context.now < self._compare_at:
+            return self._minimal
         if self._compare_at <= context.now or not self._is_quorum(nodes):
             self._compare_at = context.now + _COMPARE_S
             return []
@@ -42,6 +48,7 @@ class FastestQuorum:
             others = [node for node in nodes if node != slowest]
             if slowest != context.node and self._is_quorum(others):
                 nodes = others
+        self._minimal = nodes
         return nodes
 
     def late_at(self) -> float:

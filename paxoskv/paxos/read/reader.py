@@ -1,9 +1,9 @@
 """Quorum reads: normally one round trip and no disk write (protocol.md section 4).
 
-It implements the reference's `Proposer.read`, and adds batching and replies that carry versions, not values. If a
-quorum reports the local version, the local register is the answer. Otherwise `repair` fetches the highest version and
-writes it back to a quorum first. If that keeps failing, the read goes through the proposer. So does the read of an
-expired value (`expiry`).
+It implements the reference's `Proposer.read`, and adds batching and replies that carry versions, not values. It asks
+only a quorum at first (`fastest_quorum`). If that reports the local version, the local register is the answer.
+Otherwise `repair` fetches the highest version and writes it back to a quorum first. If that keeps failing, the read
+goes through the proposer. So does the read of an expired value (`expiry`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -61,8 +61,6 @@ class Reader(Component):
         self._without_own: dict[int, ReadBatch] = {}
         """Batches whose local answer waits for storage."""
         self._fastest: dict[ReplicaSet, FastestQuorum] = {}
-        self._just_loaded: tuple[bytes, ...] = ()
-        self._loaded_at = float("-inf")
         self.counters = dict.fromkeys(
             ("reads", "finished_writes", "fetches", "read_retries", "settled_reads", "expired_reads"), 0
         )
@@ -141,9 +139,8 @@ class Reader(Component):
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
         message = Reads(batch.number, batch.keys, context.epoch)
-        # If this node has just loaded most of the keys, the other replicas will have to load them too.
-        has_loaded = local and context.now - self._loaded_at < context.timing.tick_s
-        if has_loaded and 2 * len(pending.wanted.keys() & self._just_loaded) >= len(batch.keys):
+        # A local answer that has to wait must not be needed for the quorum.
+        if context.node not in group.nodes or (local and context.serving and not context.joining):
             self._spare_slow_replicas(batch)
         for node in group.nodes:
             if node != context.node and node not in batch.unasked:
@@ -157,7 +154,7 @@ class Reader(Component):
             self._load(batch.keys)
 
     def _spare_slow_replicas(self, batch: ReadBatch) -> None:
-        """Ask only the fastest quorum at first, which saves the other replicas their loads."""
+        """Ask only the fastest quorum at first, which saves the other replicas a frame and any loads."""
         fastest = self._fastest.get(batch.group)
         if fastest is None:
             fastest = self._fastest[batch.group] = FastestQuorum(self._context, (batch.group,))
@@ -174,10 +171,6 @@ class Reader(Component):
             versions, batch.own = self._acceptor.store.read(batch.keys)
         batch.floor = max(batch.floor, self._acceptor.floor)
         self._answered(batch, self._context.node, tuple(versions))
-
-    def record_loads(self, keys: Iterable[bytes]) -> None:
-        """Note the keys that storage has just returned."""
-        self._just_loaded, self._loaded_at = tuple(keys), self._context.now
 
     def loaded(self) -> None:
         """Add the local answer to batches whose records have now been loaded."""

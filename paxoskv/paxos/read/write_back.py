@@ -93,6 +93,7 @@ class WriteBack(Component):
         refused = {refusal.key: refusal for refusal in message.exceptions}
         for key, waiter in sent[2]:
             if key in refused:
+                self._context.note_refusal(refused[key])
                 waiter.on_refused(sender, refused[key])
             else:
                 waiter.on_accepted(sender, key)

@@ -233,7 +233,7 @@ class Peers:
         # A new cluster has its features from its first write on.
         await self._cluster.store()
         await self._storage.remember(lambda membership: membership.joined(founding).pin(first))
-        self._driver.engine.joined(founding, self._context.now())
+        self._driver.engine.joined(self._context.now())
         self._driver.wake()
         self._cluster.wake()
         self.send_heartbeats()

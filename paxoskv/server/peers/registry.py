@@ -12,7 +12,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.wire import framing, peer
 
 _NODES_SHOWN_MAX: Final = 16
-# How long a node of a new cluster waits to connect to all peers, which enables initial ballots.
+# How long a node of a new cluster waits to connect to all peers, which proves that the cluster is new.
 _ALL_PEERS_WAIT_S: Final = 10.0
 # The shorter wait once some peer has connected to all nodes.
 _FOUNDER_WAIT_S: Final = 2.0

@@ -99,8 +99,9 @@ def draw(
     if mode == "raft":
         configuration = _draw_raft(seed, configuration)
     else:
-        # An initial ballot is used once per key, so more keys exercise it more often. Without preferred coordinators,
-        # every key needs phase 1.
+        take_over = random.Random(f"{seed} take-over").choice((1.0, 1.0, 1.0, 0.7, 0.0))
+        configuration = replace(configuration, take_over=take_over)
+        # With more keys, more writes are uncontended or are the first of their key.
         homes_rng = random.Random(f"{seed} homes")
         if homes_rng.random() < 0.5:
             configuration = replace(configuration, homes=True, keys=homes_rng.choice((configuration.keys, 12, 40)))

@@ -42,4 +42,5 @@ def draw_capacity(rng: random.Random) -> Capacity:
         log_bytes=draw(usual.log_bytes, 50, 300, 2000),
         flow=draw(usual.flow, Flow(append_bytes=1, chunk_bytes=1), Flow(200, window_messages=3, chunk_bytes=200)),
         disowned_bytes=draw(usual.disowned_bytes, 0, 250),
+        reserved_rounds=draw(usual.reserved_rounds, 2, 4),
     )

@@ -60,7 +60,7 @@ class Configuration:
     turn_s: float
     """Maximum delay between an input and the engine iteration that handles it."""
     homes: bool
-    """Whether each key has a preferred coordinator, which skips phase 1 for the key's first write."""
+    """Has no effect. Still drawn and accepted, like `crowd`."""
     cache_bytes: int
     journal_bytes: int
     """Journal size that triggers a checkpoint."""
@@ -125,6 +125,8 @@ class Configuration:
     """Fraction of requests that are transactions. Above 0, the history is checked across keys."""
     pipelines: float = 0.0
     """With transactions: fraction of the other requests that are pipelines of writes to one key."""
+    take_over: float = 0.0
+    """Paxos: probability that a node has one-round take-overs enabled when it starts."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""

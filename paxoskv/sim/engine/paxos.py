@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any
 
+from paxoskv.core import features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.paxos import ballot as ballots
@@ -51,7 +52,7 @@ def _build(
     rng: random.Random,
     configuration: Configuration,
 ) -> PaxosEngine:
-    return PaxosEngine(
+    engine = PaxosEngine(
         node,
         disk.incarnation,
         first_map,
@@ -68,15 +69,16 @@ def _build(
         stored=len(disk.records),
         sweeps=configuration.sweeps,
         sweep_pace=configuration.sweep_pace,
-        founding=configuration.homes,
     )
+    if configuration.new_rng(f"features of {node} {disk.incarnation}").random() < configuration.take_over:
+        engine.use_features(features.ALL)
+    return engine
 
 
 class _Watch:
     """Runs the refinement and invariant checks, and checks A3 across nodes: a version never carries two registers.
 
-    A vote lost in a crash before it was committed or sent does not count, since an initial ballot then reuses its
-    version.
+    A take-over counts only once a vote for it is durable, since peers refuse one that reuses a version.
     """
 
     def __init__(self, refinement: Refinement) -> None:
@@ -100,14 +102,15 @@ class _Watch:
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
-        self._refinement.started(node, engine.cluster_map, partial(_recovered, engine, self._disks[node]))
+        recovered = partial(_recovered, engine, self._disks[node])
+        self._refinement.started(node, engine.cluster_map, recovered, engine.acceptor.promise_floor)
         self._syncs.record_start(node)
         for _, journal in self._queued.pop(node, []):
             self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.
 
     def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
-        self._refinement.check_iteration(node, effects)
+        self._refinement.check_iteration(node, effects, engine.acceptor.store.sequence, engine.durability.entries)
         self._joins.check(engine, effects.journal)
         self._recoveries[node].check(engine)
         if engine.context.epoch:
@@ -129,7 +132,7 @@ class _Watch:
 
     def _see(self, messages: Iterable[Any]) -> None:
         for message in messages:
-            if isinstance(message, Proposals):
+            if type(message) is Proposals:
                 for key, version, encoded in zip(
                     message.accept_keys, message.accept_versions, message.accept_registers, strict=True
                 ):

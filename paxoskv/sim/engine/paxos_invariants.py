@@ -72,6 +72,7 @@ class RecoveryCheck:
         acceptor, crash = live.acceptor, f"a crash of node {live.node} would"
         floor = acceptor.store.floor_at(acceptor.store.durable)
         assert recovered.acceptor.floor >= floor, f"(C1) {crash} lower its floor"
+        assert recovered.acceptor.promise_floor >= live.proposer.take_overs.limit, f"(P5) {crash} lose its reservation"
         stale_slots = recovered.maps.stale_slots
         for key in sorted({*self._disk.records, *live.records.resident, *recovered.records.resident} - {FLOOR_KEY}):
             if stale_slots >> key_slot(key) & 1:

@@ -46,6 +46,7 @@ from paxoskv.paxos.messages import (
     Reads,
     Refused,
     Registers,
+    TakeOver,
     Versions,
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
@@ -54,12 +55,13 @@ from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import Outbox, ProposalBatch
 from paxoskv.paxos.propose.evaluate import ForwardedRequest
 from paxoskv.paxos.propose.fast_path import FastPath
-from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.propose.rounds import Rounds
+from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.read.batch import KeyRead, ReadBatch
 from paxoskv.paxos.read.expiry import ExpiredReads
+from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.read.repair import ReadRepair
 from paxoskv.paxos.read.write_back import WriteBack
@@ -72,7 +74,7 @@ from paxoskv.wire import paxos, peer
 if TYPE_CHECKING:
     from paxoskv.sim.explore.world import World
 
-_REQUESTS: Final = (Proposals, Reads, Fetches, Forwards, GcRequest)
+_REQUESTS: Final = (Proposals, TakeOver, Reads, Fetches, Forwards, GcRequest)
 _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardReplies, GcReply)
 
 # References between components, and attributes that cannot affect an exploration: it has one range, small values,
@@ -91,7 +93,7 @@ _IGNORED: Final[dict[type, str]] = {
     ForwardReceiver: "_context _host _records",
     ForwardSender: "_context _detector _host _read",
     HintedHandoff: "_acceptor _context _load _renew _write_back counters",
-    InitialBallots: "_acceptor _context _durability",
+    FastestQuorum: "_context _groups",
     KeyRead: "fetched_at",
     KeyState: "forward_sent_at group",
     MapRefresh: "_context _load _mover _records",
@@ -106,13 +108,14 @@ _IGNORED: Final[dict[type, str]] = {
     Proposer: "_context _read _records counters owners",
     ReadBatch: "group",
     ReadRepair: "_context _detector _write_back counters",
-    Reader: "_acceptor _context _just_loaded _load _propose_read counters",
+    Reader: "_acceptor _context _load _propose_read counters",
     Record: "used",
     RecordCache: "_clock _flushing _runs _unordered bytes dirty evictions loads order sizes stored writing",
     Records: "_ownership",
     Recovery: "_acceptor _context _maps _records",
     ResultCache: "_context _states bytes",
     Rounds: "_context _detector _durability _host _records _vote",
+    TakeOvers: "_acceptor _context _durability _history",
     Tally: "group",
     TombstoneCollector: "_acceptor _agreed _checkpoint_at _checkpoint_due _context _own _renew",
     VoteStore: "_changed _changes _dropped _records dropped tombstones",
@@ -207,7 +210,7 @@ def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
         engine.recover([paxos.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     resident = engine.records.resident
     records = [(key, record.promised, record.accepted, record.register) for key, record in sorted(resident.items())]
-    return engine.acceptor.floor, engine.cluster_map.encode(), *records
+    return engine.acceptor.floor, engine.acceptor.reserved, engine.cluster_map.encode(), *records
 
 
 # Frames.
@@ -423,6 +426,9 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (VoteStore, "sequence"): _late,
     (VoteStore, "durable"): lambda walk, owner, value: 0,
     (Record, "sequence"): _late,
+    (TakeOvers, "_pending_row"): _late,
+    (TakeOvers, "peer_reservations"): _by_node,
+    (ProposalBatch, "unconfirmed"): lambda walk, owner, value: value and _plain(value)[1:],
     (Record, "prior"): lambda walk, owner, value: walk.prior(value),
     (Durability, "_held"): lambda walk, owner, value: walk.held(value),
     (PaxosEngine, "node"): _node,

@@ -11,10 +11,10 @@ from functools import partial
 
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.slots import key_slot
-from paxoskv.paxos.messages import GcRequest, MapState, Message, Proposals, Purged, SyncPage
+from paxoskv.paxos.messages import GcRequest, MapState, Message, Proposals, Purged, Reserved, SyncPage, TakeOver
 from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Acceptor, Ballot, Refusal, Version, Vote
-from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_version
-from paxoskv.sim.engine.refinement.tree import Promise, Tree
+from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_register, to_version
+from paxoskv.sim.engine.refinement.tree import Offer, Promise, Tree
 
 Recovered = Callable[[bytes], tuple[int, int, bytes]]
 """Returns a key's promise, accepted version and register on a node that has just restarted."""
@@ -38,6 +38,10 @@ class Acceptors:
         self._journaled: set[tuple[bytes, Ballot, Version]] = set()
         """Every state since the last restart, durable or not."""
         self._durable_floors = (self._floor, self._time_floor)
+        self._own_promises: dict[tuple[bytes, Ballot], Promise] = {}
+        """The promises to this node's ballots since its last restart, durable or not."""
+        self._promise_floor = self._reserved = NO_BALLOT
+        """The latter is durable. The former applies to keys that the reference has not seen yet, too."""
         self._epoch = epoch
         self._stale_slots = 0
 
@@ -53,6 +57,8 @@ class Acceptors:
                 self._adopt(entry)
             elif isinstance(entry, Purged):
                 self._purge(entry)
+            elif isinstance(entry, Reserved):
+                self._reserve(to_ballot(entry.ballot))
             elif isinstance(entry, MapState):
                 self._uncommitted.append((sequence, partial(self._install, entry)))
 
@@ -66,23 +72,68 @@ class Acceptors:
             raise RefinementError(f"(M2) node {self._node} votes in epoch {request.epoch} with map {self._epoch}")
         for key, packed in zip(request.prepare_keys, request.prepare_ballots, strict=True):
             acceptor, ballot = self._acceptors[key], to_ballot(packed)
-            if self._is_below_floor(acceptor, Version(ballot, 0)):
+            if self._is_below_floor(acceptor, Version(ballot, 0)) or ballot < self._promise_floor:
                 continue
             reply = acceptor.prepare(ballot)
             if not isinstance(reply, Refusal):
                 self._counts["promises checked"] += 1
-                self._save(key, Promise(reply, self._floor, self._time_floor))
+                promise = Promise(reply, self._floor, self._time_floor)
+                self._save(key, promise)
+                if ballot.node == self._node:
+                    self._own_promises[key, ballot] = promise
         for key, packed, encoded in zip(
             request.accept_keys, request.accept_versions, request.accept_registers, strict=True
         ):
-            acceptor, proposal = self._acceptors[key], self._tree_of(key).vote_for(packed, encoded)
-            if self._is_below_floor(acceptor, proposal.version):
+            acceptor, tree, version = self._acceptors[key], self._tree_of(key), to_version(packed)
+            if self._is_below_floor(acceptor, version) or version.ballot < self._promise_floor:
                 continue
             before = acceptor.vote
-            acceptor.accept(proposal)
+            if (offer := tree.unconfirmed(version, encoded)) is not None:
+                self._take_over(tree, packed, offer)
+            else:
+                if version not in tree.proposals and tree.is_alone(self._node, self._epoch):
+                    promises = {self._node: self._own_promise(tree, version.ballot)}
+                    tree.propose(self._node, self._epoch, packed, encoded, promises)
+                acceptor.accept(tree.vote_for(packed, encoded))
             if acceptor.vote is not before:
                 self._counts["votes checked"] += 1
                 self._save(key)
+
+    def offer(self, request: TakeOver) -> None:
+        """Check a take-over that this node sends, which may be a retransmission."""
+        columns = (request.accept_keys, request.accept_versions, request.accept_registers, request.bases)
+        for key, packed, encoded, base in zip(*columns, strict=True):
+            tree, version = self._tree_of(key), to_version(packed)
+            promise = self._own_promise(tree, version.ballot)
+            if promise.vote.version != to_version(base) or (base and not tree.has_voted(self._node, to_version(base))):
+                raise tree.error(f"(P2) the base of {show(version)} is not the durable vote of node {self._node}")
+            if version.ballot >= self._reserved:
+                raise tree.error(f"(P5) node {self._node} sends {show(version)} without a durable reservation")
+            tree.offer(version, Offer(encoded, promise))
+
+    def _own_promise(self, tree: Tree, ballot: Ballot) -> Promise:
+        if (tree.key, ballot) not in self._own_promises:
+            raise tree.error(f"(P2) node {self._node} uses {show(Version(ballot, 1))} without promising it first")
+        return self._own_promises[tree.key, ballot]
+
+    def _take_over(self, tree: Tree, packed: int, offer: Offer) -> None:
+        """Cast a vote that completes the phase 1 of a take-over. The engine journals only those that it grants."""
+        acceptor, proposal = self._acceptors[tree.key], Vote(to_version(packed), to_register(offer.encoded))
+        before, sender = acceptor.vote, proposal.version.ballot.node
+        if self._node == sender:
+            raise tree.error(f"(P4) node {sender} votes for {show(proposal.version)} before any peer has")
+        if isinstance(acceptor.take_over(proposal, offer.promise.vote.version), Refusal):
+            raise tree.error(f"(P3) node {self._node} grants {show(proposal.version)}, which the reference refuses")
+        if proposal.version not in tree.proposals:
+            self._counts["take-overs checked"] += 1
+            promises = {sender: offer.promise, self._node: Promise(before, self._floor, self._time_floor)}
+            tree.propose(sender, self._epoch, packed, offer.encoded, promises)
+
+    def _reserve(self, ballot: Ballot) -> None:
+        self._uncommitted.append((self._sequence, partial(self._store_reservation, ballot)))
+
+    def _store_reservation(self, ballot: Ballot) -> None:
+        self._reserved = max(self._reserved, ballot)
 
     def _is_below_floor(self, acceptor: Acceptor, version: Version) -> bool:
         """The floor stands in for the promises of dropped records."""
@@ -114,6 +165,8 @@ class Acceptors:
                 self._counts["votes copied"] += 1
             self._save(key)
         self._raise_floors(to_version(page.floor), page.time_floor)
+        self._promise_floor = max(self._promise_floor, to_ballot(page.promise_floor))
+        self._reserve(to_ballot(page.promise_floor))
 
     def _purge(self, page: Purged) -> None:
         """Extension: a node may forget the keys of slots that its durable map says it has left (M8)."""
@@ -124,8 +177,12 @@ class Acceptors:
             self._acceptors.pop(key, None)
             self._save(key)
 
-    def restart(self, trees: Iterable[Tree], recovered: Recovered) -> None:
+    def restart(self, trees: Iterable[Tree], recovered: Recovered, promise_floor: Ballot) -> None:
         """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them."""
+        if promise_floor < self._reserved:
+            raise RefinementError(f"(P5) node {self._node} restarts with a promise floor below its reservation")
+        self._promise_floor = promise_floor
+        self._own_promises.clear()
         self._uncommitted.clear()
         self._floor, self._time_floor = self._durable_floors
         for tree in trees:
@@ -140,7 +197,6 @@ class Acceptors:
             self._acceptors[tree.key] = Acceptor(promised, vote)
             self._store(tree.key, promised, vote, None)
             self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
-            tree.forget_unsent(self._node)
         self._journaled.clear()
 
     # Durable state.

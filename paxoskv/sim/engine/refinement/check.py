@@ -1,7 +1,7 @@
 """Observes the engines of one run through their requests, messages, journals and answers. It changes nothing."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxoskv.core import operations
@@ -10,8 +10,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.engine import Effects
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.paxos.messages import Accepted, MapState, Message, Promised, Proposals, Reads, Versions
-from paxoskv.paxos.reference import Version
+from paxoskv.paxos.messages import Accepted, MapState, Message, Promised, Proposals, Reads, TakeOver, Versions
 from paxoskv.sim.engine.refinement.acceptors import Acceptors, Recovered
 from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_version
 from paxoskv.sim.engine.refinement.tree import Proposal, Tree
@@ -32,6 +31,8 @@ class Refinement:
         self._accepts: dict[tuple[int, int, int], Proposals] = {}
         """A retransmission replaces its original. It omits the keys whose votes the sender no longer counts."""
         self._reads: dict[tuple[int, int, int], Reads] = {}
+        self._applied: Counter[int] = Counter()
+        """By node: how many entries of its next journal row the reference has seen already."""
         self._heads: dict[Operation, Proposal | None] = {}
         """For each unanswered operation, the highest chosen proposal when it was submitted."""
 
@@ -42,21 +43,24 @@ class Refinement:
         if operation.kind != operations.GET:
             tree.submitted[node].append(operation)
 
-    def started(self, node: int, cluster_map: ClusterMap, recovered: Recovered) -> None:
+    def started(self, node: int, cluster_map: ClusterMap, recovered: Recovered, promise_floor: int) -> None:
         """Check the state that a node has recovered."""
         if node not in self._acceptors:
             self._learn(cluster_map)
             self._acceptors[node] = Acceptors(node, cluster_map.epoch, self._tree_of, self.counts)
-        self._run(self._acceptors[node].restart, self._trees.values(), recovered)
+        self._applied[node] = 0
+        self._run(self._acceptors[node].restart, self._trees.values(), recovered, to_ballot(promise_floor))
 
     def committed(self, node: int, sequence: int) -> None:
         """Count the promises and votes that have become durable."""
         self._run(self._acceptors[node].commit, sequence)
 
-    def check_iteration(self, node: int, effects: Effects[Message]) -> None:
-        """Check everything that one iteration of a node does."""
-        if effects.sends or effects.journal or effects.answers:
-            self._run(self._check_effects, node, effects)
+    def check_iteration(self, node: int, effects: Effects[Message], next_row: int, later: Sequence[Message]) -> None:
+        """Check everything that one iteration of a node does. `later` has the entries that wait for `next_row`."""
+        journal = (effects.journal or later)[self._applied[node] :]
+        self._applied[node] = len(later)
+        if effects.sends or journal or effects.answers:
+            self._run(self._check_effects, node, effects, effects.sequence or next_row, journal)
 
     def _run(self, check: Callable[..., None], *arguments: Any) -> None:
         if not self.violation:
@@ -75,8 +79,9 @@ class Refinement:
         if cluster_map.epoch not in self._placements:
             self._placements[cluster_map.epoch] = Placement(cluster_map)
 
-    def _check_effects(self, node: int, effects: Effects[Message]) -> None:
+    def _check_effects(self, node: int, effects: Effects[Message], sequence: int, journal: Sequence[Message]) -> None:
         sent: list[Proposals] = []
+        take_overs: list[TakeOver] = []
         for peer, messages in effects.sends.items():
             for message in messages:
                 if type(message) is Proposals:
@@ -85,6 +90,9 @@ class Refinement:
                         self._prepares[node, peer, message.number] = message
                     if message not in sent:
                         sent.append(message)
+                elif type(message) is TakeOver:
+                    self._accepts[node, peer, message.number] = message
+                    take_overs.append(message)
                 elif type(message) is Reads:
                     self._reads[node, peer, message.number] = message
                 elif type(message) is Accepted:
@@ -94,17 +102,19 @@ class Refinement:
                 elif type(message) is Versions and message.versions:
                     self._check_versions(node, self._reads[peer, node, message.number], message)
         journaled: list[Proposals] = []
-        for entry in effects.journal:
+        for entry in journal:
             if type(entry) is Proposals:
                 journaled.append(entry)
             elif type(entry) is MapState and entry.epoch not in self._placements:
                 self._learn(ClusterMap.decode(entry.map))
+        acceptors = self._acceptors[node]
         if sent or journaled:
             self._add_proposals(node, sent + journaled)
             for request in sent:
                 self._check_sent(node, request)
-        if effects.journal:
-            self._acceptors[node].apply(effects.sequence, effects.journal)
+        acceptors.apply(sequence, journal)
+        for take_over in take_overs:
+            acceptors.offer(take_over)
         for operation, result in effects.answers:
             self._check_answer(operation, result)
 
@@ -116,7 +126,7 @@ class Refinement:
             for key, packed, encoded in zip(
                 request.accept_keys, request.accept_versions, request.accept_registers, strict=True
             ):
-                if to_version(packed) not in self._tree_of(key).proposals:
+                if self._tree_of(key).is_new_proposal(node, request.epoch, to_version(packed)):
                     new[packed, key] = (request.epoch, encoded)
         for (packed, key), (epoch, encoded) in sorted(new.items()):
             self._trees[key].propose(node, epoch, packed, encoded)
@@ -126,9 +136,10 @@ class Refinement:
             request.accept_keys, request.accept_versions, request.accept_registers, strict=True
         ):
             tree = self._trees[key]
-            ballot = tree.vote_for(packed, encoded).version.ballot
-            if not ballot.round and not tree.has_voted(ballot.node, Version(ballot, 1)):
-                raise tree.error(f"(B16) node {node} reveals an initial ballot before its own vote is durable")
+            version = to_version(packed)
+            if tree.unconfirmed(version, encoded) is not None:
+                raise tree.error(f"(P4) node {node} sends {show(version)} as an Accept before a peer has voted for it")
+            tree.vote_for(packed, encoded)
 
     def _check_promised(self, node: int, request: Proposals, reply: Promised) -> None:
         refused = {refusal.key for refusal in reply.exceptions}

@@ -27,6 +27,14 @@ class Promise(NamedTuple):
     time_floor: int
 
 
+class Offer(NamedTuple):
+    """A take-over that has been sent. It becomes a proposal when a peer votes for it."""
+
+    encoded: bytes
+    promise: Promise
+    """The sender's. Its vote is the base."""
+
+
 @dataclass(eq=False)
 class Proposal:
     """A node of the tree. An Accept does not name its parent, so all parents that the reference allows are kept."""
@@ -59,11 +67,13 @@ class Tree:
         """The writes of clients and of the transaction layer, by origin."""
         self.promises: dict[tuple[Ballot, int], dict[int, Promise]] = defaultdict(dict)
         """By ballot and epoch, then by node."""
+        self.offers: dict[Version, Offer] = {}
         self.collected: set[Version] = set()
         """The tombstones that any replica has dropped."""
         self._votes: dict[Ballot, dict[int, dict[int, Vote]]] = defaultdict(lambda: defaultdict(dict))
         """By ballot, epoch and node: the last step that the node held in that epoch."""
         self._tails: dict[Ballot, Proposal] = {}
+        self._taken_over: set[Ballot] = set()
         self._placements = placements
         self._counts = counts
 
@@ -81,8 +91,39 @@ class Tree:
 
     # Proposals.
 
-    def propose(self, node: int, epoch: int, packed: int, encoded: bytes) -> None:
-        """Add a version that has appeared for the first time, in an Accept of `node`."""
+    def unconfirmed(self, version: Version, encoded: bytes) -> Offer | None:
+        """Return the take-over that this is, unless some vote for it is durable, which completes its phase 1."""
+        offer = self.offers.get(version)
+        if offer is None or offer.encoded != encoded or any(self._votes[version.ballot].values()):
+            return None
+        return offer
+
+    def is_alone(self, node: int, epoch: int) -> bool:
+        """Whether the node is the key's only replica."""
+        return self._placements[epoch].replicas(self.key).nodes == (node,)
+
+    def is_new_proposal(self, node: int, epoch: int, version: Version) -> bool:
+        """Whether an Accept of this version adds a proposal. A take-over is added by the vote that confirms it."""
+        if version in self.proposals or version in self.offers:
+            return False
+        first = Version(version.ballot, 1)
+        if version.ballot in self._taken_over and not any(self._votes[version.ballot].values()):
+            raise self.error(f"(P4) node {node} proposes {show(version)} before a peer has voted for {show(first)}")
+        return version.ballot in self._tails or not self.is_alone(node, epoch)
+
+    def offer(self, version: Version, offer: Offer) -> None:
+        """Record a take-over that is being sent."""
+        self.offers[version] = offer
+        if version.ballot not in self._tails:
+            self._taken_over.add(version.ballot)
+
+    def propose(
+        self, node: int, epoch: int, packed: int, encoded: bytes, promises: Mapping[int, Promise] | None = None
+    ) -> None:
+        """Add a version that has appeared for the first time, in an Accept of `node`.
+
+        `promises` are those of a take-over. Otherwise only the durable ones count.
+        """
         vote = Vote(to_version(packed), to_register(encoded))
         ballot, step = vote.version
         tail = self._tails.get(ballot)
@@ -90,7 +131,9 @@ class Tree:
         if ballot.node != node or step < first:
             raise self.error(f"(A3) node {node} proposes {show(vote.version)}, which is not its next step")
         proposal = Proposal(vote, encoded)
-        for parent, register in self._first_parents(vote, epoch) if tail is None else [(tail, tail.vote.register)]:
+        promises = promises or self.promises[ballot, epoch]
+        parents = self._first_parents(vote, epoch, promises) if tail is None else [(tail, tail.vote.register)]
+        for parent, register in parents:
             if reference.covers(vote.register, register):
                 proposal.searches.append(Search(register, first, vote, self.submitted))
                 proposal.parents += [] if parent is None else [parent]
@@ -110,16 +153,10 @@ class Tree:
             raise self.error(violation)
         self._counts["exempt: searches cut short"] += 1
 
-    def _first_parents(self, vote: Vote, epoch: int) -> Iterator[tuple[Proposal | None, Register]]:
+    def _first_parents(
+        self, vote: Vote, epoch: int, promises: Mapping[int, Promise]
+    ) -> Iterator[tuple[Proposal | None, Register]]:
         """Yield each proposal and register from which the owner of a new ballot may start."""
-        ballot = vote.version.ballot
-        if not ballot.round:
-            # Only the home may use round 0, so this is the key's lowest ballot, and phase 1 could find nothing.
-            if not epoch and ballot.node == self._placements[0].home(self.key):
-                self._counts["initial ballots"] += 1
-                yield None, Register(Value(), {})
-            return
-        promises = self.promises[ballot, epoch]
         replica_sets = self._replica_sets(vote, epoch)
 
         def is_quorum(nodes: Collection[int]) -> bool:
@@ -152,13 +189,6 @@ class Tree:
         if self.key == MAP_KEY and data and ClusterMap.decode(data).range_of(key_slot(MAP_KEY)).new == group.old:
             return (group.old,)  # The old replicas alone may abort a move (M13).
         return group.old, group.new
-
-    def forget_unsent(self, node: int) -> None:
-        """Forget an initial ballot whose only vote was lost in a crash. The node may use it again."""
-        ballot = Ballot(0, node)
-        if ballot in self._tails and not self.has_voted(node, Version(ballot, 1)):
-            del self._tails[ballot]
-            self.proposals = {version: each for version, each in self.proposals.items() if version.ballot != ballot}
 
     # Votes.
 
