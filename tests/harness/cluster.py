@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from harness.watch import Watch
+from paxoskv.core import features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES, Capacity
@@ -31,7 +32,6 @@ class Disk:
     queued: list[tuple[int, list[bytes]]] = field(default_factory=list)
     records: dict[bytes, bytes] = field(default_factory=dict)
     incarnation: int = 0
-    founding: bool = True
     joining: bool = False
     first_map: ClusterMap | None = None
     trimmed: int = 0
@@ -86,7 +86,9 @@ class Cluster:
         watched: bool = False,
         sweeps: bool = False,
         capacity: Capacity | None = None,
+        take_over: bool = False,
     ) -> None:
+        self.take_over = take_over
         self.now = 0.0
         self.rng = random.Random(seed)
         self.timing = timing
@@ -138,9 +140,10 @@ class Cluster:
             stored=len(disk.records),
             sweeps=self.sweeps,
             capacity=self.capacity,
-            founding=disk.founding,
             joining=disk.joining,
         )
+        if self.take_over:
+            engine.use_features(features.ALL)
         for row in [[], *disk.rows]:
             journal = [paxos.CODEC.decode(encoded) for encoded in row]
             while missing := engine.recover(journal):
@@ -183,8 +186,7 @@ class Cluster:
         del self.nodes[old]
         self.nodes[new] = Node(new)
         self.nodes[new].disk.joining = True
-        for number, node in self.nodes.items():
-            node.disk.founding = False
+        for number in self.nodes:
             self.restart(number)
 
     def cut(self, one: int, other: int) -> None:

@@ -121,6 +121,11 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
     help="Paxos only: start with node 1 owning every key, each set to 0.",
 )
 @click.option(
+    "--take-over",
+    is_flag=True,
+    help="Paxos only: let nodes take keys over in one round. Without it, they always run two phases.",
+)
+@click.option(
     "--timeouts",
     type=click.IntRange(0),
     metavar="N",
@@ -171,6 +176,7 @@ def explore(
     ticks: int,
     forgets: int,
     crowded: bool,
+    take_over: bool,
     timeouts: int,
     begin: str,
     move_to: tuple[int, ...],
@@ -195,6 +201,7 @@ def explore(
         paxoskv explore --operations "1: incr a" --crashes 1 --slow-disks
         paxoskv explore --operations "1: incr a; 1: delete a" --forgets 1
         paxoskv explore --operations "2: put a x; 3: put a y" --crowded
+        paxoskv explore --operations "2: incr a" --crowded --take-over --crashes 1
         paxoskv explore --operations "" --nodes 1 --move-to 1,2 --losses 1
         paxoskv explore --mode raft --operations "1: incr a; 2: get a"
         paxoskv explore --mode raft --operations "1: incr a" --timeouts 1
@@ -221,10 +228,14 @@ def explore(
         raise click.UsageError("--forgets needs --mode paxos")
     if mode == "raft" and crowded:
         raise click.UsageError("--crowded needs --mode paxos")
+    if mode == "raft" and take_over:
+        raise click.UsageError("--take-over needs --mode paxos")
     if begin == "earlier-term" and nodes != 3:
         raise click.UsageError("--begin earlier-term needs three nodes")
-    if move_to and (forgets or crowded or begin != "elected" or (ticks and mode == "paxos")):
-        raise click.UsageError("--move-to excludes --forgets, --crowded, --begin and, in Paxos mode, --ticks")
+    if move_to and (forgets or crowded or take_over or begin != "elected" or (ticks and mode == "paxos")):
+        raise click.UsageError(
+            "--move-to excludes --forgets, --crowded, --take-over, --begin and, in Paxos mode, --ticks"
+        )
     joining = [node for node in move_to if node > nodes]
     if move_to == tuple(range(1, nodes + 1)) or joining != list(range(nodes + 1, nodes + 1 + len(joining))):
         raise click.UsageError(f"--move-to must change the members, and number new ones consecutively from {nodes + 1}")
@@ -245,6 +256,7 @@ def explore(
         mode=mode,
         forgets=forgets,
         crowded=crowded,
+        take_over=take_over,
         timeouts=timeouts,
         begin=begin,
         move_to=move_to,

@@ -79,7 +79,7 @@ class TakeOvers(Component):
             assert not refusals, "(P2) the sender has promised"
             self._durability.journal_later(Proposals(0, keys, tuple(chosen), bases, (), (), (), epoch=context.epoch))
         if highest:
-            self._reserve_beyond(highest)
+            self.reserve_beyond(highest)
         return promised, others
 
     def _is_possible(self, group: ReplicaSet) -> bool:
@@ -92,7 +92,7 @@ class TakeOvers(Component):
             len(group.nodes) <= _REPLICAS_MAX and not group.is_joint and is_quorum(group, context.up | {context.node})
         )
 
-    def _reserve_beyond(self, round_: int) -> None:
+    def reserve_beyond(self, round_: int) -> None:
         """Extend the reservation once half of it is used, so that writes seldom find it exhausted (P5)."""
         acceptor, rounds = self._acceptor, self._context.capacity.reserved_rounds
         if self._pending_limit == self.limit and ballots.start_of_round(round_ + rounds // 2) >= self.limit:

@@ -3,8 +3,9 @@
 from collections.abc import Collection, Iterator
 from typing import Any, ClassVar, Final
 
-from paxoskv.core import operations
+from paxoskv.core import features, operations
 from paxoskv.core.limits import Capacity
+from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
@@ -22,7 +23,10 @@ class PaxosWorld(World):
     codec: ClassVar[peer.Codec[Any]] = paxos.CODEC
 
     def __init__(self, bounds: Bounds) -> None:
+        self._take_over = bounds.take_over
         super().__init__(bounds)
+        if bounds.take_over:
+            self.drain()
         if bounds.crowded:
             # Negative numbers keep these writes apart from the explored operations.
             for index, key in enumerate(bounds.keys):
@@ -44,6 +48,13 @@ class PaxosWorld(World):
         engine.reader.counters = engine.reader.repair.counters = Ignored()
         engine.handoff.counters = Ignored()
         return engine
+
+    def _start(self, number: int) -> None:
+        super()._start(number)
+        if self._take_over:
+            engine = self.nodes[number].engine
+            engine.use_features(features.ALL)
+            engine.proposer.take_overs.reserve_beyond(ballots.round_of(engine.acceptor.promise_floor))
 
     @staticmethod
     def fixed(bounds: Bounds) -> Collection[int]:

@@ -45,6 +45,8 @@ class Bounds:
     """Paxos: maximum number of tombstone collections that a key's preferred coordinator may start."""
     crowded: bool = False
     """Paxos: start from a state in which node 1 has written HELD to every key and owns it."""
+    take_over: bool = False
+    """Paxos: enable one-round take-overs. Each node reserves ballots as it starts, so its first write can be one."""
     slow_disks: bool = False
     """Make each disk commit a separate step. Otherwise rows are durable at the end of their engine iteration."""
     states_max: int = 200_000
