@@ -7,14 +7,18 @@ MODE ?= paxos
 # Only the runtime dependencies, and then the development tools too.
 RUNTIME := $(VENV)/.runtime-installed
 INSTALLED := $(VENV)/.installed
-# The compiled build has its own virtual environment and is rebuilt when a source changes.
+# The compiled wheel is rebuilt when a source changes. Its own virtual environment keeps it from shadowing edits.
+DIST ?= dist
+WHEEL := $(DIST)/.built
 COMPILED_VENV ?= .venv-compiled
 COMPILED := $(COMPILED_VENV)/.installed
 # Use the same Python as .venv, if it exists, so that the two builds are comparable.
 COMPILED_PYTHON = $(if $(wildcard $(BIN)/python),$(BIN)/python,$(PYTHON))
-PYTHON_IDENTITY := import sys; print(sys.base_prefix, sys.version)
-# Start clean: files from another Python version would otherwise remain.
-MAKE_VENV = -m venv $(if $(wildcard $(1)/pyvenv.cfg),--clear) $(1)
+WHEEL_IDENTITY = $(COMPILED_PYTHON) -c 'import os, sys; print(sys.base_prefix, sys.version, os.getenv("MYPYC_OPT_LEVEL", "2"))'
+# Takes a Python and a directory. Starts clean, because files from another Python version would otherwise remain.
+CREATE_VENV = $(1) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11")' \
+	&& { $(1) -m venv $(if $(wildcard $(2)/pyvenv.cfg),--clear) $(2) \
+	|| { echo "python3 cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }; }
 
 # Install by path. The setuptools import finder ranks below the working directory, where a clone named paxoskv
 # would shadow the package.
@@ -30,7 +34,7 @@ DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
-	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled test-compiled-short docs test-docs test-hosts soak clean
+	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -54,13 +58,13 @@ help:
 	@echo "make agreement     compare each checker with exhaustive search on 200,000 random histories"
 	@echo "make bench         run the micro-benchmarks; AGAINST=COMMIT compares with that commit"
 	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
-	@echo "make compiled      compile the hot modules with mypyc into $(COMPILED_VENV); needs a C compiler"
+	@echo "make wheel         build the wheel for deployments into $(DIST)/, with the hot modules compiled; needs a C compiler"
+	@echo "make compiled      install that wheel into $(COMPILED_VENV)"
 	@echo "make clean         remove the virtual environments, the site and caches"
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
 $(RUNTIME): pyproject.toml
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11")'
-	@$(PYTHON) $(call MAKE_VENV,$(VENV)) || { echo "python3 cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }
+	@$(call CREATE_VENV,$(PYTHON),$(VENV))
 	@echo "installing paxoskv into $(VENV) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) .
 	@touch $@
@@ -180,29 +184,40 @@ can-compile:
 	@command -v $${CC:-cc} >/dev/null && $(COMPILED_PYTHON) -c 'import os, sysconfig; raise SystemExit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' \
 		|| { echo "compiling needs a C compiler and Python's headers; on Debian: apt-get install gcc libc6-dev python3-dev"; exit 1; }
 
-# Also rebuilt when the Python version changes.
-compiled:
-	@[ "$$($(COMPILED_VENV)/bin/python -c '$(PYTHON_IDENTITY)' 2>/dev/null)" = "$$($(COMPILED_PYTHON) -c '$(PYTHON_IDENTITY)')" ] || rm -f $(COMPILED)
-	@$(MAKE) --no-print-directory $(COMPILED)
+# Also rebuilt when the Python version or the optimisation level changes.
+wheel:
+	@[ -f $(DIST)/paxoskv-*.whl ] && [ "$$(cat $(WHEEL) 2>/dev/null)" = "$$($(WHEEL_IDENTITY))" ] || rm -f $(WHEEL)
+	@$(MAKE) --no-print-directory --silent $(WHEEL)
+	@ls $(DIST)/paxoskv-*.whl
 
-# Use a separate mypy cache, because `make types` may run concurrently.
-$(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
+# The stamp is written first, so that a source edited during the build is newer. mypy needs the types of the packages
+# that compiled modules import, and its own cache, because `make types` may run concurrently.
+$(WHEEL): pyproject.toml setup.py $(shell find paxoskv -type f ! -name '*.pyc')
 	@$(MAKE) --no-print-directory can-compile
+	@rm -rf build $@ $(DIST)/paxoskv-*.whl
+	@echo "installing mypyc into build/venv ..."
+	@$(call CREATE_VENV,$(COMPILED_PYTHON),build/venv)
+	@$(WHEEL_IDENTITY) >build/stamp
+	@build/venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client
+	@echo "building the wheel, which takes a few minutes ..."
+	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy build/venv/bin/python -c 'from setuptools.build_meta import build_wheel; build_wheel("$(DIST)", {"quiet": "1"})'
+	@mv build/stamp $@
 	@rm -rf build
-	@$(COMPILED_PYTHON) $(call MAKE_VENV,$(COMPILED_VENV))
-	@echo "compiling into $(COMPILED_VENV), several minutes ..."
-	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client
-	@rm -rf dist
-	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
-	@rm -rf build
-	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check "$$(ls ./dist/paxoskv-*.whl)[dev]"
+
+compiled: wheel
+	@$(MAKE) --no-print-directory --silent $(COMPILED)
+
+$(COMPILED): $(WHEEL)
+	@echo "installing the wheel into $(COMPILED_VENV) ..."
+	@$(call CREATE_VENV,$(COMPILED_PYTHON),$(COMPILED_VENV))
+	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check "$$(ls $(DIST)/paxoskv-*.whl)[dev]"
 	@touch $@
 	@$(COMPILED_VENV)/bin/paxoskv --version
 
 # PYTHONSAFEPATH makes the tests import the installed build instead of the working directory.
 COMPILED_PYTEST = PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL)
 
-# Identical simulator traces cover the engines. Real nodes cover the compiled parts of the server in both modes.
+# tests/compiled compares the simulators' traces and injects faults into live clusters. The rest covers the server.
 test-compiled-short: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
 	$(COMPILED_PYTEST) tests/server/test_cluster.py tests/server/test_raft.py tests/server/redis/test_cluster.py \

@@ -1,108 +1,195 @@
 """Builds the package as pure Python or, with PAXOSKV_COMPILE=1, with the hot modules compiled by mypyc.
 
-`make compiled` installs the compiled build in a separate virtual environment, so stale binaries cannot shadow edits.
+Use `make wheel` for the latter. "Compiled build" in docs/internals/architecture.md explains the three lists below.
 """
 
 import os
+import re
 import sys
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from setuptools import setup
+from setuptools.command.build_ext import build_ext
 
-# Extensions, built in parallel. All other modules stay interpreted. With mypyc 2.5 these must: the checker (recursive
-# types), the client (cancelled calls hang) and the load generator (it awaits while handling an exception, which mypyc
-# leaks to other tasks).
-GROUPS = {
-    "paxos": ["paxoskv/core", "paxoskv/paxos"],
-    "raft": ["paxoskv/raft"],
-    "server": [
-        "paxoskv/server/redis",
-        "paxoskv/server/peers/registry.py",
-        "paxoskv/server/checkpointer.py",
-        "paxoskv/server/clients/connection.py",
-        "paxoskv/server/clients/port.py",
-        "paxoskv/server/context.py",
-        "paxoskv/server/dispatcher.py",
-        "paxoskv/server/driver.py",
-        "paxoskv/server/loader.py",
-        "paxoskv/server/peers/link.py",
-        "paxoskv/server/peers/listener.py",
-        "paxoskv/server/node.py",
-        "paxoskv/server/peers/peers.py",
-        "paxoskv/server/clients/request_policy.py",
-        "paxoskv/server/monitoring/tracing.py",
-        "paxoskv/storage/journal/journal.py",
-        "paxoskv/storage/journal/writer.py",
-        "paxoskv/transactions/iteration.py",
-        "paxoskv/wire/framing.py",
-        "paxoskv/wire/paxos.py",
-        "paxoskv/wire/tagged.py",
-    ],
-    "simulator": [
-        "paxoskv/sim/engine/call.py",
-        "paxoskv/sim/engine/carrier.py",
-        "paxoskv/sim/engine/clients.py",
-        "paxoskv/sim/engine/disk.py",
-        "paxoskv/sim/engine/history.py",
-        "paxoskv/sim/engine/injector.py",
-        "paxoskv/sim/engine/liveness.py",
-        "paxoskv/sim/engine/members.py",
-        "paxoskv/sim/engine/mode.py",
-        "paxoskv/sim/engine/network.py",
-        "paxoskv/sim/engine/paxos.py",
-        "paxoskv/sim/engine/raft_invariants.py",
-        "paxoskv/sim/engine/raft.py",
-        "paxoskv/sim/engine/replica.py",
-        "paxoskv/sim/engine/timeline.py",
-        "paxoskv/sim/engine/simulation.py",
-        "paxoskv/sim/workload.py",
-    ],
-}
-# numbers.py has a 16,384-bit constant that mypyc would inline into C. errors.py uses tuple assignment in class bodies,
-# which mypyc does not support. No server runs reference.py, and the time of scripts is spent in Lua. The others define
-# classes that msgspec decodes, which need their annotations at run time.
-INTERPRETED = {
-    "paxoskv/core/cluster/id_agreement.py",
-    "paxoskv/core/cluster/layout.py",
-    "paxoskv/core/cluster/map.py",
-    "paxoskv/core/cluster/membership.py",
-    "paxoskv/core/numbers.py",
-    "paxoskv/core/errors.py",
-    "paxoskv/core/guard.py",
-    "paxoskv/core/guard_operations.py",
-    "paxoskv/core/message.py",
-    "paxoskv/core/results.py",
-    "paxoskv/core/transaction.py",
-    "paxoskv/core/watch",
-    "paxoskv/paxos/messages.py",
-    "paxoskv/paxos/reference.py",
-    "paxoskv/raft/messages.py",
-    "paxoskv/server/redis/atomic/messages.py",
-    "paxoskv/server/redis/atomic/process.py",
-    "paxoskv/server/redis/scripting",
-}
+# Files and folders under paxoskv/. With mypyc 2.5 these cannot be added: the checker (recursive types), the client
+# (cancelled calls hang) and the load generator (it awaits while handling an exception, which mypyc leaks to other
+# tasks).
+COMPILED = [
+    "core",
+    "paxos",
+    "raft",
+    "server/checkpointer.py",
+    "server/clients/connection.py",
+    "server/clients/port.py",
+    "server/clients/request_policy.py",
+    "server/context.py",
+    "server/dispatcher.py",
+    "server/driver.py",
+    "server/loader.py",
+    "server/monitoring/tracing.py",
+    "server/node.py",
+    "server/peers/link.py",
+    "server/peers/listener.py",
+    "server/peers/peers.py",
+    "server/redis",
+    "storage/journal/journal.py",
+    "storage/journal/writer.py",
+    "transactions/iteration.py",
+    "wire/framing.py",
+    "wire/paxos.py",
+    "wire/tagged.py",
+]
+# Exceptions to COMPILED.
+INTERPRETED = [
+    # These define classes that msgspec decodes, which need their annotations at run time.
+    "core/cluster/id_agreement.py",
+    "core/cluster/layout.py",
+    "core/cluster/map.py",
+    "core/cluster/membership.py",
+    "core/guard.py",
+    "core/guard_operations.py",
+    "core/message.py",
+    "core/results.py",
+    "core/transaction.py",
+    "core/watch",
+    "paxos/messages.py",
+    "raft/messages.py",
+    "server/redis/atomic/messages.py",
+    "server/redis/atomic/process.py",
+    # mypyc would inline a 16,384-bit constant into C.
+    "core/numbers.py",
+    # mypyc does not support tuple assignment in class bodies.
+    "core/errors.py",
+    # These run rarely, or spend their time in Lua or in the interpreted transaction layer.
+    "core/describe.py",
+    "paxos/describe.py",
+    "paxos/reference.py",
+    "raft/describe.py",
+    "server/redis/atomic/batch.py",
+    "server/redis/atomic/executor.py",
+    "server/redis/atomic/worker.py",
+    "server/redis/commands/client.py",
+    "server/redis/commands/cluster.py",
+    "server/redis/commands/globs.py",
+    "server/redis/commands/metadata.py",
+    "server/redis/commands/renaming.py",
+    "server/redis/commands/scripts.py",
+    "server/redis/commands/server.py",
+    "server/redis/commands/transactions.py",
+    "server/redis/scripting",
+]
+# Compiled without the C optimiser, which takes most of the build's time. These are off the request path, but they
+# subclass compiled classes, or compiled code calls them directly.
+UNOPTIMISED = [
+    "core/address.py",
+    "core/cluster/reconfiguration.py",
+    "core/limits.py",
+    "core/listings.py",
+    "paxos/feed",
+    "paxos/maintain/anti_entropy.py",
+    "paxos/maintain/bootstrap.py",
+    "paxos/maintain/catch_up.py",
+    "paxos/maintain/hinted_handoff.py",
+    "paxos/maintain/orphan_promises.py",
+    "paxos/maintain/sweeps.py",
+    "paxos/maintain/table_trimmer.py",
+    "paxos/move",
+    "paxos/recovery.py",
+    "raft/recovery.py",
+    "raft/snapshot.py",
+    "server/monitoring/tracing.py",
+    "server/redis/commands/jobs.py",
+    "server/redis/commands/keyspace.py",
+    "server/redis/commands/versions.py",
+    "server/redis/cursors.py",
+    "server/redis/host.py",
+    "server/redis/script_cache.py",
+    "server/redis/session.py",
+    "server/redis/topology.py",
+    "server/redis/watched.py",
+]
+
+MERGED = Path("build/merged")
+# The function that runs a module's body, once. These are a quarter of the generated code.
+MODULE_BODY = re.compile(r"^(?=char CPyDef_\w*__top_level__\(void\) \{)", re.MULTILINE)
+RUNS_ONCE = """
+#ifdef __clang__
+#define RUNS_ONCE __attribute__((optnone, noinline))
+#else
+#define RUNS_ONCE __attribute__((optimize("O0")))
+#endif
+"""
 
 
-def sources(paths: list[str]) -> list[str]:
-    """Return the modules to compile under these paths, including subpackages."""
-    found: list[Path] = []
-    for path in map(Path, paths):
-        found += sorted(path.rglob("*.py"), key=str) if path.is_dir() else [path]
-    return [
-        str(path) for path in found if path.name != "__init__.py" and not any(map(path.is_relative_to, INTERPRETED))
-    ]
+def is_listed(module: Path, names: list[str]) -> bool:
+    return any(module.is_relative_to(Path("paxoskv", name)) for name in names)
+
+
+def compiled_modules() -> list[Path]:
+    modules = (path for path in sorted(Path("paxoskv").rglob("*.py")) if path.name != "__init__.py")
+    return [path for path in modules if is_listed(path, COMPILED) and not is_listed(path, INTERPRETED)]
+
+
+def merge_by_folder(c_files: list[str]) -> list[str]:
+    """Merge the modules' C files into one per folder, and one for all unoptimised modules.
+
+    Each file parses the same large header, and the C compiler inlines only within a file.
+    """
+    others = {Path(name).name: name for name in c_files}
+    merged: defaultdict[Path, str] = defaultdict(lambda: RUNS_ONCE)
+    for path in compiled_modules():
+        c_file = Path(others.pop(f"__native_{'___'.join(path.with_suffix('').parts)}.c"))
+        unit = "unoptimised" if is_listed(path, UNOPTIMISED) else "-".join(path.parent.parts[1:])
+        merged[MERGED / f"{unit}.c"] += MODULE_BODY.sub("RUNS_ONCE ", c_file.read_text())
+    MERGED.mkdir(exist_ok=True)
+    for c_file, text in merged.items():
+        c_file.write_text(text)
+    return [*map(str, merged), *others.values()]
+
+
+class BuildInParallel(build_ext):
+    """Compiles the files of one extension in parallel. setuptools alone runs only whole extensions in parallel."""
+
+    def build_extensions(self) -> None:
+        compile_serially = self.compiler.compile
+
+        def compile_file(name: str, extra_postargs: list[str], **options: object) -> str:
+            path = Path(name)
+            if path.parent == MERGED:  # The other files are small.
+                print(f"  compiling {path.name}", flush=True)
+            level = ["-O0"] if path.stem == "unoptimised" else []
+            return compile_serially([name], extra_postargs=[*extra_postargs, *level], **options)[0]
+
+        def compile_files(names: list[str], **options: object) -> list[str]:
+            largest_first = sorted(names, key=os.path.getsize, reverse=True)
+            return list(pool.map(lambda name: compile_file(name, **options), largest_first))
+
+        self.compiler.compile = compile_files
+        with ThreadPoolExecutor(self.parallel) as pool:
+            super().build_extensions()
 
 
 # pip also runs this file twice for metadata. Skip the slow mypyc analysis in those runs.
 if os.environ.get("PAXOSKV_COMPILE") and "bdist_wheel" in sys.argv:
     from mypyc.build import mypycify
 
-    extensions = mypycify(
-        [name for paths in GROUPS.values() for name in sources(paths)],
-        separate=[(sources(paths), f"paxoskv_{group}") for group, paths in GROUPS.items()],
+    print(f"  translating {len(compiled_modules())} modules to C", flush=True)
+    # One library, because mypyc then knows every subclass. It calls methods directly and omits most checks for
+    # undefined attributes, so the code is both smaller and faster.
+    library, *loaders = mypycify(
+        [str(path) for path in compiled_modules()],
+        group_name="paxoskv",
+        multi_file=True,
         opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),
         debug_level="0",
     )
-    setup(ext_modules=extensions, options={"build_ext": {"parallel": os.cpu_count()}})
+    library.sources = merge_by_folder(library.sources)
+    setup(
+        ext_modules=[library, *loaders],
+        cmdclass={"build_ext": BuildInParallel},
+        options={"build_ext": {"parallel": os.cpu_count() or 1}},
+    )
 else:
     setup()

@@ -281,10 +281,13 @@ def test_compiled_code_never_awaits_while_handling_an_exception(monkeypatch: pyt
     monkeypatch.chdir(PACKAGE.parent)
     monkeypatch.delenv("PAXOSKV_COMPILE", raising=False)
     monkeypatch.setitem(sys.modules, "setuptools", SimpleNamespace(setup=lambda: None))
+    monkeypatch.setitem(sys.modules, "setuptools.command.build_ext", SimpleNamespace(build_ext=object))
     build = runpy.run_path("setup.py")
-    names = [name for paths in build["GROUPS"].values() for name in build["sources"](paths)]
-    assert "paxoskv/server/node.py" in names
-    assert [name for name in names if awaits_in_except_or_finally(Path(name).read_text())] == []
+    listed = [*build["COMPILED"], *build["INTERPRETED"], *build["UNOPTIMISED"]]
+    assert [name for name in listed if not (PACKAGE / name).exists()] == []
+    modules = build["compiled_modules"]()
+    assert Path("paxoskv/server/node.py") in modules
+    assert [path for path in modules if awaits_in_except_or_finally(path.read_text())] == []
     assert awaits_in_except_or_finally("async def f():\n try: pass\n finally: await f()")
 
 
