@@ -1,13 +1,18 @@
 """The files in deploy/ agree with each other and with the guide. `test_guides` runs the procedures that use them."""
 
+import os
 import re
+import shutil
 import subprocess
+import sys
 
 import pytest
 from harness.deployment import (
     BUDGET,
     COMPOSE,
     CONFIG_MAP,
+    DEPLOY,
+    DOCKERFILE,
     FOUNDERS,
     HEADLESS,
     POD,
@@ -16,10 +21,13 @@ from harness.deployment import (
     UNIT,
     Kubernetes,
 )
+from harness.guides import COMMANDS
 from harness.manual import read_page
 from harness.monitoring import require_program
 
 import paxoskv.sync
+
+_, BUILD_STAGE, FINAL_STAGE = re.split("^FROM ", DOCKERFILE, flags=re.MULTILINE)
 
 
 @pytest.mark.extended
@@ -29,6 +37,29 @@ def test_systemd_accepts_the_unit(hosts, tmp_path):
     command = [require_program("systemd-analyze", "systemd"), "verify", unit]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert unit.name not in done.stderr
+
+
+def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_behind():
+    compiler, *install = re.findall("^RUN (.*)", BUILD_STAGE, re.MULTILINE)
+    assert "gcc" in compiler.split()
+    assert install == [command.text for command in COMMANDS if command.matches("deploy", "^make wheel|pip install")]
+    assert BUILD_STAGE.split()[0] == FINAL_STAGE.split()[0], "the wheel needs the Python that built it"
+    assert re.findall("^COPY (.*)", FINAL_STAGE, re.MULTILINE) == ["--from=build /opt/paxoskv /opt/paxoskv"]
+    assert "apt-get" not in FINAL_STAGE
+
+
+@pytest.mark.extended
+def test_make_wheel_starts_from_the_files_of_the_image_and_asks_for_a_compiler(tmp_path):
+    copied = [name for line in re.findall("^COPY (.*)", BUILD_STAGE, re.MULTILINE) for name in line.split()[:-1]]
+    assert set(copied) == set(re.findall("^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE))
+    for name in copied:
+        source = DEPLOY.parent / name
+        (shutil.copytree if source.is_dir() else shutil.copy)(source, tmp_path / name)
+    command = [require_program("make", "make"), "wheel", f"PYTHON={sys.executable}"]
+    environment = {"PATH": os.environ["PATH"], "CC": "no-such-compiler"}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert done.returncode != 0
+    assert "needs a C compiler" in done.stdout
 
 
 def test_the_restart_policies_follow_the_guides_exit_codes():

@@ -21,6 +21,7 @@ from harness.waiting import eventually
 import paxoskv
 
 NOT_RUN = {
+    ("deploy", r"^make wheel$"): "takes minutes; `make test-compiled` runs it and tests the wheel",
     ("deploy", r"^python3 -m venv "): "installs from the network; the tests use the package under test",
     ("deploy", r"^useradd "): "changes the machine's users",
     ("replace-a-node", r"^chown "): "needs the user from useradd",
