@@ -23,6 +23,7 @@ class _Compiled(Mode):
 
     # -P selects the installed build over the sources in the working directory.
     program = (str(REPOSITORY / ".venv-compiled" / "bin" / "python"), "-P", "-m", "paxoskv")
+    build = "compiled"
     scenarios = frozenset()  # The build takes several minutes.
     quick = False
 

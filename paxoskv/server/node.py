@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from paxoskv.core import features
-from paxoskv.core.build import COMPILED
+from paxoskv.core.build import BUILD
 from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.operations import Operation
@@ -221,7 +221,7 @@ class Node:
             "cluster": context.config.cluster,
             "cluster_id": self.cluster.id or None,
             "mode": context.config.mode,
-            "build": "compiled" if COMPILED else "interpreted",
+            "build": BUILD,
             # `paxoskv status` reports a capability that is not enabled as an unfinished upgrade.
             "capabilities": [
                 name

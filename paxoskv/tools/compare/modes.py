@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
+from paxoskv.core.build import BUILD
 from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.tools.compare import processes
@@ -20,6 +21,7 @@ class Mode(System):
     program: ClassVar[tuple[str, ...]] = (*own_python(), "-m", "paxoskv")
     environment: ClassVar[dict[str, str]] = {}
     mode: ClassVar[str]
+    build = BUILD
     durability = "on a majority of disks"
     client = "`paxoskv.connect` (Python, asyncio's loop)"
 

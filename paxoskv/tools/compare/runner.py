@@ -168,6 +168,7 @@ def _install(plan: Plan, results: Results, system: type[System], show: Callable[
     results.about["systems"][system.name] = {
         "title": system.title,
         "versions": versions,
+        "build": system.build,
         "durability": system.durability,
         "reads": system.reads,
         "client": system.client,

@@ -50,6 +50,8 @@ class System(ABC):
     durability: ClassVar[str]
     reads: ClassVar[str]
     client: ClassVar[str]
+    build: ClassVar[str | None] = None
+    """Whether paxoskv is compiled or interpreted. None for other systems."""
     election_s: ClassVar[tuple[float, float] | None] = None
     """The range of its default election timeout, or None if it has no leader."""
     warmup_s: ClassVar[float] = 0.5

@@ -33,6 +33,7 @@ def test_a_healthy_cluster_shows_every_documented_row_for_every_node_in_80_colum
     found = rows(result.stdout)
     assert found["up"] == ["yes", "yes", "yes"]
     assert found["node"] == ["1", "2", "3"]
+    assert found["build"] == ["interpreted"] * 3
     for name in DOCUMENTED:
         assert len(found[name]) == 3
         assert "-" not in found[name]
@@ -48,6 +49,7 @@ def test_json_is_one_array_of_the_nodes_in_the_order_of_the_endpoints(paxoskv: C
     assert [node["address"] for node in nodes] == cluster.endpoints
     assert [(node["up"], node["node"]) for node in nodes] == [(True, 1), (True, 2), (True, 3)]
     for node in nodes:
+        assert node["build"] == "interpreted"
         assert {"incarnation", "keys", "operations_in_flight", "storage", "engine", "peers", "batches"} <= node.keys()
 
 

@@ -36,6 +36,7 @@ def test_every_scenario_compares_both_modes(tmp_path):
     found = json.loads(done.stdout)
     assert {each["scenario"] for each in found["verdict"]} == {each.title for each in scenarios.ALL.values()}
     assert {each["point"].get("nodes") for each in found["records"]} == {None, 3, 6, 9}
+    assert {each["build"] for each in found["about"]["systems"].values()} == {"interpreted"}
     for record in found["records"]:
         if record["scenario"] == "wide-area":
             assert record["data"]["p50_ms_3"] > 160, "the relays delay peer traffic"
@@ -55,6 +56,7 @@ def test_nodes_end_with_the_command_and_ctrl_c_still_reports(tmp_path, ending):
     if ending != signal.SIGKILL:
         assert (process.returncode, os.listdir(tmp_path)) == (130, ["out.html"])
         assert "Writes per second" in output
+        assert "its interpreted build" in " ".join(output.split())
         assert "The run is incomplete" in errors
 
 

@@ -98,6 +98,21 @@ def test_plots_stay_inside_their_canvas(results, values):
     assert "Raft mode" in "".join(root.itertext())
 
 
+@pytest.mark.parametrize(
+    ("builds", "words"),
+    [
+        (("compiled", "compiled"), "its compiled build."),
+        (("interpreted", None), "its interpreted build."),
+        (("interpreted", "compiled"), "except where a title says compiled"),
+    ],
+)
+def test_the_page_names_the_build_if_the_results_record_it(results, builds, words):
+    assert "build" not in page.render(results, [])
+    for system, build in zip(results.about["systems"].values(), builds, strict=True):
+        system["build"] = build
+    assert words in page.render(results, [])
+
+
 def test_the_page_escapes_html(results):
     results.about["systems"]["raft"]["title"] = "<script>"
     results.failures.append({"scenario": "clients", "system": "raft", "repeat": 0, "text": "<script>"})

@@ -48,14 +48,23 @@ def describe_run(results: Results) -> str:
     machine, options = results.about["machine"], results.about["options"]
     text = (
         f"Nodes and clients share {count_of(machine['processors'], 'core')} ({machine['model']}), one disk "
-        f"(fdatasync: {machine['fdatasync_ms']:g} ms) and loopback, on Python {machine['python']}. Unless noted, a "
-        f"cluster has three nodes, and the workload is {results.workload.describe()}. "
+        f"(fdatasync: {machine['fdatasync_ms']:g} ms) and loopback, on Python {machine['python']}. "
+        f"{_describe_builds(results)}"
+        f"Unless noted, a cluster has three nodes, and the workload is {results.workload.describe()}. "
         f"Samples last {options['seconds']:g} s. "
     )
     rounds = 1 + max((record["repeat"] for record in results.records), default=0)
     if rounds == 1:
         return text + "There is one round, so the spread is unknown and only large differences count."
     return text + f"Figures are medians of up to {rounds} interleaved rounds, with the range in parentheses."
+
+
+def _describe_builds(results: Results) -> str:
+    """Return a sentence that names paxoskv's build, or nothing if the results do not record it."""
+    builds = {each.get("build") for each in results.about["systems"].values()} - {None}
+    if len(builds) > 1:
+        return "paxoskv runs its interpreted build, except where a title says compiled. "
+    return f"paxoskv runs its {builds.pop()} build. " if builds else ""
 
 
 def problems(results: Results) -> list[str]:
