@@ -84,7 +84,7 @@ _DURABILITY = "paxoskv.paxos.durability:Durability."
 _RECOVERY = "paxoskv.paxos.recovery:Recovery."
 _PROPOSER = "paxoskv.paxos.propose.proposer:Proposer."
 _SENDER = "paxoskv.paxos.forward.sender:ForwardSender."
-_INITIAL = "paxoskv.paxos.propose.initial_ballots:InitialBallots."
+_TAKE_OVERS = "paxoskv.paxos.propose.take_over:TakeOvers."
 _READER = "paxoskv.paxos.read.reader:Reader."
 _EVALUATE = "paxoskv.paxos.propose.evaluate:"
 _ROUNDS = "paxoskv.paxos.propose.rounds:Rounds."
@@ -366,27 +366,6 @@ PAXOS = (
         "pass",
     ),
     Mutant(
-        "first Accept sent before the local commit",
-        "B16",
-        _ROUNDS + "flush",
-        "local_first = outbox.kind == LOCAL_FIRST",
-        "local_first = False",
-    ),
-    Mutant(
-        "initial ballot used by any node",
-        "section 3",
-        _INITIAL + "is_eligible",
-        " and context.placement.home(record.key) == context.node",
-        "",
-    ),
-    Mutant(
-        "initial ballot reused",
-        "section 3",
-        _INITIAL + "is_eligible",
-        "not record.promised and ",
-        "",
-    ),
-    Mutant(
         "expiry deletes a newer value",
         "B8",
         "paxoskv.paxos.read.expiry:ExpiredReads.propose",
@@ -409,6 +388,23 @@ PAXOS = (
         "self._held = deque(held for held in self._held if held[1] != peer)",
         "pass",
     ),
+)
+
+# Caught by the simulator and the explorer. tests/paxos/propose/test_take_over.py has a mutant for every condition.
+PAXOS_TAKE_OVER = (
+    Mutant("take-over ignores a later vote", "P3", _ACCEPTOR + "_refuse_take_overs", "record.accepted > base", "False"),
+    Mutant(
+        "sender votes for its take-over first", "P4", _ROUNDS + "flush", "elif len(outbox.group.nodes) == 1:", "else:"
+    ),
+    Mutant(
+        "reservation forgotten in a restart",
+        "P5",
+        _RECOVERY + "_replay_next",
+        "acceptor.raise_promise_floor(message.ballot)",
+        "pass",
+    ),
+    Mutant("take-over without a reservation", "P5", _TAKE_OVERS + "promise_locally", "ballot < self.limit", "True"),
+    Mutant("take-over ignores a higher floor", "P6", _ACCEPTOR + "_refuse_take_overs", "has_higher_floor and", "0 and"),
 )
 
 # Caught by the simulator. Transcripts have no scans.
@@ -520,13 +516,6 @@ PAXOS_JOINING = (
         _ACCEPTOR + "adopt",
         "if version > record.accepted:",
         "if version > record.accepted and ballots.ballot_of(version) >= max(record.promised, ballot):",
-    ),
-    Mutant(
-        "initial ballots used after a membership change",
-        "section 7",
-        "paxoskv.paxos.propose.initial_ballots:InitialBallots.can_skip_prepare",
-        "not context.founding",
-        "False",
     ),
 )
 

@@ -128,7 +128,7 @@ def test_a_joining_node_votes_after_copying_from_a_quorum(newcomer: Newcomer) ->
         assert not newcomer.engine.caught_up, "one node is not a quorum"
         newcomer.deliver(2, SyncPage(1, b"b", (), (), (), (), None, 0), commits=commits)
         assert newcomer.engine.caught_up == commits
-    newcomer.engine.joined(False, 0.0)
+    newcomer.engine.joined(0.0)
     [versions] = newcomer.deliver(1, Reads(1, (b"a", b"b")))
     assert isinstance(versions, Versions)
     assert versions.versions == (new, 0)

@@ -1,4 +1,4 @@
-"""Reads of uncached keys go to one quorum first, and a failed replica delays them only briefly."""
+"""Reads go to one quorum first, and a failed replica delays them only briefly."""
 
 import pytest
 from harness.moves import MovingCluster
@@ -36,10 +36,10 @@ def asked(cluster):
     return [peer for peer in (2, 3) if cluster.of(1, peer, Reads)]
 
 
-def test_only_an_uncached_key_spares_a_replica(cluster):
-    for peers in ([3], [2, 3]):
+def test_a_read_asks_one_peer_whether_or_not_its_key_is_cached(cluster):
+    for _ in range(2):
         get, found = start_read(cluster, KEYS[1])
-        assert found == peers
+        assert found == [3]
         cluster.run_among(ABC, 0.05)
         assert cluster.result(get).value == b"old"
 
@@ -65,9 +65,10 @@ def test_a_read_moves_on_as_soon_as_its_replica_disconnects(cluster):
     assert 2 in asked(cluster)
 
 
-def test_loads_of_other_keys_do_not_make_a_cached_read_spare_a_replica(cluster):
-    cluster.put(ABC, b"new", KEYS[1])
-    assert start_read(cluster, KEYS[0])[1] == [2, 3]
+def test_a_read_asks_both_peers_while_the_local_disk_hangs(cluster):
+    cluster.submit(1, Operation(GET, KEYS[1], deadline=cluster.now + 5))
+    cluster.tick(0.3)
+    assert asked(cluster) == [2, 3]
 
 
 def test_all_replicas_are_compared_again_every_second(cluster):

@@ -14,7 +14,19 @@ import pytest
 from harness.mutants import Mutant, planted
 
 from paxoskv.paxos import reference
-from paxoskv.paxos.reference import Accept, Acceptor, Ballot, Prepare, Proposer, Read, Refusal, Register, Version, Vote
+from paxoskv.paxos.reference import (
+    Accept,
+    Acceptor,
+    Ballot,
+    Prepare,
+    Proposer,
+    Read,
+    Refusal,
+    Register,
+    TakeOver,
+    Version,
+    Vote,
+)
 
 EVENTS = 1500
 
@@ -49,13 +61,22 @@ class World:
         self.rng = rng = random.Random(seed)
         self.replicas = range(1, rng.choice((3, 3, 4, 5)) + 1)
         self.acceptors = {node: Acceptor() for node in self.replicas}
-        self.clients = [Client(Proposer(node, self.replicas)) for node in range(1, rng.choice((2, 3)) + 1)]
+        self.stored_promises = dict.fromkeys(self.replicas, reference.NO_BALLOT)
+        """A promise to the node's own take-over is stored only with the acceptor's next change."""
+        self.take_overs = rng.random() < 0.6
+        self.clients = [Client(self.start_proposer(node, 0)) for node in range(1, rng.choice((2, 3)) + 1)]
         self.loss, self.reads = rng.choice((0.0, 0.1, 0.3)), rng.choice((0.2, 0.7))
         self.impatience = rng.choice((0.01, 0.1))
         self.network: list[tuple[Client, int, int, Any]] = []
         self.calls: list[Call] = []
         self.proposals: dict[Version, Register] = {}
         self.clock = itertools.count()
+
+    def start_proposer(self, node: int, last_number: int) -> Proposer:
+        own = self.acceptors[node]
+        own.promised = max(self.stored_promises[node], own.vote.version.ballot)
+        own.recover()
+        return Proposer(node, self.replicas, last_number, own if self.take_overs else None)
 
     def run(self) -> list[Call]:
         rng = self.rng
@@ -84,7 +105,7 @@ class World:
             return
         client.call, client.request_id = None, -1
         if action < 0.85:
-            client.proposer = Proposer(client.proposer.node, self.replicas, client.proposer.last_number)
+            client.proposer = self.start_proposer(client.proposer.node, client.proposer.last_number)
 
     def resume(self, client: Client, replies: dict[int, Any] | None) -> None:
         client.request_id, client.replies = next(self.clock), {}
@@ -106,8 +127,11 @@ class World:
         client, request_id, node, message = self.network[index] if rng.random() < 0.1 else self.network.pop(index)
         if rng.random() < self.loss:
             return
-        if isinstance(message, Prepare | Accept | Read):
-            self.network.append((client, request_id, node, self.acceptors[node].receive(message)))
+        if isinstance(message, Prepare | Accept | TakeOver | Read):
+            reply = self.acceptors[node].receive(message)
+            if isinstance(message, Prepare) and isinstance(reply, Vote):
+                self.stored_promises[node] = message.ballot
+            self.network.append((client, request_id, node, reply))
         elif request_id == client.request_id:
             client.replies.setdefault(node, message)
             if 2 * len(client.replies) > len(self.replicas):
@@ -172,6 +196,12 @@ MUTANTS = (
         "is_chosen(proposal.version, votes, self.replicas)",
         "votes",
     ),
+    broken("take-over among five", "P1", "Proposer.write", "len(self.replicas) <= TAKE_OVER_REPLICAS_MAX", "True"),
+    broken("sender does not promise", "P2", "Proposer._promise_locally", "own.prepare(ballot)", "pass"),
+    broken("base ignored", "P3", "Acceptor.take_over", "self.vote.version > base", "False"),
+    broken("equal ballot taken over", "P3", "Acceptor.take_over", "<= self.promised", "< self.promised"),
+    broken("sender votes alone", "P4", "Proposer._take_over", "is_quorum({self.node, *votes}, self.replicas)", "True"),
+    broken("promise forgotten", "P5", "Acceptor.recover", "max(self.promised, self.reserved)", "self.promised"),
     broken("read without a quorum", "section 4", "Proposer.read", "is_quorum(votes, self.replicas)", "votes"),
     broken("no write-back", "section 4", "Proposer.read", "is_chosen(latest.version, votes, self.replicas)", "True"),
     broken(
@@ -186,8 +216,8 @@ MUTANTS = (
         "write resolved from promises",
         "B3",
         "Proposer.write",
-        "if (yield from",
-        "if register is parent or (yield from",
+        "if (yield from self._propose",
+        "if register is parent or (yield from self._propose",
     ),
     broken(
         "result of the first attempt",
@@ -229,6 +259,14 @@ def test_an_owner_writes_and_anyone_reads_in_one_round_trip():
     assert run_to_end(owner.write(append(7)), acceptors) == ((), [Prepare, Accept])
     assert run_to_end(reader.read(), acceptors) == ((7,), [Read])
     assert run_to_end(owner.write(append(8)), acceptors) == ((7,), [Accept])
+
+
+def test_with_three_replicas_any_node_writes_in_one_round_trip_unless_it_has_missed_a_write():
+    acceptors = {node: Acceptor() for node in (1, 2, 3)}
+    one, two, three = (Proposer(node, (1, 2, 3), acceptor=acceptors[node]) for node in acceptors)
+    assert run_to_end(one.write(append(7)), acceptors) == ((), [TakeOver])
+    assert run_to_end(two.write(append(8)), {1: acceptors[1]}) == ((7,), [TakeOver])
+    assert run_to_end(three.write(append(9)), acceptors) == ((7, 8), [TakeOver, Prepare, Accept])
 
 
 def test_a_read_whose_write_back_is_refused_proposes_the_identity():

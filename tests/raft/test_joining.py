@@ -14,7 +14,7 @@ def run_and_join(cluster, seconds):
     engine = cluster.engine(3)
     cluster.settle(seconds)
     if engine.caught_up:
-        engine.joined(False, cluster.now)
+        engine.joined(cluster.now)
         cluster.settle(seconds)
 
 

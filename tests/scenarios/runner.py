@@ -25,7 +25,7 @@ from typing import Any, Protocol
 
 from harness.cluster import Cluster, Packet
 
-from paxoskv.core import operations
+from paxoskv.core import features, operations
 from paxoskv.core.errors import BY_STATUS
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -255,6 +255,9 @@ def play(text: str, stage: Callable[[int], Stage] = Transcript) -> str:
         if line.startswith("# nodes: "):
             nodes = int(line.removeprefix("# nodes: "))
     transcript = stage(nodes)
+    if "# take-over: enabled" in lines:
+        for number in range(1, nodes + 1):
+            transcript.cluster.engine(number).use_features(features.ALL)
     transcript.run("settle")
     transcript.lines.clear()
     out: list[str] = []

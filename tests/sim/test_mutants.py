@@ -19,6 +19,7 @@ from harness.mutants import (
     PAXOS_SCANS,
     PAXOS_SLOW_JOURNAL,
     PAXOS_STEPS,
+    PAXOS_TAKE_OVER,
     PAXOS_TOMBSTONE_GC,
     MethodMutant,
     Mutant,
@@ -50,7 +51,7 @@ NEEDS_MOVES = {"sync page loads a record twice"}
     "mutant",
     [
         mutant
-        for mutant in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_TOMBSTONE_GC + PAXOS_MEMORY
+        for mutant in PAXOS + PAXOS_TAKE_OVER + PAXOS_SCANS + PAXOS_STEPS + PAXOS_TOMBSTONE_GC + PAXOS_MEMORY
         if mutant.name not in TOO_RARE
     ],
     ids=str,

@@ -167,7 +167,7 @@ class Rounds:
         batch = self.batches.get(message.number)
         if batch is None:
             return
-        if message.floor:
+        if message.floor or message.time_floor:
             self._take_overs.note_floors(message.floor, message.time_floor)
         start = message.start
         end = start + len(message.accepted)

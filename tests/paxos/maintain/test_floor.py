@@ -38,7 +38,6 @@ from paxoskv.paxos.register import Register
 
 PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 UNKNOWN = errors.OutcomeUnknown.status
-# One key that node 1 must prepare, and one whose initial ballot it has.
 KEY = next(key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 2)
 OWN_KEY = next(key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 1)
 
@@ -77,7 +76,7 @@ def acceptor() -> Acceptor:
 @pytest.mark.parametrize(
     ("ballot", "is_refused"),
     [
-        (ballots.initial_ballot(3), True),
+        (3, True),
         (ballots.make_ballot(5, 1), True),
         (FLOOR_BALLOT, True),
         (ballots.make_ballot(5, 3), False),
@@ -147,17 +146,6 @@ def test_promises_and_versions_report_the_floor(engine: PaxosEngine) -> None:
     assert isinstance(promised, Promised)
     assert isinstance(versions, Versions)
     assert (promised.floor, versions.floor, versions.versions) == (FLOOR, FLOOR, (0,))
-
-
-def test_a_home_with_a_floor_runs_phase_1_for_new_keys(engine: PaxosEngine) -> None:
-    """The key may have had a tombstone that was collected."""
-    engine.acceptor.floor = FLOOR
-    engine.take_effects()
-    engine.submit([incr(OWN_KEY)], 0.0)
-    [message] = engine.take_effects().sends[2]
-    assert isinstance(message, Proposals)
-    assert message.prepare_keys == (OWN_KEY,)
-    assert engine.proposer.counters["initial_ballots"] == 0
 
 
 # The proposer.
@@ -240,8 +228,8 @@ def test_a_floor_refusal_does_not_redirect_forwarded_requests(engine: PaxosEngin
     assert answer.promised == ballot
 
 
-# Floors at initial ballots, since any other node's first Prepare is above those.
-LOW, HIGH = (ballots.initial_ballot(node) << ballots.STEP_BITS | 7 for node in (2, 3))
+# Floors in round 0, which earlier releases used, so that a first Prepare is above them.
+LOW, HIGH = (node << ballots.STEP_BITS | 7 for node in (2, 3))
 
 
 def promised(engine: PaxosEngine, number: int, *promises: tuple[int, int, int, bytes]) -> list[Message]:
@@ -275,7 +263,7 @@ def test_a_new_register_needs_a_ballot_above_all_promised_floors(engine: PaxosEn
 def test_an_existing_register_keeps_its_horizon(engine: PaxosEngine) -> None:
     engine.submit([incr()], 0.0)
     prepare = proposals(engine.take_effects().sends[2])
-    base = ballots.initial_ballot(2) << ballots.STEP_BITS | 9
+    base = 2 << ballots.STEP_BITS | 9
     accept = proposals(
         promised(engine, prepare.number, (2, HIGH, 0, b""), (3, HIGH, base, encoded_register(b"4", LOW)))
     )
@@ -376,21 +364,21 @@ def test_a_fast_path_put_inherits_the_horizon(engine: PaxosEngine) -> None:
 # Client results.
 
 
-def refused_initial_ballot(engine: PaxosEngine) -> tuple[Operation, Proposals]:
-    """Return an increment whose initial ballot the peers' floors refuse, and the Prepare that follows."""
+def refused_by_floor(engine: PaxosEngine) -> tuple[Operation, Proposals]:
+    """Return an increment whose Accept a floor refuses, and the Prepare that follows."""
     operation = incr(OWN_KEY)
     engine.submit([operation], 0.0)
-    accept = proposals(sent_messages(engine))
-    assert accept.accept_versions == (ballots.initial_ballot(1) << ballots.STEP_BITS | 1,)
-    engine.receive(2, [Refused(accept.number, (Refusal(OWN_KEY, HIGH >> ballots.STEP_BITS, True),))], 0.0)
-    return operation, proposals(engine.take_effects().sends[2])
+    prepare = proposals(engine.take_effects().sends[2])
+    accept = proposals(promised(engine, prepare.number, (2, 0, 0, b""), (3, 0, 0, b"")))
+    engine.receive(2, [Refused(accept.number, (Refusal(OWN_KEY, FLOOR_BALLOT, True),))], 0.0)
+    return operation, next_prepare(engine, own_disk=False)
 
 
 def test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(engine: PaxosEngine) -> None:
-    old, prepare = refused_initial_ballot(engine)
+    old, prepare = refused_by_floor(engine)
     new = incr(OWN_KEY)
     engine.submit([new], 0.0)
-    accept = proposals(promised(engine, prepare.number, (2, HIGH, 0, b""), (3, 0, 0, b"")))
+    accept = proposals(promised(engine, prepare.number, (2, FLOOR, 0, b""), (3, 0, 0, b"")))
     assert registers.decode(accept.accept_registers[0]).value == b"1"
     answers = accepted(engine, accept)
     assert answers[old].status == UNKNOWN
@@ -399,18 +387,18 @@ def test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(eng
 
 def test_a_later_deduplication_entry_does_not_make_a_skipped_operation_succeed(engine: PaxosEngine) -> None:
     """A higher ballot adopts the step that skipped the old operation and recorded the new one (B14)."""
-    old, prepare = refused_initial_ballot(engine)
+    old, prepare = refused_by_floor(engine)
     new = incr(OWN_KEY)
     engine.submit([new], 0.0)
-    accept = proposals(promised(engine, prepare.number, (2, HIGH, 0, b""), (3, 0, 0, b"")))
+    accept = proposals(promised(engine, prepare.number, (2, FLOOR, 0, b""), (3, 0, 0, b"")))
     # Node 3 preempts the key before the step is chosen, and then goes silent.
     engine.peer_lost(3, 0.0)
-    engine.receive(2, [Refused(accept.number, (Refusal(OWN_KEY, ballots.make_ballot(3, 3), False),))], 0.0)
+    engine.receive(2, [Refused(accept.number, (Refusal(OWN_KEY, ballots.make_ballot(9, 3), False),))], 0.0)
     again = next_prepare(engine)
-    engine.receive(2, [Promised(again.number, 0, accept.accept_versions, accept.accept_registers, (), HIGH)], 0.1)
+    engine.receive(2, [Promised(again.number, 0, accept.accept_versions, accept.accept_registers, (), FLOOR)], 1.0)
     accept = proposals(sent_messages(engine))
     register = registers.decode(accept.accept_registers[0])
-    assert (register.value, register.horizon) == (b"1", HIGH), "neither operation is evaluated again"
+    assert (register.value, register.horizon) == (b"1", FLOOR), "neither operation is evaluated again"
     answers = accepted(engine, accept)
     assert answers[old].status == UNKNOWN
     assert answers[new].status == operations.OK
@@ -437,7 +425,7 @@ def test_a_read_whose_write_back_is_refused_by_a_floor_uses_the_proposer() -> No
     cluster = Cluster()
     cluster.settle()
     # Only node 3 has the value, which it accepted before the floor was set.
-    old = ballots.initial_ballot(2) << ballots.STEP_BITS | 1
+    old = 2 << ballots.STEP_BITS | 1
     cluster.engine(3).receive(2, [Proposals(99, (), (), (), (KEY,), (old,), (encoded_register(b"1"),))], cluster.now)
     cluster.end_iteration(3)
     cluster.commit(3)

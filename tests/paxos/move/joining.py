@@ -20,5 +20,5 @@ def join(cluster, node, sources):
     run(cluster, (node, *sources), seconds=4)
     assert cluster.engine(node).caught_up
     cluster.nodes[node].disk.joining = False
-    cluster.engine(node).joined(False, cluster.now)
+    cluster.engine(node).joined(cluster.now)
     cluster.end_iteration(node)

@@ -397,14 +397,6 @@ def test_nothing_is_purged_before_the_map_is_durable():
     assert (cluster.map(1).epoch, cluster.record(1, key).accepted) == (0, version)
 
 
-@catches("M9", "paxos.propose.initial_ballots:InitialBallots.can_skip_prepare", " or context.epoch", "")
-def test_a_new_home_does_not_use_an_initial_ballot_for_an_existing_key():
-    cluster = MovingCluster(1)
-    assert cluster.call((1,), INCR, 1).value == 1
-    cluster.begin_move((1,), (2,))
-    assert cluster.call((2, 1), INCR, 1, drop=SyncRequest).value == 2
-
-
 @catches("M10", "paxos.context:Context.is_local", "not self.is_partial or", "True or")
 def test_a_former_owner_does_not_write_from_its_stale_record():
     cluster = MovingCluster()

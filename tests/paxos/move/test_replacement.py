@@ -7,7 +7,6 @@ from paxos.move.joining import join, run
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, GET, OK, PUT, Operation
-from paxoskv.paxos.ballot import ballot_of, round_of
 from paxoskv.paxos.messages import Promised, Proposals
 
 
@@ -164,16 +163,3 @@ def test_a_joining_node_completes_no_quorum(name, kind, argument):
     assert not proceeds_without_the_value()
     with joining_mutant(name):
         assert proceeds_without_the_value()
-
-
-def test_a_new_home_prepares_a_key_that_it_has_never_seen():
-    def skips_prepare():
-        cluster = Cluster(3)
-        cluster.replace(3, 4)
-        join(cluster, 4, (1, 2))
-        home = cluster.engine(1).context.placement.home(b"k")
-        return not round_of(ballot_of(cluster.run(home, Operation(PUT, b"k", b"v")).version))
-
-    assert not skips_prepare()
-    with joining_mutant("initial ballots used after a membership change"):
-        assert skips_prepare()
