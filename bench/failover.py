@@ -1,7 +1,7 @@
 """What an application sees when one of three nodes fails: errors, the slowest call, and miscounted increments.
 
 This is the `failure` scenario of `paxoskv compare` under full load, with more faults and a recovery. 64 tasks increment
-counters through one client with default settings. The fault hits the Raft leader, or the coordinator of the hot key.
+counters through one client with default settings. The fault hits the Raft leader, or the preferred node.
 Partitions use proxies in this process, which add latency.
 """
 
@@ -12,7 +12,6 @@ from typing import Final
 import paxoskv.sync
 from bench.clusters import MODES, scenario_runner, stall_disk
 from bench.measuring import Figures, command, show
-from paxoskv.core.cluster.placement import home_index
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.modes import Mode
 from paxoskv.tools.compare.scenario import Pace, Trial
@@ -39,9 +38,8 @@ class _Failover(Failure):
             trial.start()
         for keys in WORKLOADS.values():
             load = replace(trial.workload, keys=keys, prefix=f"{keys}/")
-            home = 1 + home_index(f"{load.prefix}0".encode(), len(system.nodes))
             inject, heal = (partial(_set_fault, system, self.fault, active) for active in (True, False))
-            sample = self.measure(trial, self.fault, inject, heal, load, home)
+            sample = self.measure(trial, self.fault, inject, heal, load)
             # Reading through the recovered node also flushes out any copies of writes that it still holds.
             with paxoskv.sync.connect(system.endpoints([sample["victim"]]), discover=False, timeout=_TIMEOUT_S) as kv:
                 sample["total"] = sum(int(found.value) for found in kv.scan(load.prefix))

@@ -143,7 +143,7 @@ class _Routes(NamedTuple):
     reachable: list[int]
 
     def split(self, block: list[wire.Entry]) -> dict[int, list[wire.Entry]]:
-        """Group entries by their key's home, so that the node that clients will use already owns the key."""
+        """Group entries by their key's home under either routing setting, since a restore can keep all nodes busy."""
         shares: dict[int, list[wire.Entry]] = {}
         for entry in block:
             node = self.placement.home(entry[0])

@@ -77,7 +77,7 @@ class Node:
         self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.restore = RestoreState(context, self.dispatcher)
-        self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore)
+        self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore, self.cluster)
         MemberCalls(context, storage, self.cluster, self.members, self.dispatcher.execute).register(
             self.dispatcher.calls
         )

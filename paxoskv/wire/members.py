@@ -14,6 +14,10 @@ JOIN: Final = "member.join"
 RESUME_JOIN: Final = "member.resume-join"
 REJOIN: Final = "member.rejoin"
 
+ROUTING_IS_OFF: Final = (
+    f"the routing cannot be set until the feature {features.TAKE_OVER} is on; upgrade all nodes, and start them all"
+)
+
 Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
 MemberState = Literal["active", "joining", "leaving", "syncing", "purging"]
 _Number = Annotated[int, Meta(ge=0, le=NODE_ID_MAX)]
@@ -45,6 +49,8 @@ class MemberList(Struct, frozen=True):
     tolerated_failures: int
     shared_zones: list[str]
     members: list[MemberInfo]
+    routing: str | None = None
+    """The routing setting. Release 0.2.0 has none."""
 
 
 class Remove(Struct, frozen=True, tag="remove"):
@@ -67,13 +73,21 @@ class SetReplicas(Struct, frozen=True, tag="set-replicas"):
     replicas: _Number
 
 
+class SetRouting(Struct, frozen=True, tag="set-routing"):
+    """Change where clients send a key's calls. No data moves."""
+
+    routing: Literal["preferred", "spread"]
+
+
 class Abort(Struct, frozen=True, tag="abort"):
     """Cancel the move of this map epoch."""
 
     epoch: int
 
 
-Change = Remove | Replace | SetReplicas | Abort
+MapChange = Remove | Replace | SetReplicas | SetRouting
+"""The changes that begin a move."""
+Change = MapChange | Abort
 
 
 class ChangeRequest(Struct, frozen=True):

@@ -23,6 +23,10 @@ class Condition(Struct):
     """Reported by the Raft leader."""
     mtu_black_holes: tuple[int, ...] = ()
     """The peers to which small packets pass and large ones do not."""
+    cpu_load: float | None = None
+    """The share of one core that its event loop has used lately. None until it has run for a whole window."""
+    preferred_over: tuple[int, ...] = ()
+    """The other replicas of the keys whose preferred node it is. Empty in Raft mode, and while keys are spread."""
 
 
 class Vitals(Condition):

@@ -1021,7 +1021,7 @@ async def test_a_write_queued_for_an_unresponsive_node_moves_to_a_recovered_one(
     async with both(pair) as kv:
         await ready(kv, 2)
         key = next(
-            key for key in map(str, range(99)) if kv._router._topology.order(key.encode())[0] is kv._router.links[0]
+            key for key in map(str, range(99)) if kv._router.pick_replica(key.encode(), ()) is kv._router.links[0]
         )
         first.hang = True
         in_the_way = asyncio.create_task(kv.put(key, "v"))

@@ -4,7 +4,7 @@ import contextlib
 import json
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, Literal, NamedTuple, TypeVar, cast
 
 import click
 import msgspec
@@ -12,15 +12,16 @@ import msgspec
 from paxoskv.cli import F, json_option
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
 from paxoskv.cli.ending import run_until_sigterm
+from paxoskv.cli.params import Keyword
 from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.admin import members
 from paxoskv.client.client import Client, connect
-from paxoskv.core.cluster.map import NODE_ID_MAX
+from paxoskv.core.cluster.map import NODE_ID_MAX, PREFERRED, SPREAD
 from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.slots import SLOTS
-from paxoskv.wire.members import ChangeReply, MemberList, Remove, Replace, SetReplicas
+from paxoskv.wire.members import ChangeReply, MapChange, MemberList, Remove, Replace, SetReplicas, SetRouting
 
 T = TypeVar("T")
 
@@ -29,7 +30,7 @@ _PROGRESS_S: Final = 1.0
 _yes_option: Final = click.option("-y", "--yes", is_flag=True, help="Do not ask before reducing the number of copies.")
 
 
-@click.group(short_help="List, remove and replace members, or set the replica count.")
+@click.group(short_help="List and change members, the replica count or the routing.")
 def member() -> None:
     """List and change the members of a running cluster. To add one, use `paxoskv serve --join`.
 
@@ -133,6 +134,26 @@ def set_replicas(replicas: int, endpoints: str, timeout: float, yes: bool, dry_r
     _change_with_consent(endpoints, timeout, SetReplicas(replicas), yes, dry_run, as_json)
 
 
+@member.command("set-routing", short_help="Choose which nodes clients send their calls to.")
+@click.argument("routing", metavar="SETTING", type=Keyword([PREFERRED, SPREAD]))
+@endpoints_option
+@timeout_option
+@_change_options
+def set_routing(
+    routing: Literal["preferred", "spread"], endpoints: str, timeout: float, dry_run: bool, as_json: bool
+) -> None:
+    """Send calls to one node of each replica set ("preferred", the default), or to all by key hash ("spread").
+
+    "preferred" keeps a client's calls in one batch, which costs less CPU. Use "spread" if the preferred node is
+    saturated. No data moves, and running clients follow the change. In Raft mode, the setting applies only to reads.
+
+    \b
+    Examples:
+        paxoskv member set-routing spread
+    """
+    _run(endpoints, timeout, lambda kv: _change(kv, SetRouting(routing), dry_run, as_json))
+
+
 @member.command(short_help="Cancel the move in progress.")
 @endpoints_option
 @timeout_option
@@ -188,7 +209,7 @@ class _Reduction(NamedTuple):
     def _tolerated_failures(self) -> list[int]:
         return [copies - majority(range(copies)) for copies in self]
 
-    def needs_consent(self, change: Remove | Replace | SetReplicas) -> bool:
+    def needs_consent(self, change: MapChange) -> bool:
         """Whoever removes a node expects to lose its copies, but not to tolerate fewer failures."""
         before, after = self._tolerated_failures()
         return isinstance(change, SetReplicas) or after < before
@@ -242,9 +263,7 @@ def _change_with_consent(
     _run(endpoints, timeout, lambda kv: _change(kv, change, dry_run, as_json, has_consent))
 
 
-async def _change(
-    kv: Client, change: Remove | Replace | SetReplicas, dry_run: bool, as_json: bool, has_consent: bool = False
-) -> None:
+async def _change(kv: Client, change: MapChange, dry_run: bool, as_json: bool, has_consent: bool = False) -> None:
     progress = _Progress()
     plan = await members.begin_change(kv, change, dry_run, progress.waiting)
     reduction = _reduction_of(plan)
@@ -299,7 +318,8 @@ def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
         click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
     spare = found.tolerated_failures
     health = f"further failures tolerated: {spare}" if spare >= 0 else "some keys have no quorum"
-    click.echo(f"map epoch {found.epoch}; replicas: {found.replicas or 'all'}; {health}")
+    routing = f"routing: {found.routing}; " if found.routing not in (None, PREFERRED) else ""
+    click.echo(f"map epoch {found.epoch}; replicas: {found.replicas or 'all'}; {routing}{health}")
     if found.moving and spare < 0:
         click.echo("start the nodes that are down, or go back to the previous members with `paxoskv member abort`")
     if found.shared_zones:

@@ -15,6 +15,8 @@ from rich.text import Text
 from paxoskv.cli import DEFINITE_ERROR, json_option, make_console
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
 from paxoskv.client.client import connect
+from paxoskv.core import features
+from paxoskv.core.cluster.map import SPREAD
 from paxoskv.core.cluster.membership import named
 from paxoskv.server.monitoring.findings import printable
 from paxoskv.server.monitoring.health import Health
@@ -53,6 +55,13 @@ def _certificate_end(status: Status) -> object:
     return end and time.strftime("%Y-%m-%d", time.gmtime(end))
 
 
+def _routing(status: Status) -> object:
+    """Return the routing in effect. Clients spread their calls until the feature is on."""
+    if features.TAKE_OVER not in status.get("features", ()):
+        return SPREAD
+    return status["membership"]["routing"]
+
+
 def _peers(status: Status) -> object:
     return " ".join(f"{number}:{peer.get('state')}" for number, peer in status.get("peers", {}).items())
 
@@ -67,9 +76,12 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("clock offset (s)", _clock_offset),
     ("certificate expires", _certificate_end),
     ("peers", _peers),
+    ("routing", _routing),
     ("keys", _field("keys")),
     ("cached keys", _field("cached_keys")),
     ("cached bytes", _field("cached_bytes")),
+    ("preferred node", lambda status: "yes" if status.get("preferred_over") else None),
+    ("CPU load", _field("cpu_load")),
     ("operations", _field("engine", "operations")),
     ("operations in flight", _field("operations_in_flight")),
     ("operations per batch", _field("batches", "operations_per_turn")),

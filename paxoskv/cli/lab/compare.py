@@ -15,7 +15,7 @@ from paxoskv.cli.streams import say
 from paxoskv.core.limits import Limits
 from paxoskv.tools.compare import runner, scenarios
 from paxoskv.tools.compare.load import Load
-from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.modes import Leaderless, Raft, Spread
 from paxoskv.tools.compare.report import content, page, terminal, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Pace
@@ -66,8 +66,8 @@ def compare(
     """Start clusters in both modes on this machine, measure them alternately, and report where each wins.
 
     The scenarios cover throughput and latency by number of clients, a hot key, transfers between two keys, a killed and
-    a paused node, three regions, and 3, 6 and 9 nodes. A full run takes about 13 minutes. Ctrl-C reports what has been
-    measured.
+    a paused node, three regions, and 3, 6 and 9 nodes. The scenarios clients and throughput measure Paxos mode under
+    both routing settings. A full run takes about 15 minutes. Ctrl-C reports what has been measured.
 
     The workload options of `paxoskv bench` apply to the scenarios clients, throughput and more-nodes, which also vary
     the number of clients.
@@ -86,7 +86,7 @@ def compare(
     make_folder(folder, "--dir")
     chosen = [each for name, each in scenarios.ALL.items() if not names or name in names]
     plan = runner.Plan(
-        (Leaderless, Raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
+        (Leaderless, Spread, Raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
     )
     results = runner.new_results(plan)
     try:

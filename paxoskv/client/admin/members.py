@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 from paxoskv.client.client import Client, connect
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.requests.rpc import call
+from paxoskv.core import features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import (
     AuthenticationFailed,
@@ -92,6 +93,8 @@ async def begin_change(
     kv: Client, change: wire.Change, dry_run: bool = False, on_busy: Callable[[str], None] = lambda _: None
 ) -> wire.ChangeReply:
     """Begin a change, after any move in progress. Raises BadRequest or Unavailable if the cluster refuses it."""
+    if isinstance(change, wire.SetRouting):
+        await _require_routing(kv)
     request = wire.ChangeRequest(change, dry_run)
     # Replacing a lost joiner first aborts its move. A repeat would find the joiner gone, and report success.
     repeats_unknown = not isinstance(change, wire.Replace)
@@ -116,6 +119,13 @@ async def begin_change(
         is_in_doubt |= reply.outcome == "undecided"
         on_busy(reply.reason)
         await asyncio.sleep(_POLL_S)
+
+
+async def _require_routing(kv: Client) -> None:
+    """Raise Unavailable unless the cluster has the routing setting. An older node would call the request malformed."""
+    await list_members(kv)  # Waits for a connection.
+    if not kv._router.has_feature(features.TAKE_OVER):
+        raise Unavailable(wire.ROUTING_IS_OFF)
 
 
 async def wait_for_move(
@@ -150,7 +160,7 @@ async def _poll(fetch: Callable[[], Awaitable[T]], is_done: Callable[[T], bool])
 
 async def finish_change(
     kv: Client,
-    change: wire.Remove | wire.Replace | wire.SetReplicas,
+    change: wire.MapChange,
     plan: wire.ChangeReply,
     on_progress: Callable[[wire.MemberList], None] = lambda _: None,
 ) -> wire.MemberList:
@@ -161,6 +171,8 @@ async def finish_change(
     members = await wait_for_move(kv, plan.epoch, on_progress)
     if not is_applied(change, plan, members):
         raise Unavailable("the move was aborted, or another change took its place; see `paxoskv member list`")
+    if isinstance(change, wire.SetRouting):
+        return members
     now, epoch = current_machine().monotonic, members.epoch
     deadline = now() + _REPORT_S_MAX
 
@@ -225,13 +237,13 @@ def _old_replicas(cluster_map: ClusterMap) -> list[tuple[int, ...]]:
     return [each.old for each, end in cluster_map.spans() for _ in range(each.start, end)]
 
 
-def is_applied(
-    change: wire.Remove | wire.Replace | wire.SetReplicas, plan: wire.ChangeReply, members: wire.MemberList
-) -> bool:
+def is_applied(change: wire.MapChange, plan: wire.ChangeReply, members: wire.MemberList) -> bool:
     """Whether the members reflect a change whose move has ended. `finish_change` also checks their data."""
     ids = {member.id for member in members.members}
     if isinstance(change, wire.SetReplicas):
         return members.replicas == change.replicas
+    if isinstance(change, wire.SetRouting):
+        return members.routing == change.routing
     if isinstance(change, wire.Remove):
         return ids.isdisjoint(change.nodes)
     # If the replaced node was itself joining, it is gone even after an abort.

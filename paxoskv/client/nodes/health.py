@@ -4,7 +4,7 @@
 | --- | --- | --- | --- |
 | UP | A handshake is verified | Another state begins | First |
 | SLOW | A hedge overtakes it, or it reports no quorum | A trial call is prompt | As trials, or if none is UP |
-| | It is far slower than the others, and not preferred | The same | The same |
+| | It is far slower than the others, and neither the leader nor the user's choice | The same | The same |
 | | A probe has waited _BACKLOG_S behind a transfer | The probe is answered | If none is UP |
 | SILENT | A probe or an overdue call gets no byte in answer | Any byte arrives | Reads, if none is UP or SLOW |
 | LEAVING | The node announces that it is stopping | The connection closes | Never: they wait for another |
@@ -44,6 +44,8 @@ _QUIET_S_MAX: Final = 2.5
 _SLOW_ANSWERS: Final = 3
 _SLOW_TIMES: Final = 3.0
 _SLOW_S: Final = 0.005
+# An idle node's latest sample stands for it this long.
+_TURN_S_MAX: Final = 60.0
 # The interval between trial calls doubles within these bounds.
 _TRIAL_S_MIN: Final = 0.05
 _TRIAL_S_MAX: Final = 1.0
@@ -62,10 +64,12 @@ class State(enum.IntEnum):
 class _Speed:
     """How one node serves reads, or writes."""
 
-    __slots__ = ("best_s", "last_s", "slow_answers", "trial_at", "trial_s")
+    __slots__ = ("best_s", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
 
     def __init__(self) -> None:
         self.last_s = 0.0
+        self.last_at = -math.inf
+        """When `record_turn` set `last_s`."""
         self.best_s = math.inf
         self.slow_answers = 0
         self.trial_s = 0.0
@@ -208,14 +212,32 @@ class Health:
 
     # Slowness.
 
-    def record_latency(self, is_read: bool, seconds: float, is_preferred: bool) -> None:
-        """Record a sample. A preferred node, such as the leader, is not given up for its latency alone."""
-        speed, self.samples = self._speeds[is_read], False
-        speed.last_s, speed.best_s = seconds, min(speed.best_s, seconds)
+    def record_latency(self, is_read: bool, seconds: float, is_chosen: bool) -> None:
+        """Record a sample. The leader or the user's choice, `is_chosen`, is not given up for its latency alone."""
         others = [last_s for each in self._group if each is not self and (last_s := each._speeds[is_read].last_s)]
+        self._judge(self._speeds[is_read], seconds, math.inf if is_chosen else min(others, default=seconds))
+
+    def record_turn(self, is_read: bool, seconds: float, now: float) -> None:
+        """Record a sample of a node that gets all the calls while the others idle, as a preferred node does."""
+        speed = self._speeds[is_read]
+        speed.last_s, speed.last_at = seconds, now
+
+    def judge_turn(self, is_read: bool, now: float, has_successor: bool) -> None:
+        """Compare the latest sample with those that the other nodes gave in their turns. An idle node is always fast.
+
+        If none has had a turn lately, a node that is far slower than its own best becomes SLOW, which gives the next
+        one a turn under the same load. If the load was the cause, the first trial brings the calls back, and they stay.
+        """
+        others = [each._speeds[is_read] for each in self._group if each is not self and not each.is_slow(is_read)]
+        others_s = max([other.last_s for other in others if now < other.last_at + _TURN_S_MAX], default=0.0)
+        speed = self._speeds[is_read]
+        self._judge(speed, speed.last_s, others_s if has_successor else math.inf)
+
+    def _judge(self, speed: _Speed, seconds: float, others_s: float) -> None:
+        self.samples = False
+        speed.last_s, speed.best_s = seconds, min(speed.best_s, seconds)
         # The baseline includes the node's own best, so that distance alone does not move its keys to other nodes.
-        usual_s = max(min(others, default=seconds), speed.best_s)
-        is_slow = seconds > _SLOW_TIMES * usual_s + _SLOW_S and not is_preferred
+        is_slow = seconds > _SLOW_TIMES * max(others_s, speed.best_s) + _SLOW_S
         speed.slow_answers = speed.slow_answers + 1 if is_slow else 0
 
     def record_answer(self, is_read: bool, now: float) -> None:

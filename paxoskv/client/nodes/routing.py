@@ -1,8 +1,15 @@
 """The client's links to the nodes, and the choice of node for each request.
 
-Any node can coordinate any request. The router tries the user's preferred node, then the Raft leader for writes, then
-the key's replicas in an order given by its hash. All clients use the same order, so a key keeps its owner and a write
-needs one round trip instead of two. Slow and silent nodes come last (see `health`).
+Any node can coordinate any request. The router tries the user's choice (`prefer`) first, and slow and silent nodes last
+(see `health`). In between, the order depends on the cluster's routing setting:
+
+| Request | `preferred` | `spread` |
+| --- | --- | --- |
+| Write | The Raft leader, then the replicas from the preferred node on | The Raft leader, then from the key's home on |
+| Read | As a write, but past nodes with BATCH_CALLS in flight. If all have, by home | From the key's home on |
+| Scan, named call, lock queue, further copy of a read | From the key's home on | The same |
+
+All clients use the same order for writes, so a key keeps its owner, also while its first node is down.
 """
 
 import asyncio
@@ -21,7 +28,7 @@ from paxoskv.client.nodes.hedging import READ, WRITE, Hedging
 from paxoskv.client.nodes.identity import ClusterPin, explain_unverified
 from paxoskv.client.nodes.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWindow
 from paxoskv.client.nodes.link import Hooks, Link
-from paxoskv.client.nodes.topology import Topology
+from paxoskv.client.nodes.topology import Route, Topology
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
@@ -29,11 +36,13 @@ from paxoskv.core.retry import SEED_BITS, WriteIds
 from paxoskv.wire.net.machine import current_machine
 
 CLOSED: Final = "the client is closed; create a new one with connect()"
+BATCH_CALLS: Final = 48
+"""A node with this many of the client's calls in flight has a full batch, so further reads go to the next replica."""
 
 # Once one node has connected, the others get twice as long as it took, within these bounds.
 _GRACE_S_MIN: Final = 0.01
 _GRACE_S_MAX: Final = 0.1
-_PREFERRED_S: Final = 0.25
+_CHOSEN_S: Final = 0.25
 _SUMMARIES: Final = {
     "login": "no node accepted the login",
     "tls": "no TLS connection could be established",
@@ -88,9 +97,11 @@ class Router:
         self._topology = Topology(given, start_link if discover else None, self._reroute)
         self.links = self._topology.links
         """The endpoints, then the discovered nodes. The topology changes this list in place."""
-        self._preferred = self._preferred_endpoint = _find_preferred(self.links, prefer)
-        """`_preferred` follows the endpoint's node to a new address."""
+        self._chosen = self._chosen_endpoint = _find_chosen(self.links, prefer)
+        """The endpoint that `prefer` names. `_chosen` follows its node to a new address."""
         self._leader: Link | None = None
+        self._leader_first: list[Link] = []
+        """In Raft mode, this takes the place of `Route.readers`."""
         self._conflict = ""
         """Set permanently if the endpoints turn out to span clusters before the first request."""
         self._has_inherited = False
@@ -136,8 +147,8 @@ class Router:
                     await self._wait_for_change()
         except TimeoutError:
             raise self.unreachable(timeout) from None
-        if self._preferred is not None and not self._preferred.usable:
-            await self._preferred.first_attempt(min(_PREFERRED_S, timeout))
+        if self._chosen is not None and not self._chosen.usable:
+            await self._chosen.first_attempt(min(_CHOSEN_S, timeout))
         # This lets keys start at their usual coordinators, and exposes mixed endpoints before any write.
         grace = min(max(_GRACE_S_MIN, 2 * (loop.time() - began)), _GRACE_S_MAX, timeout)
         if self._topology.fetch is not None:
@@ -213,42 +224,75 @@ class Router:
         """See `Topology.replicas`."""
         return self._topology.replicas(key)
 
-    def pick_ready(self, key: bytes, is_read: bool) -> Link | None:
+    def has_feature(self, feature: str) -> bool:
+        """See `Topology.has_feature`."""
+        return self._topology.has_feature(feature)
+
+    def pick_ready(self, key: bytes, is_read: bool, is_batched: bool = True) -> Link | None:
         """Return the best link for a new request if it can take one right now."""
         if self.closed or self._conflict:
             return None
-        link = self.pick_sound(key, is_read) or self.pick(key, (), is_read)
+        link = (self.pick_sound(key, is_read) if is_batched else None) or self.pick(key, (), is_read)
         return link if link is not None and link.is_ready else None
 
     def pick_sound(self, key: bytes, is_read: bool) -> Link | None:
-        """Return what `pick` would, unless a slow node has to be considered. Any thread may call this."""
-        link = self._preferred or (None if is_read else self._leader)
-        for each in self._topology.order(key) if link is None else (link,):
+        """Return the best link for a new request, unless a slow node has to be considered. Any thread may call this."""
+        link = self._chosen or (None if is_read else self._leader)
+        if link is None:
+            route = self._topology.route(key)
+            if is_read and route.readers and (reader := self.pick_reader(route)) is not None:
+                return reader
+            order = route.from_home(key) if is_read or not route.preferred else route.preferred
+        else:
+            order = [link]
+        for each in order:
             connection = each.connection
             if connection is not None and connection.verified and not (connection.is_silent or connection.leaving):
                 return None if each.health.is_slow(is_read) else each
         return None
 
+    def route(self, key: bytes) -> Route:
+        """See `Topology.route`. The result is valid until the next `on_reroute`."""
+        return self._topology.route(key)
+
+    def pick_reader(self, route: Route) -> Link | None:
+        """Return the link whose batch a read should join, or None if the read should go by its key's hash."""
+        for link in self._leader_first or route.readers:
+            connection = link.connection
+            if connection is not None and len(connection.in_flight) < BATCH_CALLS and link.usable:
+                # Spreading gives a slow node its trial calls.
+                return None if link.health.is_slow(True) else link
+        return None
+
     def pick(self, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
         """Return the best verified link outside `avoid`, if there is one."""
-        preferred = self._preferred_for(is_read)
-        if preferred is not None and preferred not in avoid and _is_due(preferred, preferred.state(is_read), is_read):
-            return preferred
-        return first_available(self._topology.order(key), avoid, is_read)
+        chosen = self._chosen_for(is_read)
+        if chosen is not None and chosen not in avoid and _is_due(chosen, chosen.state(is_read), is_read):
+            return chosen
+        route = self._topology.route(key)
+        order = route.from_home(key) if is_read or not route.preferred else route.preferred
+        return first_available(order, avoid, is_read)
 
-    def _preferred_for(self, is_read: bool) -> Link | None:
-        return self._preferred or (None if is_read else self._leader)
+    def _chosen_for(self, is_read: bool) -> Link | None:
+        return self._chosen or (None if is_read else self._leader)
 
-    def record_latency(self, link: Link, request_class: int, seconds: float) -> None:
+    def record_latency(self, link: Link, request_class: int, seconds: float, now: float) -> None:
         """Add a sample of a small request to the client's estimates, and to the node's if it wants one."""
         self.hedging.record_latency(request_class, seconds)
-        if link.health.samples and request_class in (READ, WRITE):
-            is_read = request_class == READ
-            link.health.record_latency(is_read, seconds, link is self._preferred_for(is_read))
+        if request_class not in (READ, WRITE):
+            return
+        is_read = request_class == READ
+        is_chosen = link is self._chosen_for(is_read)
+        if self._topology.is_preferring and not is_chosen:
+            link.health.record_turn(is_read, seconds, now)
+            if link.health.samples:
+                link.health.judge_turn(is_read, now, any([each.usable for each in self.links if each is not link]))
+        elif link.health.samples:
+            link.health.record_latency(is_read, seconds, is_chosen)
 
     def pick_replica(self, key: bytes, avoid: Container[Link]) -> Link | None:
-        """Return the first usable link outside `avoid`, in the order that all clients have for the key."""
-        return next((link for link in self._topology.order(key) if link.usable and link not in avoid), None)
+        """Return the first usable link outside `avoid`, from the key's home on. Lock queues are kept in that order."""
+        return next((link for link in self.route(key).from_home(key) if link.usable and link not in avoid), None)
 
     def has_transferred_since(self, time: float) -> bool:
         """Whether any connection has carried part of a long frame since then, which may delay all others."""
@@ -333,10 +377,12 @@ class Router:
         self._reroute()
 
     def _reroute(self) -> None:
-        if self._preferred_endpoint is not None:
-            self._preferred = self._topology.follow(self._preferred_endpoint)
+        if self._chosen_endpoint is not None:
+            self._chosen = self._topology.follow(self._chosen_endpoint)
         self.on_reroute()
         former, self._leader = self._leader, self._find_leader()
+        leader = [self._leader] if self._leader is not None and self._topology.is_preferring else []
+        self._leader_first = leader and list(dict.fromkeys(leader + self.route(b"").readers))
         if former is not None and former is not self._leader:
             former.wake_all()  # Writes queued for the former leader are routed again.
 
@@ -395,7 +441,7 @@ def _explain(link: Link) -> str:
     return link.reason or f"{link.address}: no answer"
 
 
-def _find_preferred(links: list[Link], prefer: str | int | None) -> Link | None:
+def _find_chosen(links: list[Link], prefer: str | int | None) -> Link | None:
     if prefer is None:
         return None
     if not isinstance(prefer, str):

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import copy
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.client.nodes.address_book import AddressBook
@@ -24,6 +25,22 @@ from paxoskv.wire.client import NodeHello
 Orders = list[list[Link]]
 """An order of preference for each home."""
 
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The links for the keys of one replica set."""
+
+    by_home: Orders
+    preferred: list[Link]
+    """The preferred node, then the other replicas, then all other nodes. Empty while keys are spread by hash."""
+    readers: list[Link]
+    """The start of `preferred`: the replicas that have the data."""
+
+    def from_home(self, key: bytes) -> list[Link]:
+        """Return the key's home, then its other replicas, then all other nodes."""
+        return self.by_home[home_index(key, len(self.by_home))]
+
+
 _RETRY_S: Final = 0.2
 
 
@@ -38,6 +55,10 @@ class Topology:
         self.links = list(endpoints)
         self.by_node: dict[int, Link] = {}
         self.fetch: asyncio.Task[None] | None = None
+        self.may_prefer = True
+        """The simulator clears this for a client that spreads its keys as release 0.2.0 does."""
+        self.is_preferring = False
+        """Whether calls go to the preferred nodes."""
         self._discover = discover
         self._on_map = on_map
         self._placement: Placement | None = None
@@ -47,26 +68,28 @@ class Topology:
         self._successors: dict[Link, Link] = {}
         """By endpoint: the link to its node's new address."""
         # Without a map, address order is the best guess at node order.
-        self._orders: Orders | tuple[Placement, dict[ReplicaSet, Orders]] = _rotations(
-            sorted(endpoints, key=lambda link: (link.host, link.port))
+        self._routes: Route | tuple[Placement, dict[ReplicaSet, Route]] = Route(
+            _rotations(sorted(endpoints, key=lambda link: (link.host, link.port))), [], []
         )
         """With several replica sets, each has its own. It is replaced as a whole, so any thread may read it."""
 
     @property
     def is_sharded(self) -> bool:
         """Whether the map has several replica sets."""
-        return isinstance(self._orders, tuple)
+        return isinstance(self._routes, tuple)
 
     def replicas(self, key: bytes) -> ReplicaSet | None:
         """Return the key's replica set, or None without a map."""
         return None if self._placement is None else self._placement.replicas(key)
 
-    def order(self, key: bytes) -> list[Link]:
-        """Return the key's home, then its other replicas, then all other nodes."""
-        orders = self._orders
-        if isinstance(orders, tuple):
-            orders = orders[1][orders[0].replicas(key)]
-        return orders[home_index(key, len(orders))]
+    def route(self, key: bytes) -> Route:
+        """Return the links of the key's replica set."""
+        routes = self._routes
+        return routes if isinstance(routes, Route) else routes[1][routes[0].replicas(key)]
+
+    def has_feature(self, feature: str) -> bool:
+        """Whether any connected node has enabled a feature."""
+        return any([feature in hello.capabilities for link in self.links if (hello := _hello_of(link)) is not None])
 
     def follow(self, endpoint: Link) -> Link:
         """Return the link to the new address of an endpoint's node, or the endpoint if the node has not moved."""
@@ -122,16 +145,25 @@ class Topology:
         )
         self.by_node = {link.node: link for link in ranked if link.node}
         if self._placement is not None:
-            orders = {group: self._orders_of(group) for group in self._placement.groups}
-            self._orders = (self._placement, orders) if len(orders) > 1 else orders[self._placement.groups[0]]
+            placement = self._placement
+            # Without the feature, only a key's home inserts it in one round.
+            self.is_preferring = self.may_prefer and bool(placement.preferred) and self.has_feature(features.TAKE_OVER)
+            routes = {group: self._route_of(placement, group) for group in placement.groups}
+            self._routes = (placement, routes) if len(routes) > 1 else routes[placement.groups[0]]
 
-    def _orders_of(self, group: ReplicaSet) -> Orders:
-        orders = []
-        for home in range(len(group.new)):
-            nodes = group.new[home:] + group.new[:home] + group.old
-            replicas = [self.by_node[node] for node in nodes if node in self.by_node]
-            orders.append(list(dict.fromkeys(replicas + self.links)))
-        return orders
+    def _route_of(self, placement: Placement, group: ReplicaSet) -> Route:
+        by_home = [self._order_of(group.new[home:] + group.new[:home] + group.old) for home in range(len(group.new))]
+        if not self.is_preferring:
+            return Route(by_home, [], [])
+        first = group.old.index(placement.preferred[group.old])
+        nodes = group.old[first:] + group.old[:first]
+        return Route(by_home, self._order_of(nodes + group.new), self._links_to(nodes))
+
+    def _links_to(self, nodes: tuple[int, ...]) -> list[Link]:
+        return [self.by_node[node] for node in nodes if node in self.by_node]
+
+    def _order_of(self, nodes: tuple[int, ...]) -> list[Link]:
+        return list(dict.fromkeys(self._links_to(nodes) + self.links))
 
     def _record_handshakes(self) -> None:
         self._book.record_hellos([hello for link in self.links if (hello := _hello_of(link)) is not None])

@@ -83,7 +83,7 @@ class FirstAttempt(Struct, eq=False):
         if health.samples or not hedging.replies % SAMPLE_EVERY:
             request_class = READ if kind == GET else WRITE
             if type(argument) is not bytes or len(argument) <= SMALL_BYTES:
-                self.router.record_latency(self.link, request_class, now - self.sent_at)
+                self.router.record_latency(self.link, request_class, now - self.sent_at, now)
             health.record_answer(kind == GET, now)
         return True
 

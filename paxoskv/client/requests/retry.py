@@ -159,7 +159,9 @@ class RetryingRequest:
         """Return the link for the first attempt, if one can take it right now."""
         link = preferred
         if link is None or self._router.closed or not (link.usable and link.is_ready):
-            link = self._router.pick_ready(self._request.key, self._is_read)
+            # Pages of scans are not batched, so nothing is gained by sending them to one node.
+            is_batched = self._request.request_class != SCAN
+            link = self._router.pick_ready(self._request.key, self._is_read, is_batched)
         return link if link is not None and self._can_carry(link) else None
 
     def _send(self, link: Link, now: float) -> None:
@@ -223,7 +225,7 @@ class RetryingRequest:
     def _record_latency(self, attempt: Attempt) -> None:
         router, request, now = self._router, self._request, self._loop.time()
         if not (request.is_large or request.keys_s):
-            router.record_latency(attempt.link, request.request_class, now - attempt.sent_at)
+            router.record_latency(attempt.link, request.request_class, now - attempt.sent_at, now)
         if attempt is self._attempts[0]:
             attempt.link.health.record_answer(self._is_read, now)
 

@@ -15,13 +15,16 @@ from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from paxoskv.core.cluster.layout import Nodes, assign_slots
 from paxoskv.core.cluster.quorum import spare_votes
 from paxoskv.core.slots import SLOTS
 
 NODE_ID_MAX: Final = 255
+# Values of the routing setting.
+PREFERRED: Final = "preferred"
+SPREAD: Final = "spread"
 _Count = Annotated[int, Meta(ge=0)]
 
 
@@ -81,6 +84,8 @@ class ClusterMap(Struct, frozen=True, array_like=True):
     """Once a move that sets this has finished, all writes get higher versions. A restore raises it."""
     config_epoch: _Count = 0
     """The last file epoch (from cluster.toml) that has been applied."""
+    routing: str = PREFERRED
+    """Where clients send a key: to its replica set's preferred node, or with SPREAD to its home. It affects no vote."""
 
     @classmethod
     def initial(cls, members: Iterable[Member], replicas: int = 0, config_epoch: int = 0) -> "ClusterMap":
@@ -121,7 +126,8 @@ class ClusterMap(Struct, frozen=True, array_like=True):
 
     def encode(self) -> bytes:
         """Return the map as it is stored and sent."""
-        return msgspec.msgpack.encode(self)
+        # Nodes compare encoded maps, and release 0.2.0 encodes no routing.
+        return msgspec.msgpack.encode(astuple(self)[:-1] if self.routing == PREFERRED else self)
 
     @property
     def ids(self) -> Nodes:

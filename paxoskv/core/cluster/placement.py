@@ -1,15 +1,46 @@
-"""Placement: each key's replicas and preferred coordinator under one cluster map."""
+"""Placement: each key's replicas, home and preferred node under one cluster map.
+
+A key's *home* is the replica that its hash selects. Nodes of all releases must agree on it. The *preferred node* is the
+same for all keys of a replica set, so that a client's writes stay in one batch. It is only a hint for routing.
+"""
 
 import zlib
+from collections import Counter
 
-from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.layout import Nodes
+from paxoskv.core.cluster.map import PREFERRED, ClusterMap
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.slots import key_slot
 
 
 def home_index(key: bytes, nodes: int) -> int:
-    """Return the index of the key's preferred coordinator among `nodes` sorted nodes."""
+    """Return the index of the key's home among `nodes` sorted nodes."""
     return zlib.crc32(key) % nodes
+
+
+def preferred_nodes(cluster_map: ClusterMap) -> dict[Nodes, int]:
+    """Return the preferred node of each replica set. During a move these are the old sets, which have the data.
+
+    Each set in turn takes the node, and then the zone, that the fewest sets have taken. Disjoint sets choose first, and
+    ties go to the first zone by name. Adding or replacing a node therefore leaves the other rows' choices alone.
+    """
+    sets = sorted({each.old for each in cluster_map.ranges})
+    if len(sets) == 1:
+        return {sets[0]: sets[0][0]}
+    rows: list[Nodes] = []
+    for nodes in sets:
+        if all([set(nodes).isdisjoint(row) for row in rows]):
+            rows.append(nodes)
+    zones = {member.id: member.zone for member in cluster_map.members}
+    by_node: Counter[int] = Counter()
+    by_zone: Counter[str] = Counter()
+    chosen: dict[Nodes, int] = {}
+    for nodes in dict.fromkeys(rows + sets):
+        _, _, zone, best = min([(by_node[node], by_zone[zones[node]], zones[node], node) for node in nodes])
+        chosen[nodes] = best
+        by_node[best] += 1
+        by_zone[zone] += 1
+    return chosen
 
 
 class Placement:
@@ -19,6 +50,8 @@ class Placement:
         self.map = cluster_map
         groups = {(each.old, each.new): ReplicaSet(each.old, each.new) for each in cluster_map.ranges}
         self.groups = list(groups.values())
+        self.preferred = preferred_nodes(cluster_map) if cluster_map.routing == PREFERRED else {}
+        """By a replica set's `old` nodes. Empty if the cluster spreads its keys."""
         self._by_slot: list[ReplicaSet] = []
         """Empty if all slots have the same replicas."""
         if len(groups) > 1:
@@ -30,6 +63,10 @@ class Placement:
         return self._by_slot[key_slot(key)] if self._by_slot else self.groups[0]
 
     def home(self, key: bytes) -> int:
-        """Return the key's preferred coordinator. All nodes compute the same one."""
+        """Return the replica that the key's hash selects. All nodes compute the same one."""
         nodes = self.replicas(key).new
         return nodes[home_index(key, len(nodes))]
+
+    def coordinator(self, key: bytes) -> int:
+        """Return the node to which the routing setting sends the key's writes."""
+        return self.preferred[self.replicas(key).old] if self.preferred else self.home(key)

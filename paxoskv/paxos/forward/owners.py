@@ -45,9 +45,9 @@ class OwnerLookup:
         self._in_flight: list[tuple[Operation, int]] = []
 
     def locate(self, state: KeyState) -> bool:
-        """Ask the key's home, or another responsive replica. Returns False if there is none."""
+        """Ask the key's usual coordinator, or another responsive replica. Returns False if there is none."""
         context = self._context
-        for replica in (context.placement.home(state.key), *state.group.nodes):
+        for replica in (context.placement.coordinator(state.key), *state.group.nodes):
             if replica in self.queued or not self._detector.is_unresponsive(replica, False):
                 state.start_locating(context.now + context.timeout(context.timing.resend_s))
                 self.queued.setdefault(replica, []).append(state)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from paxoskv.core import features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.server.auth.session import Session
@@ -107,7 +108,7 @@ class MemberCalls:
             )
         return bool(lost)
 
-    async def _begin(self, change: wire.Remove | wire.Replace | wire.SetReplicas, dry_run: bool) -> ClusterMap:
+    async def _begin(self, change: wire.MapChange, dry_run: bool) -> ClusterMap:
         """Begin a change. One that removes a lost joiner first aborts the move, which may be waiting for that node."""
         planner: Planner
         candidate: wire.Candidate | None = None
@@ -120,10 +121,13 @@ class MemberCalls:
             if self._context.config.mode == "raft" and change.replicas:
                 raise BadRequest(RAFT_IS_NOT_SHARDED)
             planner = partial(move_plan.with_replicas, replicas=change.replicas)
-            # A removal is final, but the replication factor may have changed since this node's map.
-            current = self._context.cluster_map
-            if self._context.config.mode == "paxos" and current.move is None and planner(current) is None:
-                await self._members.confirm_map(self._execute)
+            if self._context.config.mode == "paxos" and self._context.cluster_map.move is None:
+                await self._confirm_if_unchanged(planner)
+        elif isinstance(change, wire.SetRouting):
+            if features.TAKE_OVER not in self._cluster.features:
+                raise (move_plan.Busy if self._cluster.awaits(features.TAKE_OVER) else Unavailable)(wire.ROUTING_IS_OFF)
+            planner = partial(move_plan.with_routing, routing=change.routing)
+            await self._confirm_if_unchanged(planner)
         elif (replaced := move_plan.find_staying(self._context.cluster_map, change.node)) is None:
             await self._check_replaced(change)
             return self._context.cluster_map
@@ -140,6 +144,11 @@ class MemberCalls:
         if dry_run:
             return self._members.preview(planner) or self._context.cluster_map
         return await self._members.begin(planner)
+
+    async def _confirm_if_unchanged(self, planner: Planner) -> None:
+        """Unlike a removal, a setting may have been changed again since this node's map. Raises Unavailable."""
+        if planner(self._context.cluster_map) is None:
+            await self._members.confirm_map(self._execute)
 
     async def _check_replaced(self, change: wire.Replace) -> None:
         """Replacing a node that has left is a harmless repeat if a successor runs and no standby is left out.

@@ -1,7 +1,7 @@
 """Serves the lock queue call: passes each waiter's requests to the node that keeps its queue (docs/internals/locks.md).
 
-That *queue node* is the first responsive replica of the lock's key, in the order in which clients try them. A request
-therefore needs a second hop only if the client cannot reach the queue node itself.
+That *queue node* is the first responsive replica of the lock's key, starting from its home under either routing
+setting. Clients use the same order, so a request needs a second hop only if the client cannot reach the queue node.
 """
 
 import asyncio

@@ -74,6 +74,7 @@ class Members:
             judge(own_view(self._context, self._peers, self._driver)).tolerated_failures,
             current.shared_zones(),
             [self._describe_member(member) for member in current.members],
+            current.routing,
         )
 
     def _describe_member(self, member: Member) -> MemberInfo:
@@ -149,6 +150,7 @@ class Members:
             joint,
             version_floor=max(current.version_floor, target.version_floor),
             config_epoch=max(current.config_epoch, config_epoch),
+            routing=target.routing or current.routing,
         )
 
     def _check_idle(self, staying: Collection[int]) -> None:

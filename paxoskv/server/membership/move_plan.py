@@ -35,6 +35,8 @@ class Target:
     members: list[Member]
     replicas: int
     version_floor: int = 0
+    routing: str | None = None
+    """None keeps the present setting."""
 
 
 def staying(current: ClusterMap) -> list[Member]:
@@ -66,6 +68,11 @@ def with_version_floor(current: ClusterMap, version_floor: int) -> Target | None
     if version_floor <= current.version_floor:
         return None
     return Target(list(current.members), current.replicas, version_floor)
+
+
+def with_routing(current: ClusterMap, routing: str) -> Target | None:
+    """Return the target that only changes the routing setting."""
+    return None if routing == current.routing else Target(list(current.members), current.replicas, routing=routing)
 
 
 def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> Target | None:

@@ -23,6 +23,10 @@ DAY_S: Final = 86400
 # Both must hold, so that neither a small nor a very large disk is reported while it has plenty of room.
 _LOW_DISK_FRACTION: Final = 0.1
 _LOW_DISK_BYTES: Final = 20 << 30
+CPU_WINDOW_S: Final = 30
+# Shares of one core, over that window.
+_SATURATED_LOAD: Final = 0.8
+_SPARE_LOAD: Final = 0.5
 _NAMED_MAX: Final = 8
 _LAST_SECOND: Final = 253402300799  # Of the year 9999.
 
@@ -146,6 +150,13 @@ KINDS: Final = {
         "If this lasts, give the node a larger cache or a faster disk.",
         is_notice=True,
     ),
+    "preferred-node-saturated": Kind(
+        WARNING,
+        f"A preferred node has used over {_SATURATED_LOAD:.0%} of a core for {CPU_WINDOW_S} s, and the other replicas "
+        f"under {_SPARE_LOAD:.0%}",
+        "Run `paxoskv member set-routing spread`, so that all replicas coordinate calls.",
+        is_notice=True,
+    ),
     "too-few-replicas": Kind(
         WARNING,
         "The cluster has three or more nodes, but one failure can make keys unavailable",
@@ -183,7 +194,7 @@ def printable(text: str) -> str:
 
 def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> list[Finding]:
     """Return all findings, the most serious first. `working` are the members that count towards quorums."""
-    found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view)]
+    found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view), *_check_load(view)]
     found += [finding("node-lagging", node, f"node {node} is catching up") for node in view.lagging()]
     for report in view.reports:
         found += _check_state(report)
@@ -243,6 +254,18 @@ def _check_links(view: View) -> Iterator[Finding]:
         yield finding("link-broken", node, f"node {node} has no link to {name_nodes(own)}", max(own.values(), key=bool))
     for node, own in _group_by_node(dict.fromkeys(view.mtu_black_holes(), "")):
         yield finding("mtu-black-hole", node, f"large packets are lost between node {node} and {name_nodes(own)}")
+
+
+def _check_load(view: View) -> Iterator[Finding]:
+    conditions = {each.node: each.condition for each in view.reports if each.condition and each.problem is None}
+    loads = {node: each.cpu_load for node, each in conditions.items() if each.cpu_load is not None}
+    for node, load in loads.items():
+        others = {other: loads[other] for other in conditions[node].preferred_over if other in loads}
+        if load > _SATURATED_LOAD and others and max(others.values()) < _SPARE_LOAD:
+            message = (
+                f"node {node} uses {load:.0%} of a core, and {name_nodes(others)} at most {max(others.values()):.0%}"
+            )
+            yield finding("preferred-node-saturated", node, message)
 
 
 def _group_by_node(links: dict[tuple[int, int], str]) -> Iterator[tuple[int, dict[int, str]]]:

@@ -6,11 +6,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from paxoskv.core import features
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.server.monitoring.findings import CRITICAL, DAY_S, check_expiry
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.monitoring.findings import CPU_WINDOW_S, CRITICAL, DAY_S, check_expiry
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
@@ -59,7 +62,13 @@ class Monitor:
     """Watches one node's disk, peers, clients and clock."""
 
     def __init__(
-        self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers, restore: RestoreState
+        self,
+        context: NodeContext,
+        storage: Storage,
+        driver: Driver,
+        peers: Peers,
+        restore: RestoreState,
+        cluster: ClusterState,
     ) -> None:
         self._context = context
         self._log = context.log
@@ -67,6 +76,10 @@ class Monitor:
         self._driver = driver
         self._peers = peers
         self._restore = restore
+        self._cluster = cluster
+        self._placement = Placement(context.cluster_map)
+        self._cpu_samples: deque[tuple[float, float]] = deque(maxlen=int(CPU_WINDOW_S / _INTERVAL_S) + 1)
+        """Monotonic time and CPU time."""
         self._follower_lag = _FollowerLag()
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
@@ -87,6 +100,7 @@ class Monitor:
                 self._check_disk()
             if raft := self._raft_status():
                 self._follower_lag.sample(raft)
+            self._sample_cpu()
             self._update_vitals()
             self._warn_of_expiry()
             self._driver.checkpointer.start_if_needed()
@@ -133,6 +147,22 @@ class Monitor:
         vitals.mtu_black_holes = tuple([node for node, link in links.items() if link.path.drops_large_packets])
         if raft := self._raft_status():
             vitals.lagging_followers = self._follower_lag.find_lagging(raft)
+        elif features.TAKE_OVER in self._cluster.features:
+            vitals.preferred_over = self._preferred_over()
+
+    def _preferred_over(self) -> tuple[int, ...]:
+        context = self._context
+        if self._placement.map is not context.cluster_map:
+            self._placement = Placement(context.cluster_map)
+        sets = [nodes for nodes, preferred in self._placement.preferred.items() if preferred == context.id]
+        return tuple(sorted({node for nodes in sets for node in nodes} - {context.id}))
+
+    def _sample_cpu(self) -> None:
+        machine, samples = self._context.machine, self._cpu_samples
+        samples.append((machine.monotonic(), machine.cpu_s()))
+        if len(samples) == samples.maxlen:
+            (first_at, first_s), (last_at, last_s) = samples[0], samples[-1]
+            self._context.vitals.cpu_load = round((last_s - first_s) / (last_at - first_at), 2)
 
     def _raft_status(self) -> dict[str, Any] | None:
         return self._driver.engine.status()["raft"] if self._context.config.mode == "raft" else None

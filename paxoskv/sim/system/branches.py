@@ -5,7 +5,7 @@ The names are events of a node's log, counters of its engine, and counters of th
 
 from typing import Final
 
-from paxoskv.sim.system.scenario import COMMANDS, COORDINATOR_FAULTS, FAULTS, SUBTLE_FAULTS, TRIALS
+from paxoskv.sim.system.scenario import COMMANDS, COORDINATOR_FAULTS, FAULTS, ROUTING_COMMANDS, SUBTLE_FAULTS, TRIALS
 
 EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
 """Counters of the runs in which a check did not apply."""
@@ -39,7 +39,7 @@ TRIAL_BRANCHES: Final = tuple([f"trial {name}" for name in TRIALS])
 _BOTH_MODES: Final = (
     *TRIAL_BRANCHES,
     *TRANSACTION_BRANCHES,
-    *[f"fault {kind}" for kind in (*FAULTS, *SUBTLE_FAULTS, *COMMANDS, "ambush")],
+    *[f"fault {kind}" for kind in (*FAULTS, *SUBTLE_FAULTS, *COMMANDS, *ROUTING_COMMANDS, "ambush")],
     # Storage and memory.
     "checkpoint",
     "evictions",

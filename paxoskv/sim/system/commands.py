@@ -17,7 +17,7 @@ from paxoskv.sim.system.faults import can_spare_a_member
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.world import new_client
-from paxoskv.wire.members import Remove, Replace, SetReplicas
+from paxoskv.wire.members import MapChange, Remove, Replace, SetReplicas, SetRouting
 
 _INTERRUPTED_SHARE: Final = 0.5
 # A command sends its request after about 15 batches of its event loop.
@@ -70,7 +70,7 @@ class Operator:
         if rng.random() < _INTERRUPTED_SHARE:
             loop.after_batches(rng.randint(1, _INTERRUPT_BATCHES_MAX), interrupt)
 
-    def _change(self, rng: random.Random, change: Remove | Replace | SetReplicas) -> None:
+    def _change(self, rng: random.Random, change: MapChange) -> None:
         self._run_or_interrupt(rng, repr(change), lambda kv: change_members(self._cluster, kv, change))
 
     def _pick_member(self, rng: random.Random) -> int:
@@ -140,6 +140,15 @@ class Operator:
         """Change the replication factor. In Raft mode, any but 0 is refused."""
         self._change(rng, SetReplicas(rng.choice((0, 1, 2, 3, 3))))
 
+    async def route_spread(self, rng: random.Random, seconds: float) -> None:
+        """Spread the keys by hash."""
+        await self._world.wait_until(self._cluster.has_formed, seconds)
+        self._change(rng, SetRouting("spread"))
+
+    async def route_preferred(self, rng: random.Random, seconds: float) -> None:
+        """Go back to the default routing."""
+        self._change(rng, SetRouting("preferred"))
+
     async def abort(self, rng: random.Random, seconds: float) -> None:
         """Abort a move, waiting for one if necessary."""
         await self._world.wait_until(lambda: self._cluster.map.move, seconds, poll_s=0.01)
@@ -174,7 +183,7 @@ class Operator:
                 node.context.loop.call_soon(node.command, "raft-transfer", target)
 
 
-async def change_members(cluster: Cluster, kv: Client, change: Remove | Replace | SetReplicas) -> None:
+async def change_members(cluster: Cluster, kv: Client, change: MapChange) -> None:
     """Do what `paxoskv member` does. If that succeeds, check that a map since its start has the requested state."""
     epoch = cluster.map.epoch
     await members.finish_change(kv, change, await members.begin_change(kv, change))
@@ -182,9 +191,11 @@ async def change_members(cluster: Cluster, kv: Client, change: Remove | Replace 
         cluster.world.fail("member", f"{change!r} has succeeded, but no map since epoch {epoch} has its result")
 
 
-def _has_end_state(cluster_map: ClusterMap, change: Remove | Replace | SetReplicas) -> bool:
+def _has_end_state(cluster_map: ClusterMap, change: MapChange) -> bool:
     if isinstance(change, SetReplicas):
         return cluster_map.replicas == change.replicas
+    if isinstance(change, SetRouting):
+        return cluster_map.routing == change.routing
     if isinstance(change, Remove):
         return set(cluster_map.ids).isdisjoint(change.nodes)
     joining = cluster_map.move.joining if cluster_map.move else ()

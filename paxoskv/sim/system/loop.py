@@ -93,6 +93,9 @@ class Host(Machine):
     def monotonic(self) -> float:
         return (self.scheduler.now * self.clock_rate + self.clock_offset_s - self._booted_at) * self._monotonic_rate
 
+    def cpu_s(self) -> float:
+        return 0.0
+
     def wall_ms(self) -> int:
         return _START_UNIX_MS + int(1000 * (self.oscillator_s() + self.wall_error_s))
 

@@ -41,6 +41,8 @@ COMMANDS: Final = {
     "edit-file": 2,
     "transfer-leader": 1,
 }
+# Commands that are drawn separately from the others.
+ROUTING_COMMANDS: Final = ("route-spread", "route-preferred")
 # Faults that leave a host working, but mislead its timers.
 SUBTLE_FAULTS: Final = ("thin-link", "forget-connections", "drifting-clock")
 TRIALS: Final = (
@@ -127,6 +129,8 @@ class Scenario:
     transaction_watchers: int = 0
     fencers: int = 0
     """Clients whose writes are conditional on a lock."""
+    hashing: float = 0.0
+    """The share of native clients that spread their keys by hash under either routing setting, as released ones do."""
 
     @property
     def has_transactions(self) -> bool:
@@ -171,7 +175,20 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         batch_s=rng.choice((0.00002, 0.0002, 0.001)),
         forked=rng.random() < 0.5,
     )
-    return _leave_room_for_progress(scenario)
+    return _add_routing(_leave_room_for_progress(scenario))
+
+
+def _add_routing(scenario: Scenario) -> Scenario:
+    """Keep the default routing, spread the keys from the start, or change the setting during the run."""
+    rng = random.Random(f"{scenario.seed} routing")
+    times = [scenario.duration_s * rng.random() for _ in range(3)]
+    starts = rng.choice(([], [], [0.0], sorted(times[: rng.randint(1, 3)])))
+    commands = [
+        Fault(ROUTING_COMMANDS[index % 2], start_s, scenario.duration_s, rng.getrandbits(32))
+        for index, start_s in enumerate(starts)
+    ]
+    faults = tuple(sorted([*scenario.faults, *commands], key=lambda fault: fault.start_s))
+    return replace(scenario, faults=faults, hashing=rng.choice((0.0, 0.0, 0.5)))
 
 
 def _leave_room_for_progress(scenario: Scenario) -> Scenario:
@@ -237,7 +254,7 @@ def only_transactions(scenario: Scenario) -> Scenario:
         capacity=replace(scenario.capacity, excess_bytes=Capacity().excess_bytes),
         **_NO_WORKLOADS,
     )
-    return add_transactions(short)
+    return add_transactions(_add_routing(short))
 
 
 def only_trial(scenario: Scenario, trial: str) -> Scenario:

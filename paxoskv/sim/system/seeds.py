@@ -22,7 +22,7 @@ from paxoskv.sim.system.simulation import simulate
 
 _WORKLOADS: Final = (
     *("redis_clients", "watchers", "lockers", "expirers", "leases", "cold_keys", "cancel", "ambush"),
-    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients"),
+    *("transaction_redis_clients", "transaction_watchers", "fencers", "transaction_clients", "hashing"),
 )
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2

@@ -23,7 +23,7 @@ from paxoskv.sim.system.lockers import Lockers, Quitter
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
-from paxoskv.sim.system.scenario import COMMANDS, Fault, Scenario
+from paxoskv.sim.system.scenario import COMMANDS, ROUTING_COMMANDS, Fault, Scenario
 from paxoskv.sim.system.transactions import fencing
 from paxoskv.sim.system.transactions.clients import TransactionClient
 from paxoskv.sim.system.transactions.redis import RedisTransactions
@@ -113,7 +113,8 @@ class _Simulation:
         await asyncio.sleep(fault.start_s)
         self._world.marks[f"fault {fault.kind}"] += 1
         self._world.log("director", f"begins {fault.kind}, for {fault.duration_s:.3f} s")
-        inject = getattr(self._operator if fault.kind in COMMANDS else self._nemesis, fault.kind.replace("-", "_"))
+        is_command = fault.kind in COMMANDS or fault.kind in ROUTING_COMMANDS
+        inject = getattr(self._operator if is_command else self._nemesis, fault.kind.replace("-", "_"))
         try:
             await inject(random.Random(fault.seed), fault.duration_s)
         except Exception as error:
@@ -142,14 +143,13 @@ class _Simulation:
 
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario
-        endpoints = self._cluster.first_endpoints
         transacting = scenario.transaction_clients + scenario.transaction_redis_clients
         share = scenario.operations // max(scenario.clients + scenario.redis_clients + transacting, 1)
         workload = Workload(scenario.workload, scenario.keys, 0.3, 0.3, world.new_rng("workload"), DATA_PREFIX)
         redis_workload = redis_client.new_workload(self._cluster)
-        preloaded = draw_client(rng, endpoints)
+        preloaded = self._draw_client(rng)
         for number in range(1, scenario.clients + 1):
-            kv = copy.deepcopy(preloaded) if scenario.forked else draw_client(rng, endpoints)
+            kv = copy.deepcopy(preloaded) if scenario.forked else self._draw_client(rng)
             native = NativeWorkload(world, f"client-{number}", kv, workload)
             self._start_client(f"client-{number}", partial(native.run, share, scenario.cold_keys * (number == 1)))
         for number in range(1, scenario.redis_clients + 1):
@@ -186,7 +186,7 @@ class _Simulation:
         world, scenario = self._world, self._world.scenario
         for number in range(1, scenario.transaction_clients + 1):
             name = f"txn-client-{number}"
-            kv = copy.deepcopy(unused) if scenario.forked else draw_client(rng, self._cluster.first_endpoints)
+            kv = copy.deepcopy(unused) if scenario.forked else self._draw_client(rng)
             self._start_client(name, partial(TransactionClient(world, name, kv, workload).run, share))
         for number in range(1, scenario.transaction_redis_clients + 1):
             name = f"txn-redis-{number}"
@@ -194,9 +194,12 @@ class _Simulation:
         for number in range(1, scenario.fencers + 1):
             self._start_native(f"fencer-{number}", partial(fencing.write_fenced, world))
 
+    def _draw_client(self, rng: random.Random) -> Client:
+        return draw_client(rng, self._cluster.first_endpoints, self._world.scenario.hashing)
+
     def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
         rng = self._world.new_rng(f"{name} calls")
-        self._start_client(name, partial(main, draw_client(rng, self._cluster.first_endpoints), rng))
+        self._start_client(name, partial(main, self._draw_client(rng), rng))
 
     def _start_client(self, name: str, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         world = self._world

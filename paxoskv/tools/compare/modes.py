@@ -4,14 +4,17 @@ import contextlib
 import json
 import subprocess
 from collections.abc import Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
+from paxoskv.core.cluster.map import SPREAD
 from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.system import Layout, System
 from paxoskv.tools.local.launcher import free_ports, own_python
+
+_ROUTING_ATTEMPTS: Final = 10
 
 
 class Mode(System):
@@ -74,6 +77,10 @@ class Mode(System):
             command.append("--no-retry-writes")
         return [*command, "--route", load.route] if load.route and load.driver == "generator" else command
 
+    def _run(self, *arguments: str) -> str:
+        command = [*self.program, *arguments, "--endpoints", self.endpoints(self.numbers())]
+        return subprocess.run(command, capture_output=True, text=True, env=processes.environment(), check=False).stdout
+
 
 class Leaderless(Mode):
     name = "leaderless"
@@ -81,6 +88,27 @@ class Leaderless(Mode):
     reads = "linearizable (quorum read)"
     mode = "paxos"
     shards = True
+
+
+class Spread(Leaderless):
+    """Paxos mode with the other routing setting, in the scenarios whose results it changes most."""
+
+    name = "leaderless-spread"
+    title = "Paxos mode, spread"
+    scenarios = frozenset({"clients", "throughput"})
+
+    def configuration(self) -> dict[str, Any]:
+        return super().configuration() | {"routing": SPREAD}
+
+    def start(self, layout: Layout) -> None:
+        super().start(layout)
+        # A new cluster refuses the command until all its nodes have met.
+        for _ in range(_ROUTING_ATTEMPTS):
+            with contextlib.suppress(ValueError):
+                if json.loads(self._run("member", "set-routing", SPREAD, "--json")).get("routing") == SPREAD:
+                    return
+        self.stop()
+        raise processes.Missing(f"{self.name}: `paxoskv member set-routing {SPREAD}` failed")
 
 
 class Raft(Mode):
@@ -99,7 +127,3 @@ class Raft(Mode):
 
     def move_leader(self, number: int) -> None:
         self._run("raft", "transfer", "--to", str(number))
-
-    def _run(self, *arguments: str) -> str:
-        command = [*self.program, *arguments, "--endpoints", self.endpoints(self.numbers())]
-        return subprocess.run(command, capture_output=True, text=True, env=processes.environment(), check=False).stdout

@@ -211,7 +211,13 @@ class Sender:
         avoid: Container[Link] = (),
     ) -> bool:
         """Send one request: the next page if the call is a scan. Returns False if no node is connected."""
-        link = self._routes[kind == GET].get(key) if call.home is None else self._router.links[call.home]
+        if call.home is not None:
+            link: Link | None = self._router.links[call.home]
+        elif kind != GET:
+            link = self._routes[False].get(key)
+        else:
+            link = None if call.scan else self._router.pick_reader(self._router.route(key))
+            link = link or self._routes[True].get(key)
         if (
             link is None
             or avoid

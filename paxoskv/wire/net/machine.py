@@ -20,6 +20,10 @@ class Machine:
         """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""
         return time.monotonic()
 
+    def cpu_s(self) -> float:
+        """Return the CPU time that the calling thread has used."""
+        return time.thread_time()
+
     def wall_ms(self) -> int:
         """Return milliseconds since the Unix epoch by this machine's clock, which may be wrong."""
         return time.time_ns() // 1_000_000

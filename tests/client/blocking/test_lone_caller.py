@@ -28,7 +28,6 @@ from paxoskv.cli import main
 from paxoskv.client.blocking import caller, loan
 from paxoskv.client.nodes.hedging import Hedging
 from paxoskv.client.requests.first_attempt import FirstAttempt
-from paxoskv.core.cluster.placement import home_index
 from paxoskv.tools.local import launcher
 
 pytestmark = pytest.mark.extended
@@ -464,7 +463,7 @@ def test_a_lone_caller_follows_the_cluster_when_its_node_goes_down_and_returns(t
                 values.append(kv.incr("n").value)
 
         count_until(lambda: kv._thread.loan is not None and (mode == "paxos" or router._leader is not None))
-        link = router._leader or router.links[home_index(b"n", 3)]
+        link = router.pick_sound(b"n", False)
         cluster.signal(link.node, stop)
         count_until(lambda: link.connection is None)
         cluster.kill(link.node)

@@ -102,7 +102,7 @@ async def test_clients_route_to_a_keys_home_node_unless_discovery_is_off(cluster
     await eventually_async(lambda: kv._router.is_sharded and all(link.usable for link in kv._router.links))
     topology = kv._router._topology
     for key in (b"%d" % number for number in range(50)):
-        assert topology.order(key)[0].node == topology._placement.home(key)
+        assert topology.route(key).from_home(key)[0].node == topology._placement.home(key)
     async with paxoskv.connect(cluster.endpoints[0], discover=False) as alone:
         await eventually_async(lambda: alone._router.is_sharded)
         assert all(type(version) is int for version in await alone.put_many((str(n), "x") for n in range(50)))

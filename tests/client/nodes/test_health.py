@@ -159,7 +159,7 @@ def test_a_slow_node_is_tried_at_least_once_a_second_until_it_recovers(monkeypat
     assert not slow.is_slow(False)
 
 
-def test_latency_alone_does_not_make_a_preferred_node_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_latency_alone_does_not_make_a_chosen_node_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(3, monkeypatch)
     group.record_latencies(0.001, 0.001, 0.001)
     for _ in range(5):

@@ -240,6 +240,16 @@ def test_each_condition_has_one_finding(fields, kind, node, state):
     assert assess(reports).findings[0].remedy == KINDS[kind].remedy
 
 
+@pytest.mark.parametrize(
+    ("loads", "is_found"),
+    [((0.9, 0.3, 0.4), True), ((0.9, 0.3, 0.7), False), ((0.7, 0.1, 0.1), False), ((0.3, 0.9, 0.3), False)],
+)
+def test_spreading_is_advised_if_only_the_preferred_node_is_saturated(loads, is_found):
+    reports = [each | {"cpu_load": load} for each, load in zip(linked([]), loads, strict=True)]
+    reports[0]["preferred_over"] = [2, 3]
+    assert (kinds(*reports), assess(reports).state) == ([("preferred-node-saturated", 1)] * is_found, "healthy")
+
+
 @pytest.mark.parametrize("fields", [{"certificate_expires_at": 1.0}, {"disk_available_bytes": 0}])
 def test_a_node_that_is_about_to_fail_adds_no_margin(fields):
     reports = [*linked([])[:2], report(3, [1, 2], **fields)]

@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
@@ -17,6 +19,7 @@ CLOSED_LOOP_TIMEOUT_S: Final = 0.1
 """For drivers without an open loop. It bounds how much their waiting can add to an outage."""
 # Scheduling alone causes delays of this size.
 _RESOLUTION_MS: Final = 30.0
+_PREFERRED_NODE: Final = Placement(ClusterMap.of((1, 2, 3))).coordinator(b"")
 
 
 class Failure(Scenario):
@@ -24,7 +27,8 @@ class Failure(Scenario):
     title = "Node failure"
     method = (
         f"The public client starts {_LOAD.rate:,.0f} writes per second while one node of three fails for good: the "
-        "leader, if there is one. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
+        "leader if there is one, and the preferred node in Paxos mode. "
+        "The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
         "calls start whether or not earlier ones have returned, so it does not depend on the call timeout of "
         f"{_LOAD.timeout_s:g} s. A call that reaches that timeout counts as failed and as that slow. "
         "The load continues for 4 s after the fault (2 s in a quick run), or for 1.5 election timeouts."
@@ -45,7 +49,7 @@ class Failure(Scenario):
         inject: Callable[[int], None],
         heal: Callable[[int], None] | None = None,
         load: Load = _LOAD,
-        victim: int = 1,
+        victim: int = _PREFERRED_NODE,
     ) -> Measurement:
         """Load the running cluster, inject the fault into the leader or else `victim`, and record the effect.
 
