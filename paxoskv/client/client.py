@@ -569,8 +569,8 @@ def connect(
         endpoints: Client addresses of some or all nodes, as one string such as `"host:7401,host:7402"` or as an
             iterable of strings.
         timeout: Seconds allowed for connecting, and the default for each call.
-        prefer: An endpoint, or its index, that gets all calls while it is reachable. By default, the client sends each
-            call to a replica of its key, or Raft writes to the leader, and avoids slow or unresponsive nodes.
+        prefer: An endpoint, or its index, that gets all calls while it is reachable. By default, the client follows
+            the cluster's routing setting, sends Raft writes to the leader, and avoids slow or unresponsive nodes.
         linger: Accepted for compatibility. It has no effect.
         retry_writes: Give each write an operation id, so that it can be resent through another node and still takes
             effect at most once. If false, a write whose reply is lost raises `OutcomeUnknown`.

@@ -1,13 +1,12 @@
-"""A cluster can go back to 0.2.0 until scripts are first denied to a user."""
+"""The feature `script-rights` turns on at its first use, once no node runs 0.2.0."""
 
-import os
 import shutil
-from unittest import mock
 
 import pytest
-from harness.members import exit_code, growable_cluster, member_command, settled, until_logged
+from harness.members import exit_code, settled
 
 import paxoskv
+from compat.clusters import new_cluster
 from compat.release import MODES, THIRD
 from paxoskv.cli.cluster.status import describe_features
 from paxoskv.client.requests.rpc import call
@@ -15,8 +14,6 @@ from paxoskv.core import features
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
-
-pytestmark = pytest.mark.parametrize("commit", [THIRD])
 
 
 def connect(cluster):
@@ -34,57 +31,34 @@ async def deny_scripts(kv):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("commit", [THIRD])
 @pytest.mark.parametrize("mode", [MODES[0], pytest.param(MODES[1], marks=pytest.mark.slow)])
-async def test_the_release_opens_a_new_clusters_directories_until_the_first_denial(release, mode, tmp_path):
-    cluster = LocalCluster(prepare(tmp_path, 3, free_base_port(3), mode))
-    try:
-        cluster.start_all()
+async def test_scripts_are_denied_only_once_all_nodes_are_upgraded(release, mode, tmp_path):
+    async def upgrade(node):
+        assert cluster.stop(node) == 0
+        cluster.start(node)
+        async with connect(cluster) as kv:
+            await settled(kv, 1, 2, 3)
+
+    with release.running(new_cluster(tmp_path, mode)) as cluster:
         await add_root(cluster)
+        await upgrade(1)
+        await upgrade(2)
+        async with connect(cluster) as kv:
+            with pytest.raises(paxoskv.BadRequest, match=r"node 3 is not|unknown call"):
+                await deny_scripts(kv)
+        await upgrade(3)
         async with connect(cluster) as kv:
             assert features.SCRIPT_RIGHTS not in "".join(describe_features(await kv.status()))
-        cluster.stop_all()
-        for node in cluster.config.nodes:
-            release.start_node(cluster, node)
-        for node in cluster.config.nodes:
-            cluster.wait_ready(node)
-        async with connect(cluster) as kv:
-            assert [entry.value for entry in await kv.snapshot(["a", "b"])] == [b"1", b"2"]
-        cluster.stop_all()
-
-        cluster.start_all()
-        async with connect(cluster) as kv:
             await deny_scripts(kv)
         assert cluster.stop(3) == 0
         release.start_node(cluster, 3)
         assert await exit_code(cluster, 3) == 3
-        assert "does not support (script-rights)" in cluster.nodes[3].log_tail
-    finally:
-        cluster.stop_all()
+        assert "does not support (script-rights, take-over)" in cluster.nodes[3].log_tail
 
 
 @pytest.mark.slow
-async def test_a_released_node_joins_until_the_first_denial(release, tmp_path, monkeypatch):
-    with growable_cluster(tmp_path, 1) as cluster:
-        await add_root(cluster)
-        monkeypatch.setenv("PAXOSKV_USER", "root")
-        monkeypatch.setenv("PAXOSKV_PASSWORD", "pw")
-        async with connect(cluster) as kv:
-            with mock.patch.dict(os.environ, release.environment):
-                cluster.join(2)
-            await settled(kv, 1, 2)
-            with pytest.raises(paxoskv.BadRequest, match=r"node 2 is not|unknown call"):
-                await deny_scripts(kv)
-            assert (await member_command(cluster, "remove", "2")).returncode == 0
-            assert await exit_code(cluster, 2) == 0
-            await deny_scripts(kv)
-            with mock.patch.dict(os.environ, release.environment):
-                cluster.join(3)
-            assert await exit_code(cluster, 3) != 0
-            await until_logged(cluster, 3, "uses the feature script-rights")
-
-
-@pytest.mark.slow
-async def test_a_wiped_node_rejoins_with_the_features_of_its_cluster(release, tmp_path, monkeypatch):
+async def test_a_wiped_node_rejoins_with_the_features_of_its_cluster(tmp_path, monkeypatch):
     def wipe(node):
         cluster.kill(node)
         shutil.rmtree(cluster.config.node(node).data)
@@ -96,18 +70,12 @@ async def test_a_wiped_node_rejoins_with_the_features_of_its_cluster(release, tm
         monkeypatch.setenv("PAXOSKV_USER", "root")
         monkeypatch.setenv("PAXOSKV_PASSWORD", "pw")
         async with connect(cluster) as kv:
-            wipe(3)
-            release.start_node(cluster, 3)
-            await settled(kv, 1, 2, 4)
-            assert cluster.stop(3) == 0
-            cluster.start(3)
-            await settled(kv, 1, 2, 4)
             await deny_scripts(kv)
             wipe(2)
             cluster.start(2)
-            await settled(kv, 1, 4, 5)
+            await settled(kv, 1, 3, 4)
         async with connect(cluster) as kv:  # The first client may not have reconnected yet.
             enabled = {each["node"] for each in await kv.status() if features.SCRIPT_RIGHTS in each.get("features", ())}
-            assert enabled == {1, 4, 5}
+            assert enabled == {1, 3, 4}
     finally:
         cluster.stop_all()

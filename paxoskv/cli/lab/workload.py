@@ -93,9 +93,8 @@ _OPTIONS: Final = (
     click.option(
         "--route",
         type=Keyword(["key", "any"]),
-        help="How requests choose a node. key routes like the Python client: by key hash, with Raft writes sent to the "
-        "leader. any keeps each client on one node until it is refused.  [default: key; any with --distribution "
-        "one-key]",
+        help="How requests choose a node. key routes like the Python client, by the cluster's routing setting. "
+        "any keeps each client on one node until it is refused.  [default: key; any with --distribution one-key]",
     ),
     click.option(
         "--linger/--no-linger",

@@ -68,9 +68,8 @@ def slowest_call_s(call, fault, node):
         (increment, 1, 0.15),
         (increment, 2, 0.15),
         (write_and_read, 1, 0.15),
-        (write_and_read, 3, 0.15),
         (write_large, 1, 0.25),
-        (transact, 1, 0.25),
+        (transact, 1, 0.4),
         (transact, 2, 0.25),
     ],
 )

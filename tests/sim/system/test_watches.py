@@ -732,10 +732,12 @@ def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
 @catches("W7", "client.nodes.health:Health.watch", "= now + _GAP_S", "= math.inf")
 def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
     async def script(stage, _):
-        async def write(other):
-            await other.put("k", "first")
-            await asyncio.sleep(0.5)
-            await other.put("k", "second")
+        async def write(_):
+            # Through the watch's own node, the poll could be answered before the write is chosen.
+            async with stage.through(2) as other:
+                await other.put("k", "first")
+                await asyncio.sleep(0.5)
+                await other.put("k", "second")
 
         async def read_twice():
             await kv.get("other")

@@ -27,8 +27,7 @@ class Failure(Scenario):
     title = "Node failure"
     method = (
         f"The public client starts {_LOAD.rate:,.0f} writes per second while one node of three fails for good: the "
-        "leader if there is one, and the preferred node in Paxos mode. "
-        "The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
+        "leader, if there is one. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
         "calls start whether or not earlier ones have returned, so it does not depend on the call timeout of "
         f"{_LOAD.timeout_s:g} s. A call that reaches that timeout counts as failed and as that slow. "
         "The load continues for 4 s after the fault (2 s in a quick run), or for 1.5 election timeouts."
@@ -53,7 +52,7 @@ class Failure(Scenario):
     ) -> Measurement:
         """Load the running cluster, inject the fault into the leader or else `victim`, and record the effect.
 
-        `heal` ends the fault halfway through the remaining load.
+        The default victim is Paxos mode's preferred node. `heal` ends the fault halfway through the remaining load.
         """
         system = trial.system
         trial.show(self.faults[fault])

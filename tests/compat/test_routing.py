@@ -1,0 +1,45 @@
+"""The routing setting waits for the last upgrade, and released clients keep working under both of its values."""
+
+import json
+
+import pytest
+from harness.backups import run
+from harness.waiting import eventually
+
+import paxoskv.sync
+from compat.clusters import client_process, new_cluster, wait_until_connected
+from compat.release import THIRD
+from paxoskv.core import features
+
+
+def upgrade_node(cluster, node):
+    assert cluster.stop(node) == 0
+    cluster.start(node)
+    cluster.wait_ready(node)
+    wait_until_connected(cluster)
+
+
+def assert_refused(cluster):
+    refused = run(cluster, "member", "set-routing", "spread", code=3)
+    assert "upgrade all nodes" in refused.stderr
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", [THIRD])
+def test_the_routing_is_set_after_an_upgrade_beside_a_released_client(release, tmp_path):
+    with release.running(new_cluster(tmp_path, "paxos")) as cluster:
+        assert_refused(cluster)
+        upgrade_node(cluster, 1)
+        upgrade_node(cluster, 2)
+        assert_refused(cluster)
+        upgrade_node(cluster, 3)
+        eventually(lambda: all(features.TAKE_OVER in each["features"] for each in wait_until_connected(cluster)))
+        assert run(cluster, "status").stdout.count(" preferred ") >= 3
+        with client_process(cluster, release.environment) as old, paxoskv.sync.connect(cluster.endpoints) as new:
+            for count, routing in enumerate(("spread", "preferred")):
+                assert json.loads(run(cluster, "member", "set-routing", routing, "--json").stdout)["routing"] == routing
+                assert old("kv.incr('n').value") == 2 * count + 1
+                assert new.incr("n", timeout=60).value == 2 * count + 2
+                eventually(
+                    lambda epoch=2 * count + 2: old("kv._client._router._topology._placement.map.epoch") == epoch
+                )
