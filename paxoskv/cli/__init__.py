@@ -57,7 +57,7 @@ _SECTIONS = {
         "serve": "Run one node of a cluster.",
         "status": "Show the state of each node.",
         "health": "Check that all keys have a quorum, and list problems.",
-        "member": "List, remove and replace members, or set the replica count.",
+        "member": "List and change members, the replica count or the routing.",
         "raft": "Administer a cluster in Raft mode.",
     },
     "Read and write keys": {

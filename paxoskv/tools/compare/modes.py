@@ -6,7 +6,6 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 
-from paxoskv.core.cluster.map import SPREAD
 from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.tools.compare import processes
@@ -98,17 +97,17 @@ class Spread(Leaderless):
     scenarios = frozenset({"clients", "throughput"})
 
     def configuration(self) -> dict[str, Any]:
-        return super().configuration() | {"routing": SPREAD}
+        return super().configuration() | {"routing": "spread"}
 
     def start(self, layout: Layout) -> None:
         super().start(layout)
         # A new cluster refuses the command until all its nodes have met.
         for _ in range(_ROUTING_ATTEMPTS):
             with contextlib.suppress(ValueError):
-                if json.loads(self._run("member", "set-routing", SPREAD, "--json")).get("routing") == SPREAD:
+                if json.loads(self._run("member", "set-routing", "spread", "--json")).get("routing") == "spread":
                     return
         self.stop()
-        raise processes.Missing(f"{self.name}: `paxoskv member set-routing {SPREAD}` failed")
+        raise processes.Missing(f"{self.name}: `paxoskv member set-routing spread` failed")
 
 
 class Raft(Mode):

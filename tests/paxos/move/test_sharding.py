@@ -282,13 +282,13 @@ def test_a_map_that_was_chosen_unnoticed_takes_effect_without_waiting_for_a_fail
     assert cluster.map(2).ids == (1, 2)
 
 
-@pytest.mark.parametrize("fields", [pytest.param(9, id="added field"), pytest.param(5, id="omitted defaults")])
+@pytest.mark.parametrize("fields", [pytest.param(10, id="added field"), pytest.param(5, id="omitted defaults")])
 def test_moves_continue_from_a_map_that_another_release_encoded(fields):
     cluster = MovingCluster()
     cluster.begin_move((1, 2, 3), (1, 2))
     cluster.finish_move((1, 2, 3))
     current = cluster.map(1)
-    foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(current.encode()), "unknown"][:fields])
+    foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(current.encode()), current.routing, "unknown"][:fields])
     assert ClusterMap.decode(foreign) == current
     cluster.put((1, 2), foreign, MAP_KEY)
     cluster.begin_move((1, 2), (2,))

@@ -6,8 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
-from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
@@ -19,7 +17,8 @@ CLOSED_LOOP_TIMEOUT_S: Final = 0.1
 """For drivers without an open loop. It bounds how much their waiting can add to an outage."""
 # Scheduling alone causes delays of this size.
 _RESOLUTION_MS: Final = 30.0
-_PREFERRED_NODE: Final = Placement(ClusterMap.of((1, 2, 3))).coordinator(b"")
+# A single replica set prefers its lowest id.
+_PREFERRED_NODE: Final = 1
 
 
 class Failure(Scenario):
