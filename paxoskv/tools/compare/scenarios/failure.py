@@ -17,6 +17,8 @@ CLOSED_LOOP_TIMEOUT_S: Final = 0.1
 """For drivers without an open loop. It bounds how much their waiting can add to an outage."""
 # Scheduling alone causes delays of this size.
 _RESOLUTION_MS: Final = 30.0
+# A single replica set prefers its lowest id.
+_PREFERRED_NODE: Final = 1
 
 
 class Failure(Scenario):
@@ -45,11 +47,11 @@ class Failure(Scenario):
         inject: Callable[[int], None],
         heal: Callable[[int], None] | None = None,
         load: Load = _LOAD,
-        victim: int = 1,
+        victim: int = _PREFERRED_NODE,
     ) -> Measurement:
         """Load the running cluster, inject the fault into the leader or else `victim`, and record the effect.
 
-        `heal` ends the fault halfway through the remaining load.
+        The default victim is Paxos mode's preferred node. `heal` ends the fault halfway through the remaining load.
         """
         system = trial.system
         trial.show(self.faults[fault])
