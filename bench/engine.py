@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
-from paxoskv.core import operations
+from paxoskv.core import features, operations
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement, home_index
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.wire import framing, paxos, peer
@@ -44,6 +44,7 @@ class Node:
         placement = Placement(ClusterMap.of(tuple(range(1, NODES + 1))))
         self.number = number
         self.engine = PaxosEngine(number, 1, placement.map, random.Random(number), stored=0)
+        self.engine.use_features(features.ALL)
         self.packed = packed
         self.operations: list[Operation] = []
         self.received: list[tuple[int, Any]] = []
@@ -126,18 +127,12 @@ class Cluster:
         return found
 
 
-def key(number: int, home: int = NODES) -> bytes:
-    """Return a key with the given home, by default one that never coordinates new keys."""
-    names = (b"key%08d.%d" % (number, salt) for salt in itertools.count())
-    return next(name for name in names if home_index(name, NODES) + 1 == home)
+def key(number: int) -> bytes:
+    return b"key%08d.0" % number
 
 
 def put(number: int) -> Operation:
     return Operation(operations.PUT, key(number), bytes(VALUE_BYTES), deadline=TIMEOUT_S)
-
-
-def put_at_home(number: int) -> Operation:
-    return Operation(operations.PUT, key(number, 1), bytes(VALUE_BYTES), deadline=TIMEOUT_S)
 
 
 def get(number: int) -> Operation:
@@ -149,7 +144,9 @@ def increment(_: int) -> Operation:
 
 
 def own_all_keys(cluster: Cluster, keys: int) -> None:
-    """Make node 1 the owner of every key."""
+    """Make node 1 the owner of every key, and let every node reserve ballots."""
+    for number in cluster.nodes:
+        cluster.submit(number, [put(-number)])
     cluster.submit(1, [put(number) for number in range(keys)])
     cluster.settle()
 
@@ -188,11 +185,8 @@ SCENARIOS: Final = {
         put, cold=True, per_operation={"prepares": 0, "relays_sent": 0, "proposed_steps": 1}
     ),
     "put, key relayed": Scenario(put, contend_for_keys, per_operation={"prepares": 0, "relays_sent": 1}),
-    "put, key taken over": Scenario(put, rotate=True, per_operation={"prepares": 1, "relays_sent": 0}),
-    "put, fresh key": Scenario(put, fresh=True, per_operation={"prepares": 1, "relays_sent": 0}),
-    "put, fresh key at home": Scenario(
-        put_at_home, fresh=True, per_operation={"initial_ballots": 1, "prepares": 0, "proposed_steps": 1}
-    ),
+    "put, key taken over": Scenario(put, rotate=True, per_operation={"one_round_takeovers": 1, "relays_sent": 0}),
+    "put, fresh key": Scenario(put, fresh=True, per_operation={"one_round_takeovers": 1, "relays_sent": 0}),
     "get": Scenario(get, per_operation={"reads": 1, "finished_writes": 0, "fetches": 0}),
     "incr, one hot key": Scenario(increment, hot_key, per_operation={"prepares": 0, "folded_operations": 1}),
 }

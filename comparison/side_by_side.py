@@ -22,12 +22,13 @@ from rich.table import Table
 from comparison.__main__ import Names
 from comparison.install import BUILD
 from comparison.systems import ALL as SYSTEMS
-from paxoskv.tools.compare.load import Load, LoadFailed
+from paxoskv.tools.compare.load import Load, LoadFailed, Measurement
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.system import Layout, System, node_folders
 
 _FRESH_KEYS: Final = 1_000_000
+_NODE_CPU: Final = "server_cpu_us"
 
 
 class Question(NamedTuple):
@@ -35,7 +36,7 @@ class Question(NamedTuple):
 
     load: Load
     figure: str
-    """A key of the load generator's result. For keys that end in _ms, lower is better."""
+    """A key of the load generator's result. For keys that end in _ms or _us, lower is better."""
     title: str
 
 
@@ -49,6 +50,17 @@ QUESTIONS: Final[dict[str, Question]] = {
     "fresh-256": Question(Load(256, distribution="sequential", keys=_FRESH_KEYS), "ops_per_s", "256, fresh keys"),
     "reads": Question(Load(256, read_ratio=1.0), "ops_per_s", "256 clients, reads/s"),
 }
+_GENERATOR: Final = tuple(QUESTIONS)
+# The same through the public client.
+for _tasks in (1, 16, 256):
+    _load = Load(_tasks, driver="client")
+    _inserts = dataclasses.replace(_load, distribution="sequential", keys=_FRESH_KEYS)
+    QUESTIONS |= {
+        f"writes-{_tasks}": Question(_load, "ops_per_s", f"writes/s, {_tasks}"),
+        f"inserts-{_tasks}": Question(_inserts, "ops_per_s", f"inserts/s, {_tasks}"),
+        f"reads-{_tasks}": Question(dataclasses.replace(_load, read_ratio=1.0), "ops_per_s", f"reads/s, {_tasks}"),
+        f"cpu-{_tasks}": Question(_load, _NODE_CPU, f"node µs/write, {_tasks}"),
+    }
 Figures = dict[str, dict[str, list[float]]]
 """One value per round, by question and then by system."""
 
@@ -62,13 +74,16 @@ def measure(
     for number in range(rounds):
         say(f"round {number + 1} of {rounds}")
         order = [*order[1:], order[0]]
+        samples: dict[tuple[str, Load], Measurement] = {}  # Questions about the same load share a sample.
         for name in names:
             question = QUESTIONS[name]
             load = dataclasses.replace(question.load, seconds=seconds)
             if load.distribution == "sequential":
                 load = dataclasses.replace(load, prefix=f"fresh-{name}-{number}/")
             for system in order:
-                found[name][system].append(float(systems[system].drive(load)[question.figure]))
+                if (system, load) not in samples:
+                    samples[system, load] = systems[system].drive(load)
+                found[name][system].append(float(samples[system, load][question.figure] or 0))
     return found
 
 
@@ -117,9 +132,9 @@ def built(program: str) -> dict[str, type[System]]:
 @click.option(
     "--ask",
     type=Names(list(QUESTIONS)),
-    default=",".join(QUESTIONS),
+    default=",".join(_GENERATOR),
     metavar="NAME,...",
-    help=f"Loads to run: {', '.join(QUESTIONS)}.",
+    help=f"Loads to run: {', '.join(QUESTIONS)}. The default is the first eight, which use a load generator.",
 )
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
 @click.option("--seconds", type=click.FloatRange(0.1), default=1.0, show_default=True, help="Length of one sample.")
@@ -137,6 +152,7 @@ def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: t
     Examples:
         python -m comparison.side_by_side
         python -m comparison.side_by_side --only etcd,leaderless-compiled --ask lonely,64 --rounds 9
+        python -m comparison.side_by_side --only raft,leaderless --ask writes-16,inserts-16,reads-16,cpu-16
         python -m comparison.side_by_side --build before=../before/.venv/bin/python --only before:leaderless,leaderless
     """
     known = dict(SYSTEMS)

@@ -230,7 +230,7 @@ class PaxosEngine:
     def _list_handlers(self) -> dict[type, Callable[[int, Any], None]]:
         return {
             Proposals: self.service.on_proposals,
-            TakeOver: self._on_take_over,
+            TakeOver: self.service.on_proposals,
             Accepted: self._on_accepted,
             Promised: self._on_promised,
             Refused: self.proposer.rounds.on_refused,
@@ -253,7 +253,7 @@ class PaxosEngine:
             Owners: self.proposer.owners.on_owners,
             MapStatus: self.mover.on_status,
             MapState: self._ignore,
-            Reserved: self._ignore,
+            Reserved: self.proposer.take_overs.on_reserved,
             Purged: self.purge.apply,
             Subscribe: self.publisher.on_subscribe,
             Hints: self.subscriber.on_hints,
@@ -392,10 +392,6 @@ class PaxosEngine:
 
     def _deliver_locally(self, message: Message) -> None:
         self._dispatch(self.node, message)
-
-    def _on_take_over(self, sender: int, message: TakeOver) -> None:
-        self.proposer.take_overs.peer_reservations[sender] = message.reserved
-        self.service.on_proposals(sender, message)
 
     def _on_accepted(self, sender: int, message: Accepted) -> None:
         if not self.proposer.rounds.on_accepted(sender, message):

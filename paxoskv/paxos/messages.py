@@ -12,8 +12,8 @@
     FindOwners   Owners                       find where a non-replica can forward writes
     Subscribe    Hints                        watches
 
-A request's `epoch` is that of the cluster map under which it was built. MapState, Purged and Reserved occur only in
-the journal. The other messages have no reply. A reply repeats its request's `number`, which is unique within the
+A request's `epoch` is that of the cluster map under which it was built. MapState and Purged occur only in the journal.
+The other messages have no reply. A reply repeats its request's `number`, which is unique within the
 requester's incarnation. Frame headers name the incarnation, so stale replies never reach an engine (B9).
 """
 
@@ -73,12 +73,10 @@ class TakeOver(Proposals, tag=37):
     floor: VersionOrZero = 0
     """The horizon of the registers without a base."""
     time_floor: Timestamp = 0
-    reserved: BallotOrZero = 0
-    """The sender's reservation, which will be its promise floor if it restarts."""
 
 
 class Reserved(Fields, tag=38):
-    """This node may take keys over at ballots below this one (P5)."""
+    """The node may take keys over below this ballot (P5). It journals this, and tells its peers."""
 
     ballot: Ballot
 

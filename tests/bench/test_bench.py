@@ -26,7 +26,6 @@ ROWS = {
             "put, key relayed",
             "put, key taken over",
             "put, fresh key",
-            "put, fresh key at home",
             "get",
             "incr, one hot key",
         ],

@@ -76,6 +76,17 @@ def test_all_replicas_are_compared_again_every_second(cluster):
     assert start_read(cluster, KEYS[1])[1] == [2, 3]
 
 
+def test_a_slower_peer_does_not_return_because_it_answers_an_older_read_last(cluster):
+    start_read(cluster, KEYS[1])
+    [late], cluster.packets = cluster.of(1, 3, Reads), []
+    cluster.now += 1.0  # The next read compares all replicas.
+    start_read(cluster, KEYS[2])
+    cluster.exchange(1, 2)
+    cluster.packets.append(late)
+    cluster.exchange(1, 3)
+    assert start_read(cluster, KEYS[3])[1] == [2]
+
+
 def test_a_disagreement_brings_in_the_other_replica_at_once(cluster):
     cluster.put((2, 3), b"new", KEYS[1])
     get, found = start_read(cluster, KEYS[1])

@@ -8,7 +8,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import Operation
 
-# The home abandons its initial ballot after 15 ms. The rest allows for the test's time step.
+# Allows for ticks and the test's time step.
 _MARGIN_S = 0.05
 PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 KEY = next(key for key in (b"k%d" % number for number in range(100)) if PLACEMENT.home(key) == 1)

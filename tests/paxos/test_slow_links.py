@@ -235,19 +235,6 @@ def test_a_retransmitted_value_is_not_resent_while_it_is_in_transit() -> None:
     assert links.sent_bytes < 1.1 * MEGABYTE
 
 
-@pytest.mark.parametrize("steps", range(17, 23))
-def test_an_initial_ballot_accept_is_sent_once_despite_an_earlier_ping_reply(steps: int) -> None:
-    """It is numbered before the local commit, so a reply to a later number does not show that it was lost."""
-    links = Links(0.0, commit_s=0.005)
-    links.work({put(b"before", 1): 1})
-    links.work({}, 1.0)
-    links.megabyte_s, links.sent_bytes = 0.5, 0
-    links.cluster.submit(1, put(b"before", MEGABYTE // 5))
-    links.work({}, steps * _STEP_S)
-    links.work({put(b"new"): 1})
-    assert links.sent_bytes < 2.5 * MEGABYTE
-
-
 @pytest.mark.parametrize(
     ("link", "talks"), [((1, 2), False), ((1, 2), True), ((2, 1), False)], ids=["to it", "to it, who talks", "from it"]
 )

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from harness.mutants import PAXOS, MethodMutant, planted
+from harness.mutants import PAXOS, PAXOS_TAKE_OVER, MethodMutant, planted
 from harness.raft_mutants import RAFT, RAFT_RARE
 
 from paxoskv.core import operations
@@ -18,11 +18,11 @@ from paxoskv.sim.explore.canonical import Naming, attribute_names
 from paxoskv.sim.explore.search import begin, explore, steps
 from paxoskv.sim.explore.world import Bounds, World
 
-# The preferred coordinator of this key is node 3, which has no client.
+# The home of this key is node 3, which has no client.
 INCR = (operations.INCR, b"b", 1, None)
 GET = (operations.GET, b"b", None, None)
 PUT = (operations.PUT, b"b", b"x", None)
-# The preferred coordinator of this key is node 1.
+# The home of this key is node 1.
 INCR_OF_1 = (operations.INCR, b"a", 1, None)
 GET_OF_1 = (operations.GET, b"a", None, None)
 DELETE_OF_1 = (operations.DELETE, b"a", None, None)
@@ -48,7 +48,7 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         "one increment",
         "a duplicate",
         "a loss",
-        "the preferred coordinator crashes",
+        "the coordinator crashes",
         "tombstone collection",
         "a read at another node",
         "a slow local disk",
@@ -64,19 +64,39 @@ def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
     assert found.states > 20
 
 
-@pytest.mark.extended
+# Node 1 owns the key and writes it again, while node 2 takes it over.
+RACE = Bounds(((1, INCR_OF_1), (2, INCR_OF_1)), crowded=True, take_over=True)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("name", "other"),
+    "bounds",
     [
-        ("first Accept sent before the local commit", 1),
-        ("initial ballot reused", 1),
-        ("initial ballot used by any node", 2),
+        Bounds(((2, INCR_OF_1),), crowded=True, take_over=True, crashes=1, slow_disks=True),
+        Bounds(((2, INCR_OF_1),), crowded=True, take_over=True, duplicates=1, losses=1, ticks=1),
+        dataclasses.replace(RACE, crashes=1),
+        Bounds(((1, DELETE_OF_1), (2, INCR_OF_1)), crowded=True, take_over=True, forgets=1),
+    ],
+    ids=["a crash", "a faulty network", "a race and a crash", "tombstone collection"],
+)
+def test_no_state_of_a_take_over_violates_anything(bounds: Bounds) -> None:
+    found = explore(bounds)
+    assert found.violation == ""
+    assert found.complete
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "crashes"),
+    [
+        ("take-over ignores a later vote", 0),
+        ("sender votes for its take-over first", 0),
+        ("reservation forgotten in a restart", 1),
     ],
 )
-def test_search_catches_misused_initial_ballots(name: str, other: int) -> None:
-    with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
-        found = explore(Bounds(((1, INCR_OF_1), (other, INCR_OF_1)), crashes=1, slow_disks=True))
-    assert found.violation
+def test_search_catches_a_broken_take_over(name: str, crashes: int) -> None:
+    with planted(next(mutant for mutant in PAXOS_TAKE_OVER if mutant.name == name)):
+        assert explore(dataclasses.replace(RACE, crashes=crashes)).violation
 
 
 def test_a_crowded_search_starts_with_node_1_owning_the_key() -> None:

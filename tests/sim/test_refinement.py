@@ -11,7 +11,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.paxos import register
 from paxoskv.paxos.ballot import make_ballot
 from paxoskv.paxos.messages import Proposals
-from paxoskv.paxos.reference import NO_VOTE, Ballot, Version
+from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Ballot, Version
 from paxoskv.sim.engine import paxos, run
 from paxoskv.sim.engine.configuration import Configuration, draw
 from paxoskv.sim.engine.refinement.acceptors import Acceptors
@@ -20,7 +20,10 @@ from paxoskv.sim.engine.refinement.tree import Promise, Tree
 from paxoskv.sim.engine.simulation import Simulation
 
 SEEDS = range(80)
-BY_NAME = {mutant.name: mutant for mutant in (*mutants.PAXOS, *mutants.PAXOS_TOMBSTONE_GC, mutants.COPIES_UNCHOSEN)}
+BY_NAME = {
+    mutant.name: mutant
+    for mutant in (*mutants.PAXOS, *mutants.PAXOS_TAKE_OVER, *mutants.PAXOS_TOMBSTONE_GC, mutants.COPIES_UNCHOSEN)
+}
 
 
 def counts_of(configuration: Configuration) -> Counter[str]:
@@ -43,7 +46,7 @@ def test_each_write_of_an_uncontended_run_is_checked_on_every_replica():
 
 @pytest.mark.extended
 def test_runs_with_moves_reach_every_extension_and_few_exemptions():
-    extensions = ("initial ballots", "tombstones collected", "votes copied", "records purged")
+    extensions = ("take-overs checked", "tombstones collected", "votes copied", "records purged")
     simulations = run.Simulations("paxos", None, 120, replicas=3, transactions=False)
     counts = Counter()
     for seed in SEEDS:
@@ -84,13 +87,13 @@ def extended(*arguments: str):
         ("forward answered from an unchosen step", "no chosen step gave it"),
         extended("quorum of one", "does not descend from the highest vote"),
         extended("first accepted value instead of the highest", "does not descend from the highest vote"),
-        extended("initial ballot used by any node", "does not descend from the highest vote"),
+        extended("take-over ignores a later vote", "(P3)"),
         extended("everything revealed before its commit", "the reference has not durably made"),
         extended("equal ballot promised", "the reference has not durably made"),
         extended("tombstones leave no floor", "the reference has not durably"),
         extended("reads see uncommitted votes", "the reference has not durably cast"),
         extended("promise not persisted", "has lost a durable promise"),
-        extended("first Accept sent before the local commit", "(B16)"),
+        extended("take-over without a reservation", "(P5)"),
         extended("combined operations share a version", "no sequence of submitted writes"),
         extended("in-doubt operations resolved from promises", "no chosen step gave it"),
         extended("read without finishing the write it saw", "stale or not chosen"),
@@ -141,6 +144,6 @@ def test_a_restart_does_not_legitimise_a_refused_vote():
     acceptors, higher = Acceptors(2, 0, lambda _: tree, Counter()), make_ballot(2, 2)
     acceptors.apply(1, [Proposals(1, (b"key",), (higher,), (0,), (b"key",), (packed,), (encoded,))])
     acceptors.commit(1)
-    acceptors.restart([tree], lambda _: (higher, 0, b""))
+    acceptors.restart([tree], lambda _: (higher, 0, b""), NO_BALLOT)
     with pytest.raises(RefinementError, match="the reference never held"):
-        acceptors.restart([tree], lambda _: (higher, packed, encoded))
+        acceptors.restart([tree], lambda _: (higher, packed, encoded), NO_BALLOT)

@@ -34,7 +34,7 @@ def test_a_file_older_than_an_applied_one_is_refused() -> None:
 
 
 @pytest.mark.parametrize("membership", [VOTER, NEW], ids=["voter", "joining"])
-def test_a_list_from_a_peer_survives_a_restart_and_ends_initial_ballots(membership: Membership) -> None:
+def test_a_list_from_a_peer_survives_a_restart_and_is_not_a_founding_one(membership: Membership) -> None:
     relisted = membership.relisted((1, 2, 4), b"map", source=2)
     restarted = Membership.from_metadata(relisted.to_metadata()).with_file(identity(1, 1, 2, 3))
     assert (restarted.nodes, restarted.founding) == ((1, 2, 4), False)

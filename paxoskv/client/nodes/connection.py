@@ -33,6 +33,8 @@ UNSENT: Final = -2
 
 # Flush at this size, so that a frame stays within the node's limit even after adding the largest request.
 _FRAME_BYTES: Final = 256 * 1024
+# A frame with this many requests leaves at once, so that the node works on it while this process builds the next.
+_FRAME_REQUESTS: Final = 128
 # Maximum encoded size of a request, excluding its key and values.
 _REQUEST_BYTES: Final = 69
 PAUSE_S: Final = 0.01
@@ -152,7 +154,7 @@ class Connection(NodeStream):
                 self.loop.call_soon(self.loop.call_soon, self.flush)
             else:
                 self.loop.call_soon(self.flush)
-        if size > _FRAME_BYTES:
+        if size > _FRAME_BYTES or len(self._requests) >= _FRAME_REQUESTS:
             self.flush()
         return identifier
 

@@ -147,8 +147,6 @@ class Rounds:
             wake = context.now + context.timeout(context.timing.resend_s)
             batch = self.batches[message.number] = ProposalBatch(outbox, message, asked, context.now, wake)
             self._host.counters["proposed_steps"] += len(message.accept_keys)
-            if batch.unconfirmed is not None:
-                batch.unconfirmed.reserved = self._take_overs.reserved
             if outbox.evaluated:
                 self._result_cache.broadcast(outbox.group, outbox.evaluated)
             for node in outbox.group.nodes:

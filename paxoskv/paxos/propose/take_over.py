@@ -15,7 +15,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
-from paxoskv.paxos.messages import Proposals, Reserved
+from paxoskv.paxos.messages import Proposals, Reserved, Versions
 from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.records import Record
 
@@ -31,7 +31,7 @@ class TakeOvers(Component):
         self.is_enabled = False
         """All members understand take-overs."""
         self.peer_reservations: dict[int, int] = {}
-        """The reservation in each peer's last take-over."""
+        """The last reservation that each peer has announced."""
         self.limit = 0
         """Take-overs may use lower ballots: this incarnation's latest reservation that is known to be durable."""
         self.floor = self.time_floor = 0
@@ -98,17 +98,27 @@ class TakeOvers(Component):
         if self._pending_limit == self.limit and ballots.start_of_round(round_ + rounds // 2) >= self.limit:
             self._pending_limit, self._pending_row = ballots.start_of_round(round_ + rounds), acceptor.store.sequence
             acceptor.reserved = max(acceptor.reserved, self._pending_limit)
-            self._durability.journal(Reserved(self._pending_limit))
+            message = Reserved(acceptor.reserved)
+            self._durability.journal(message)
+            for peer in sorted(self._context.up):
+                self._context.send(peer, message)
 
     def note_floors(self, floor: int, time_floor: int) -> None:
         """Record the floors of a replica."""
         self._context.note_floor(ballots.ballot_of(floor))
         self.floor, self.time_floor = max(self.floor, floor), max(self.time_floor, time_floor)
 
-    @property
-    def reserved(self) -> int:
-        """The promise floor that this node will have after a restart."""
-        return self._acceptor.reserved
+    def on_reserved(self, sender: int, message: Reserved) -> None:
+        """Remember a peer's reservation until the connection is lost."""
+        self.peer_reservations[sender] = message.ballot
+
+    def peer_up(self, peer: int) -> None:
+        """Repeat the announcements that the peer may have missed: this node's reservation, and the coming floor."""
+        context = self._context
+        if self.is_enabled and self._acceptor.reserved:
+            context.send(peer, Reserved(self._acceptor.reserved))
+        if self.is_enabled and context.floor_ballot:
+            context.send(peer, Versions(0, (), context.floor_ballot << ballots.STEP_BITS))
 
     def peer_lost(self, peer: int) -> None:
         """Write above the peer's reservation from now on.

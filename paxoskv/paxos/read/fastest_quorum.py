@@ -26,12 +26,14 @@ class FastestQuorum:
         """Fastest first."""
         self._minimal: list[int] = []
         """The quorum among `_nodes`, once it has been computed."""
-        self._took_s = 0.0
+        self._sent_at = self._took_s = 0.0
         self._compare_at = context.now + _COMPARE_S
 
     def record_answers(self, nodes: Iterable[int], sent_at: float) -> None:
         """Note the nodes that have completed a request, in the order of their replies."""
-        answered, self._took_s = list(nodes), self._context.now - sent_at
+        if sent_at < self._sent_at:
+            return  # A faster quorum has overtaken this one.
+        answered, self._sent_at, self._took_s = list(nodes), sent_at, self._context.now - sent_at
         if answered != self._nodes:
             self._nodes, self._minimal = answered, []
 

@@ -10,7 +10,7 @@ import msgpack
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import is_majority, majority
 from paxoskv.core.slots import key_slot
-from paxoskv.paxos.ballot import ballot_of, round_of, show_version
+from paxoskv.paxos.ballot import ballot_of, show_version
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import GcRequest, Message, Proposals, Purged, SyncPage
 from paxoskv.paxos.records import Record, Records
@@ -126,8 +126,8 @@ class SyncInvariant:
         if start is not None and is_requested and self._pages.get(node) != (epoch, start):
             self._pages[node] = (epoch, start)
             for key, record in engine.records.resident.items():
-                # The sources may have no record of a key with an initial ballot or a partly collected tombstone.
-                if key >= start and round_of(ballot_of(record.accepted)) and not is_tombstone(record.register):
+                # The sources may have no record of a partly collected tombstone.
+                if key >= start and record.accepted and not is_tombstone(record.register):
                     held[key] = record.accepted
 
     def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:

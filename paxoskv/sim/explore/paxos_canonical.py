@@ -46,6 +46,7 @@ from paxoskv.paxos.messages import (
     Reads,
     Refused,
     Registers,
+    Reserved,
     TakeOver,
     Versions,
 )
@@ -115,7 +116,7 @@ _IGNORED: Final[dict[type, str]] = {
     Recovery: "_acceptor _context _maps _records",
     ResultCache: "_context _states bytes",
     Rounds: "_context _detector _durability _host _records _vote",
-    TakeOvers: "_acceptor _context _durability _history",
+    TakeOvers: "_acceptor _context _durability _history peer_reservations",
     Tally: "group",
     TombstoneCollector: "_acceptor _agreed _checkpoint_at _checkpoint_due _context _own _renew",
     VoteStore: "_changed _changes _dropped _records dropped tombstones",
@@ -165,6 +166,8 @@ def prune(world: "World") -> None:
             continue
         if shape.answers is not None and find_form(world, target).own.isdisjoint(shape.answers):
             continue
+        if shape.template != () and all(part[0] == Reserved.__name__ for part in shape.template):
+            continue  # `PaxosWorld.crash` discards announcements before they have an effect.
         kept.append((source, target, frame))
     world.frames = kept
 
@@ -427,7 +430,6 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (VoteStore, "durable"): lambda walk, owner, value: 0,
     (Record, "sequence"): _late,
     (TakeOvers, "_pending_row"): _late,
-    (TakeOvers, "peer_reservations"): _by_node,
     (ProposalBatch, "unconfirmed"): lambda walk, owner, value: value and _plain(value)[1:],
     (Record, "prior"): lambda walk, owner, value: walk.prior(value),
     (Durability, "_held"): lambda walk, owner, value: walk.held(value),

@@ -56,6 +56,12 @@ class PaxosWorld(World):
             engine.use_features(features.ALL)
             engine.proposer.take_overs.reserve_beyond(ballots.round_of(engine.acceptor.promise_floor))
 
+    def crash(self, number: int, keeping: int) -> None:
+        # Announcements may be lost, and a peer that has one would never test the restarted node's promise floor.
+        for node in self.nodes.values():
+            node.engine.proposer.take_overs.peer_reservations.clear()
+        super().crash(number, keeping)
+
     @staticmethod
     def fixed(bounds: Bounds) -> Collection[int]:
         if bounds.forgets or any(request[0] == operations.GET for _, request in bounds.operations):

@@ -190,7 +190,7 @@ def test_a_key_written_and_evicted_after_its_promise_was_found_is_not_collected(
 
 
 def test_a_few_promises_are_not_worth_a_floor() -> None:
-    """One short outage must not disable initial ballots in a store that never deletes."""
+    """One short outage must not give a store that never deletes a floor."""
     assert counted(minutes_later(started_with_promises(30, (1, 2, 3))), "proposed_steps") == [0] * 3
 
 

@@ -148,7 +148,7 @@ def test_two_readers_of_a_partly_collected_key_do_not_livelock(cluster: Cluster)
 
 
 def test_first_writes_have_results_while_the_first_floor_is_set() -> None:
-    """The home uses its initial ballot just before the peers get a floor."""
+    """The home begins a first write just before the peers get a floor."""
     cluster = Cluster(nodes=5, capacity=Capacity(tombstones=1))
     [key, *_], [new, *_] = homes(1, 5), homes(2, 5)
     ask(cluster, 2, operations.PUT, b"old", key)

@@ -1,14 +1,15 @@
 """A schedule for each rule of the take-over (protocol.md section 3). Each fails with its mutants."""
 
 import pytest
-from harness.moves import KEY, MovingCluster
+from harness.moves import KEY, MovingCluster, key_where
 from harness.rules import Rules
 
 from paxoskv.core.errors import Unavailable
-from paxoskv.core.operations import APPEND, OK, PUT, Operation
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import APPEND, DELETE, OK, PUT, Operation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, make_ballot
-from paxoskv.paxos.messages import Promised, Proposals, SyncPage, TakeOver
+from paxoskv.paxos.messages import Promised, Proposals, Reserved, SyncPage, TakeOver
 from paxoskv.wire import paxos
 
 ABC = (1, 2, 3)
@@ -60,6 +61,7 @@ def bounce(cluster, node):
         cluster.engine(number).proposer.take_overs.peer_reservations.clear()
     cluster.crash(node)
     cluster.restart(node)
+    cluster.packets = [packet for packet in cluster.packets if type(packet.message) is not Reserved]
 
 
 def assert_one_round(cluster, node, key, peers):
@@ -156,6 +158,7 @@ def test_without_the_feature_a_node_sends_and_stores_only_what_release_0_2_0_kno
 
 def test_without_a_quorum_a_write_fails_definitely():
     cluster = owned_by(1)
+    cluster.engine(1).proposer.take_overs.peer_reservations.clear()
     cluster.crash(2)
     cluster.crash(3)
     assert not cluster.engine(1).context.promise_floor, "the reservation is still usable"
@@ -172,6 +175,25 @@ def test_writes_that_a_crashed_node_misses_are_repaired_without_a_new_ballot():
     cluster.restart(1)
     cluster.run_among(seconds=2.0)
     assert {key: cluster.record(1, key).accepted for key in versions} == versions
+
+
+def test_a_node_that_has_missed_the_announcement_of_a_floor_inserts_with_a_known_outcome():
+    cluster = MovingCluster(4, 3, take_over=True, sweeps=True, capacity=Capacity(tombstones=1))
+    elsewhere = key_where(cluster.map(1), lambda nodes, home: 1 not in nodes)
+    shared = key_where(cluster.map(1), lambda nodes, home: 1 in nodes)
+    cluster.put((1, 2, 3, 4), b"", b"{%s}warm" % shared)
+    for node in cluster.up:
+        cluster.engine(node).proposer.take_overs.peer_reservations.clear()
+    for peer in (2, 3, 4):
+        cluster.cut(1, peer)
+    cluster.put((2, 3, 4), b"x", elsewhere)
+    cluster.call((2, 3, 4), DELETE, None, elsewhere)
+    cluster.run_among((2, 3, 4), 30.0, until=lambda: all(cluster.engine(node).acceptor.floor for node in (2, 3, 4)))
+    assert cluster.engine(2).acceptor.floor
+    for peer in (2, 3, 4):
+        cluster.connect(1, peer)
+    cluster.run_among(seconds=0.02)
+    cluster.put((1, 2, 3, 4), b"x", shared)
 
 
 def test_an_owner_learns_a_promise_floor_from_one_refusal():

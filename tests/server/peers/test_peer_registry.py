@@ -30,7 +30,7 @@ def known() -> PeerRegistry:
 def test_a_cluster_forms_once_all_founders_are_connected(known: PeerRegistry) -> None:
     meet(known, hello(2))
     assert known.unmet == [3]
-    # A new cluster has nothing to copy. Waiting for all founders is better, because it keeps initial ballots enabled.
+    # A new cluster has nothing to copy. Waiting for all founders is better, because it proves that the cluster is new.
     assert not known.may_vote(caught_up=True, uptime_s=9)
     meet(known, hello(3))
     assert known.is_new_cluster

@@ -40,8 +40,9 @@ class Acceptors:
         self._durable_floors = (self._floor, self._time_floor)
         self._own_promises: dict[tuple[bytes, Ballot], Promise] = {}
         """The promises to this node's ballots since its last restart, durable or not."""
-        self._promise_floor = self._reserved = NO_BALLOT
-        """The latter is durable. The former applies to keys that the reference has not seen yet, too."""
+        self._promise_floor = self._floor_at_restart = NO_BALLOT
+        self._reserved = NO_BALLOT
+        """The durable reservation."""
         self._epoch = epoch
         self._stale_slots = 0
 
@@ -110,6 +111,11 @@ class Acceptors:
             if version.ballot >= self._reserved:
                 raise tree.error(f"(P5) node {self._node} sends {show(version)} without a durable reservation")
             tree.offer(version, Offer(encoded, promise))
+
+    def check_page(self, page: SyncPage) -> None:
+        """Check that a page which this node sends covers the promises that its restart may have lost."""
+        if to_ballot(page.promise_floor) < self._floor_at_restart:
+            raise RefinementError(f"(P5) node {self._node} sends a page without its promise floor")
 
     def _own_promise(self, tree: Tree, ballot: Ballot) -> Promise:
         if (tree.key, ballot) not in self._own_promises:
@@ -181,7 +187,7 @@ class Acceptors:
         """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them."""
         if promise_floor < self._reserved:
             raise RefinementError(f"(P5) node {self._node} restarts with a promise floor below its reservation")
-        self._promise_floor = promise_floor
+        self._promise_floor = self._floor_at_restart = promise_floor
         self._own_promises.clear()
         self._uncommitted.clear()
         self._floor, self._time_floor = self._durable_floors

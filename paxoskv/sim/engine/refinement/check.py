@@ -10,7 +10,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.engine import Effects
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.paxos.messages import Accepted, MapState, Message, Promised, Proposals, Reads, TakeOver, Versions
+from paxoskv.paxos.messages import Accepted, MapState, Message, Promised, Proposals, Reads, SyncPage, TakeOver, Versions
 from paxoskv.sim.engine.refinement.acceptors import Acceptors, Recovered
 from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_version
 from paxoskv.sim.engine.refinement.tree import Proposal, Tree
@@ -95,6 +95,8 @@ class Refinement:
                     take_overs.append(message)
                 elif type(message) is Reads:
                     self._reads[node, peer, message.number] = message
+                elif type(message) is SyncPage:
+                    self._acceptors[node].check_page(message)
                 elif type(message) is Accepted:
                     self._check_accepted(node, self._accepts[peer, node, message.number], message)
                 elif type(message) is Promised:
