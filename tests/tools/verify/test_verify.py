@@ -214,8 +214,9 @@ def test_an_external_cluster_can_be_verified_twice_and_keeps_its_other_keys(tmp_
             )
             assert done.returncode == 0, done.stdout + done.stderr
             assert "linearizable" in done.stdout
-        with paxoskv.sync.connect(cluster.endpoints) as kv:
-            assert kv.get("a") == (b"mine", version)
+            with paxoskv.sync.connect(cluster.endpoints) as kv:
+                assert kv.get("a") == (b"mine", version)
+                kv.put("paxoskv-verify/a", "1")  # So short a run may have left no key.
     lines = (tmp_path / "2" / "history.jsonl").read_text().splitlines()
     assert any("initial" in json.loads(line) for line in lines), "the second run sees the first run's keys"
 
