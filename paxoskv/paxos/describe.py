@@ -17,7 +17,9 @@ Description = dict[str, Any]
 def message(sent: Message) -> list[Description]:
     """Describe a message, with one entry per key where possible. `batch` pairs replies with requests."""
     if isinstance(sent, messages.Proposals):
-        prepares = zip(sent.prepare_keys, sent.prepare_ballots, strict=True)
+        prepares = (
+            () if isinstance(sent, messages.TakeOver) else zip(sent.prepare_keys, sent.prepare_ballots, strict=True)
+        )
         accepts = enumerate(zip(sent.accept_keys, sent.accept_versions, sent.accept_registers, strict=True))
         return [
             {"kind": "Prepare", "batch": sent.number, "key": text(key), "ballot": show_ballot(ballot)}

@@ -126,7 +126,7 @@ def test_old_voters_cannot_act_if_the_new_ones_could_have_finished_without_them(
 def test_move_accepts_a_map_with_a_field_of_a_later_release():
     cluster = purging()
     joint = cluster.engine(1).cluster_map.begin_move(map(Member, (1, 2)), 0)
-    foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(joint.encode()), "unknown"])
+    foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(joint.encode()), joint.routing, "unknown"])
     cluster.inject(2, 1, messages.ProposeMap(cluster.engine(1).election.term, foreign))
     await_epoch(cluster, 2)
     assert cluster.engine(2).cluster_map == joint.finish_move()

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from harness.processes import check_all_operations, fill, move_data, running_cluster, small_disk
+from harness.waiting import eventually_async
 from sim.system.scripted import run
 
 import paxoskv
@@ -192,8 +193,9 @@ def test_without_a_majority_errors_are_definite_until_something_was_sent(is_sile
             three.kill(cuts_power=is_silent)
             with pytest.raises(paxoskv.OutcomeUnknown, match=one.client_address):
                 await kv.put("held", "2")  # Node 1 owns this key, so an Accept goes out.
+            await eventually_async(lambda: not one.node.driver.engine.context.up)
             with pytest.raises(paxoskv.Unavailable, match=one.client_address):
-                await kv.put("fresh", "2")  # Only a Prepare goes out for this key.
+                await kv.put("fresh", "2")  # Without a reachable peer, only a Prepare goes out for this key.
             with pytest.raises(paxoskv.Unavailable, match=one.client_address):
                 await kv.get("held")
             two.start()

@@ -64,13 +64,14 @@ class State(enum.IntEnum):
 class _Speed:
     """How one node serves reads, or writes."""
 
-    __slots__ = ("best_s", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
+    __slots__ = ("best_s", "is_on_trial", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
 
     def __init__(self) -> None:
         self.last_s = 0.0
         self.last_at = -math.inf
         """When `record_turn` set `last_s`."""
         self.best_s = math.inf
+        self.is_on_trial = False
         self.slow_answers = 0
         self.trial_s = 0.0
         """The interval between trial calls while the node is SLOW, else 0."""
@@ -234,7 +235,9 @@ class Health:
         self._judge(speed, speed.last_s, others_s if has_successor else math.inf)
 
     def _judge(self, speed: _Speed, seconds: float, others_s: float) -> None:
-        self.samples = False
+        # A read's sample must not take the place of a trial write's, or the reverse.
+        speed.is_on_trial = False
+        self.samples = any([each.is_on_trial for each in self._speeds])
         speed.last_s, speed.best_s = seconds, min(speed.best_s, seconds)
         # The baseline includes the node's own best, so that distance alone does not move its keys to other nodes.
         is_slow = seconds > _SLOW_TIMES * max(others_s, speed.best_s) + _SLOW_S
@@ -259,7 +262,7 @@ class Health:
         if self._is_backlogged or now < speed.trial_at:
             return False
         speed.trial_s = min(2 * speed.trial_s, _TRIAL_S_MAX)
-        speed.trial_at, self.samples = now + speed.trial_s, True
+        speed.trial_at, speed.is_on_trial, self.samples = now + speed.trial_s, True, True
         return True
 
 

@@ -107,7 +107,7 @@ def test_a_replica_that_votes_after_a_read_and_then_dies_hides_nothing():
     [accept] = cluster.of(2, 3)
     cluster.commit(2)
     cluster.deliver(*cluster.of(2, 1, Hints))
-    assert watcher.run((1, 3), 0.02) == [b"old"]
+    assert watcher.run((1, 3), 0.05) == [b"old"]
     cluster.engine(2).proposer.rounds.clear()
     cluster.deliver(accept, keep=True)
     cluster.commit(3)

@@ -398,6 +398,7 @@ def test_the_successor_of_a_restarted_sender_keeps_its_promise(restarts):
     cluster.engine(1).context.promise_floor = 0  # Safety must not depend on what a proposer has heard.
     if restarts:
         bounce(cluster, 4)
+    assert cluster.engine(4).acceptor.promise_floor >= cluster.engine(2).acceptor.promise_floor > 0
     append_among(cluster, (1, 4), b"b")
     assert cluster.get((3, 4)) == b"ab"
 

@@ -152,7 +152,12 @@ async def add_joiner_and_kill_it(cluster):
 def test_a_dry_run_does_not_take_a_restarted_joiner_for_lost():
     async def script(cluster, kv):
         await start(cluster, await add_joiner_and_kill_it(cluster))
-        await apply(kv, Remove((4,)), dry_run=True)
+        try:
+            await apply(kv, Remove((4,)), dry_run=True)
+        except Unavailable:
+            # A page that is sent before the link is up in both directions is lost, and delays the move.
+            assert cluster.map.move
+            await apply(kv, Remove((4,)), dry_run=True)
 
     run(script, replicas=1)
 
