@@ -66,7 +66,7 @@ class Proposals(Fields, tag=0):
 
 
 class TakeOver(Proposals, tag=37):
-    """Accepts that carry their own Prepares (P1 to P6). The journal gets those that were granted, as `Proposals`."""
+    """Accepts that carry their own Prepares (P1 to P7). The journal gets those that were granted, as `Proposals`."""
 
     bases: tuple[VersionOrZero, ...] = ()
     """The sender's vote on each key, from which its register continues."""

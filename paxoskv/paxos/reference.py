@@ -137,7 +137,7 @@ NO_VOTE: Final = Vote(Version(NO_BALLOT, 0), Register(None, {}))
 """The root of the tree. Every acceptor starts with this vote, so it is chosen from the beginning."""
 TAKE_OVER_REPLICAS_MAX: Final = 3
 """The most replicas among which any two are a quorum (P1)."""
-RESERVED_ROUNDS: Final = 64
+RESERVED_ROUNDS: Final = 16
 
 
 # Messages. An acceptor answers each request with its vote, or with a refusal.

@@ -99,6 +99,7 @@ class KeyState:
         "record",
         "round_seen",
         "scheduled",
+        "taken_over_by",
         "time_floor",
         "waiting",
         "wake",
@@ -145,6 +146,9 @@ class KeyState:
         self.accepts: list[PendingAccept] = []
         self.is_unconfirmed = False
         """The only Accept is a take-over that no peer has voted for yet, so phase 1 is not complete (P4)."""
+
+        self.taken_over_by: Operation | None = None
+        """A write that was first sent in a take-over, if the local record has been busy with it ever since (P7)."""
 
         # While FORWARDING.
         self.forward_ballot = 0
@@ -235,6 +239,7 @@ class KeyState:
         assert self.phase not in (Phase.PREPARING, Phase.OWNING)
         self.group = group
         self.promises = Tally(group)
+        self.taken_over_by = None
         if self.record is not None and node not in group.nodes:
             self.record.release(0)
             self.record = None
@@ -271,6 +276,10 @@ class KeyState:
         assert self.phase is Phase.PREPARING
         assert self.promises.has_quorum()
         self.phase = Phase.OWNING
+        if self.taken_over_by is not None:
+            # This node confirms no tombstone while its record is busy, so the write's lineage entry cannot have been
+            # collected. The write may therefore count as first sent at this ballot, which is above any horizon (P7).
+            self.taken_over_by.exposed = self.ballot
         base = self.base_register if self.base_version else registers.beginning(self.floor, self.time_floor)
         self.draft = Draft(self.ballot << ballots.STEP_BITS, base)
         self.base_register = self.known_register = registers.EMPTY
@@ -297,8 +306,9 @@ class KeyState:
         return accept
 
     def resume_accept(self, register: bytes, operation: Operation, result: Result) -> PendingAccept:
-        """Take over a write whose Accept the fast path has sent, at the version given to `resume_ownership`."""
+        """Adopt a write whose Accept the fast path has sent, at the version given to `resume_ownership`."""
         self.deadline = operation.deadline
+        self.taken_over_by = operation if self.is_unconfirmed else None
         return self.add_accept(register, [(operation, result)], [])
 
     def join_last_accept(self, answers: list[tuple[Operation, Result]], jobs: list[ForwardedRequest]) -> None:

@@ -1,4 +1,4 @@
-"""The sender's side of a take-over: both phases for a key in one round trip (protocol.md section 3, P1 to P6).
+"""The sender's side of a take-over: both phases for a key in one round trip (protocol.md section 3, P1 to P7).
 
 It implements the reference's `Proposer._promise_locally`. `fast_path` then builds the registers, `rounds` holds the
 local vote back until a peer has voted, and `Acceptor.screen` checks the conditions at that peer.
@@ -52,7 +52,7 @@ class TakeOvers(Component):
             self.limit = self._pending_limit
         self.note_floors(acceptor.floor, acceptor.time_floor)
         context.note_floor(acceptor.promise_floor)
-        # The write is exposed at once. If a floor refused its ballot, its outcome could be unknown (B6).
+        # The write is exposed at once. If it were forwarded from below a floor, its outcome would be unknown (B6).
         round_min = ballots.round_of(context.floor_ballot)
         promised: list[Record] = []
         others: list[Record] = []
@@ -83,7 +83,7 @@ class TakeOvers(Component):
         return promised, others
 
     def _is_possible(self, group: ReplicaSet) -> bool:
-        """Whether this node and any one peer are a quorum (P1), and such a peer is reachable.
+        """Whether this node and any one peer are a quorum (P1), and such a peer is connected.
 
         Without one the write would time out with an unknown outcome, whereas a failed Prepare is a definite error.
         """
@@ -113,12 +113,15 @@ class TakeOvers(Component):
         self.peer_reservations[sender] = message.ballot
 
     def peer_up(self, peer: int) -> None:
-        """Repeat the announcements that the peer may have missed: this node's reservation, and the coming floor."""
+        """Repeat the announcements that the peer may have missed: this node's reservation, and the known floors."""
         context = self._context
-        if self.is_enabled and self._acceptor.reserved:
+        if not self.is_enabled:
+            return
+        if self._acceptor.reserved:
             context.send(peer, Reserved(self._acceptor.reserved))
-        if self.is_enabled and context.floor_ballot:
-            context.send(peer, Versions(0, (), context.floor_ballot << ballots.STEP_BITS))
+        for floor in (context.floor_ballot, context.promise_floor):
+            if floor:
+                context.send(peer, Versions(0, (), floor << ballots.STEP_BITS))
 
     def peer_lost(self, peer: int) -> None:
         """Write above the peer's reservation from now on.

@@ -4,7 +4,7 @@ import pytest
 from harness.moves import KEY, MovingCluster, key_where
 from harness.rules import Rules
 
-from paxoskv.core.errors import Unavailable
+from paxoskv.core.errors import OutcomeUnknown, Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, OK, PUT, Operation
 from paxoskv.paxos import register as registers
@@ -17,6 +17,7 @@ TAKE_OVERS = "paxos.propose.take_over:TakeOvers."
 ACCEPTOR = "paxos.acceptor:Acceptor."
 REFUSE = ACCEPTOR + "_refuse_take_overs"
 ROUNDS = "paxos.propose.rounds:Rounds."
+KEY_STATE = "paxos.propose.key_state:KeyState."
 RECOVERY = "paxos.recovery:Recovery."
 rules = Rules()
 catches = rules.catches
@@ -156,7 +157,7 @@ def test_without_the_feature_a_node_sends_and_stores_only_what_release_0_2_0_kno
     assert paxos.CODEC.decode(paxos.CODEC.encode(page)) == page
 
 
-def test_without_a_quorum_a_write_fails_definitely():
+def test_without_a_connected_peer_a_write_fails_definitely():
     cluster = owned_by(1)
     cluster.engine(1).proposer.take_overs.peer_reservations.clear()
     cluster.crash(2)
@@ -177,6 +178,7 @@ def test_writes_that_a_crashed_node_misses_are_repaired_without_a_new_ballot():
     assert {key: cluster.record(1, key).accepted for key in versions} == versions
 
 
+@catches("P7", "old exposure kept", KEY_STATE + "become_owner", "self.taken_over_by is not None", "False")
 def test_a_node_that_has_missed_the_announcement_of_a_floor_inserts_with_a_known_outcome():
     cluster = MovingCluster(4, 3, take_over=True, sweeps=True, capacity=Capacity(tombstones=1))
     elsewhere = key_where(cluster.map(1), lambda nodes, home: 1 not in nodes)
@@ -192,7 +194,6 @@ def test_a_node_that_has_missed_the_announcement_of_a_floor_inserts_with_a_known
     assert cluster.engine(2).acceptor.floor
     for peer in (2, 3, 4):
         cluster.connect(1, peer)
-    cluster.run_among(seconds=0.02)
     cluster.put((1, 2, 3, 4), b"x", shared)
 
 
@@ -418,6 +419,26 @@ def test_a_new_key_starts_from_the_floors_of_its_voter(name):
             registers.decode(register).horizon if name == "floor" else registers.highest_timestamp(register)
         ) == floor
     assert cluster.engine(2).proposer.counters["preemptions"] == 1
+
+
+@catches("P7", "after a move", KEY_STATE + "change_replicas", "self.taken_over_by = None", "pass")
+def test_a_sender_that_has_left_the_replicas_does_not_repeat_a_collected_write():
+    cluster = MovingCluster(take_over=True, sweeps=True, capacity=Capacity(tombstones=1))
+    reserve(cluster, ABC)
+    operation = Operation(APPEND, KEY, b"once", deadline=cluster.now + 100)
+    cluster.submit(1, operation)
+    vote_at(cluster, 1, 2)
+    cluster.begin_move((2, 3), (2, 3, 4))
+    cluster.finish_move((2, 3, 4))
+    assert cluster.get((2, 3, 4)) == b"once"
+    cluster.call((2, 3, 4), DELETE)
+    cluster.run_among((2, 3, 4), 30.0, until=lambda: not any(cluster.record(node).promised for node in (2, 3, 4)))
+    cluster.run_among((2, 3, 4), 0.1)
+    cluster.engine(1).offer_map(cluster.map(2), cluster.now)
+    cluster.end_iteration(1)
+    cluster.run_among(seconds=5.0, until=lambda: operation.done)
+    assert cluster.result(operation).status == OutcomeUnknown.status
+    assert cluster.get((2, 3, 4)) is None
 
 
 test_mutant = rules.mutant_test()

@@ -733,8 +733,7 @@ def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
 def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
     async def script(stage, _):
         async def write(_):
-            # Through the watch's own node, the poll could be answered before the write is chosen.
-            async with stage.through(2) as other:
+            async with stage.through(1) as other:
                 await other.put("k", "first")
                 await asyncio.sleep(0.5)
                 await other.put("k", "second")
@@ -743,6 +742,9 @@ def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
             await kv.get("other")
             await kv.get("other")
 
+        # The writer owns the key. A promise would cause a hint, and the poll could be answered before the write.
+        async with stage.through(1) as other:
+            await other.put("k", "old")
         async with stage.connect(prefer=0) as kv, kv.watch("k") as watch:
             await anext(watch)
             waiting = asyncio.create_task(anext(watch))
