@@ -134,7 +134,7 @@ def set_replicas(replicas: int, endpoints: str, timeout: float, yes: bool, dry_r
     _change_with_consent(endpoints, timeout, SetReplicas(replicas), yes, dry_run, as_json)
 
 
-@member.command("set-routing", short_help="Choose which nodes clients send their calls to.")
+@member.command("set-routing", short_help="Choose which nodes get the clients' calls.")
 @click.argument("routing", metavar="SETTING", type=Keyword([PREFERRED, SPREAD]))
 @endpoints_option
 @timeout_option
@@ -142,7 +142,7 @@ def set_replicas(replicas: int, endpoints: str, timeout: float, yes: bool, dry_r
 def set_routing(
     routing: Literal["preferred", "spread"], endpoints: str, timeout: float, dry_run: bool, as_json: bool
 ) -> None:
-    """Send calls to one node of each replica set ("preferred", the default), or to all by key hash ("spread").
+    """Send writes to one node of each replica set ("preferred", the default), or to all by key hash ("spread").
 
     "preferred" keeps a client's calls in one batch, which costs less CPU. Use "spread" if the preferred node is
     saturated. No data moves, and running clients follow the change. In Raft mode, the setting applies only to reads.

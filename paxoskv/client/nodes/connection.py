@@ -154,7 +154,10 @@ class Connection(NodeStream):
                 self.loop.call_soon(self.loop.call_soon, self.flush)
             else:
                 self.loop.call_soon(self.flush)
-        if size > _FRAME_BYTES or len(self._requests) >= _FRAME_REQUESTS:
+        # The first frame after an idle period must wait for that poll.
+        if size > _FRAME_BYTES or (
+            len(self._requests) == _FRAME_REQUESTS and self.loop.time() - self.heard_at <= PAUSE_S
+        ):
             self.flush()
         return identifier
 

@@ -245,8 +245,12 @@ class Health:
 
     def record_answer(self, is_read: bool, now: float) -> None:
         """Record that the node has answered before any hedge did. That ends SLOW, unless its latency says otherwise."""
-        if self._speeds[is_read].slow_answers < _SLOW_ANSWERS:
-            self._speeds[is_read].trial_s = 0.0
+        speed = self._speeds[is_read]
+        if speed.is_on_trial:
+            # The trial was a transaction or a large call, whose latency is not comparable.
+            speed.is_on_trial, speed.slow_answers = False, 0
+        if speed.slow_answers < _SLOW_ANSWERS:
+            speed.trial_s = 0.0
         else:
             self.mark_slow(is_read, now)
 

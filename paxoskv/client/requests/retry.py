@@ -344,11 +344,23 @@ class RetryingRequest:
             tried.clear()
         # Leaving a node that has stopped adds no load, so it needs no budget.
         elif all([attempt.link.health.has_stopped(attempt.connection, now) for attempt in attempts]) or (
-            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and router.hedging.take_token(now)
+            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and (self._is_stuck() or router.hedging.take_token(now))
         ):
             # While limits are being changed, nodes differ. That error would be definite, but a copy is in flight.
             with contextlib.suppress(OutOfLimits):
                 self._send(link, now)
+
+    def _is_stuck(self) -> bool:
+        """Whether every attempt is at a node that hedges have overtaken, and that has answered no call since.
+
+        Such a node may still answer probes, as when it is cut off from its peers. An overloaded one would answer calls.
+        """
+        return all(
+            [
+                attempt.link.health.is_slow(self._is_read) and attempt.connection.answered_at < attempt.sent_at
+                for attempt in self._attempts
+            ]
+        )
 
     def _pick(self, avoid: Container[Link]) -> Link | None:
         return self._router.pick(self._request.key, avoid, self._is_read)

@@ -91,7 +91,7 @@ def run_schedule(seed: int, chained: bool) -> Iterator[object]:
             record = cluster.engine(number).records.get(KEY)
             assert record is not None
             record.promised = rng.choice((0, 1, 1))
-            cluster.engine(number).acceptor.restore_floor(rng.randrange(4) << 28)
+            cluster.engine(number).acceptor.restore_floor(rng.randrange(4) * (1 << 28 | 1 << 20))
     loss = rng.choice((0.0, 0.2, 0.5))
     for _ in range(100):
         number, draw = rng.choice(cluster.up), rng.random()

@@ -75,3 +75,18 @@ def slowest_call_s(call, fault, node):
 )
 def test_a_failed_node_delays_no_call_for_long(call, node, bound_s, fault):
     assert slowest_call_s(call, fault, node) < bound_s
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("fault", ["pause", "cut off from its peers"])
+def test_calls_beyond_the_hedging_budget_leave_a_failed_node_too(fault):
+    async def script(stage, kv):
+        for number in range(100):
+            await kv.put(f"key/{number}", "v")
+        with contextlib.ExitStack() as stack:
+            fail(stage, stack, fault, 1)
+            began = stage.now
+            await asyncio.gather(*[kv.put(f"key/{number}", "w") for number in range(1000)])
+            assert stage.now - began < 0.1
+
+    run(script)
