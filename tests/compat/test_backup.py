@@ -175,7 +175,7 @@ def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND])
+@pytest.mark.parametrize("commit", [SECOND, THIRD])
 def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
         for node in (1, 2):
@@ -196,13 +196,13 @@ def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [SECOND])
-def test_a_backup_is_the_only_way_back_once_transactions_are_on(release, tmp_path):
+@pytest.mark.parametrize(("commit", "feature"), [(SECOND, "transactions"), (THIRD, "take-over")])
+def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature, tmp_path):
     def assert_refused():
         assert cluster.stop(1) == 0
         release.start_node(cluster, 1)
         assert cluster.nodes[1].process.wait(120) == 3
-        assert "not support (transactions)" in cluster.nodes[1].log_tail
+        assert feature in cluster.nodes[1].log_tail.partition("not support")[2]
         cluster.kill(1)
         upgrade(cluster)
 

@@ -1,15 +1,19 @@
 """The routing setting waits for the last upgrade, and released clients keep working under both of its values."""
 
 import json
+import shlex
 
 import pytest
 from harness.backups import run
+from harness.manual import example
 from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
 from compat.release import THIRD
 from paxoskv.core import features
+
+SPREAD = shlex.split(example("docs/guides/tune.md", "set-routing spread"))[1:]
 
 
 def upgrade_node(cluster, node):
@@ -20,7 +24,7 @@ def upgrade_node(cluster, node):
 
 
 def assert_refused(cluster):
-    refused = run(cluster, "member", "set-routing", "spread", code=3)
+    refused = run(cluster, *SPREAD, code=3)
     assert "upgrade all nodes" in refused.stderr
 
 
@@ -37,7 +41,8 @@ def test_the_routing_is_set_after_an_upgrade_beside_a_released_client(release, t
         assert run(cluster, "status").stdout.count(" preferred ") >= 3
         with client_process(cluster, release.environment) as old, paxoskv.sync.connect(cluster.endpoints) as new:
             for count, routing in enumerate(("spread", "preferred")):
-                assert json.loads(run(cluster, "member", "set-routing", routing, "--json").stdout)["routing"] == routing
+                assert f"routing: {routing}" in run(cluster, *SPREAD[:-1], routing).stdout
+                assert json.loads(run(cluster, "member", "list", "--json").stdout)["routing"] == routing
                 assert old("kv.incr('n').value") == 2 * count + 1
                 assert new.incr("n", timeout=60).value == 2 * count + 2
                 eventually(

@@ -122,10 +122,10 @@ def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
         load.run(0.05)
         healthy = len(load.done)
         load.delay_s = {1: 0.01, 3: 0.01}
-        load.run(0.15)
+        load.run(0.2)
         load.done.clear()
-        load.run(0.05)
-        assert len(load.done) > healthy / 2, seed
+        load.run(0.1)
+        assert len(load.done) / 2 > healthy / 2, seed
 
 
 @pytest.mark.slow

@@ -279,6 +279,8 @@ async def _change(kv: Client, change: MapChange, dry_run: bool, as_json: bool, h
         found = await members.finish_change(kv, change, plan, progress.moving)
     if as_json or not dry_run:
         _show_members(found, as_json, dry_run=dry_run, transfers=plan.transfers, warnings=plan.warnings)
+        if isinstance(change, SetRouting) and found.routing == PREFERRED and not as_json:
+            click.echo(f"routing: {PREFERRED}")  # The table names only the other setting.
 
 
 async def _abort(kv: Client, dry_run: bool, as_json: bool) -> None:

@@ -137,7 +137,7 @@ class LentConnection(Generic[ChannelT]):
         if answer.expires_at:
             reply = (answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
         if now >= self._sample_at:
-            self._sample_at, self.link.health.samples = now + _SAMPLE_S, True
+            self._sample_at, self.link.health.samples = now + _SAMPLE_S, [True, True]
         if answer.id == attempt.identifier and attempt.accept(reply, ids, now):
             return reply
         self._unanswered.append(attempt)

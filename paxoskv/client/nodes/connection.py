@@ -96,6 +96,8 @@ class Connection(NodeStream):
         self._requests: list[wire.Request] = []
         self._requests_bytes = 0
         self._flushing = False
+        self._awaits_poll = False
+        """Whether the queued requests are the first after an idle period."""
         self._has_given_up = False
         """Whether any request was abandoned before its reply."""
         self._waiting_since = 0.0
@@ -151,13 +153,11 @@ class Connection(NodeStream):
             if len(self.in_flight) == 1 and now - self.heard_at > PAUSE_S:
                 # After an idle period, poll the socket once before writing. If the connection has closed meanwhile, the
                 # request fails definitely instead of having an unknown outcome.
+                self._awaits_poll = True
                 self.loop.call_soon(self.loop.call_soon, self.flush)
             else:
                 self.loop.call_soon(self.flush)
-        # The first frame after an idle period must wait for that poll.
-        if size > _FRAME_BYTES or (
-            len(self._requests) == _FRAME_REQUESTS and self.loop.time() - self.heard_at <= PAUSE_S
-        ):
+        if size > _FRAME_BYTES or (len(self._requests) >= _FRAME_REQUESTS and not self._awaits_poll):
             self.flush()
         return identifier
 
@@ -203,7 +203,7 @@ class Connection(NodeStream):
 
     def flush(self) -> None:
         """Send the queued requests, unless the node is stopping or they expired while this process was busy."""
-        self._flushing = False
+        self._flushing = self._awaits_poll = False
         requests = self._requests
         if requests and self._transport is not None and not self._transport.is_closing():
             self._requests = []

@@ -10,8 +10,9 @@
 | LEAVING | The node announces that it is stopping | The connection closes | Never: they wait for another |
 | DOWN | There is no verified connection | A handshake is verified | Never |
 
-Reads and writes are SLOW separately, since a node with a hung disk still serves reads. The longer a node stays SILENT,
-the more the client does. Each of these times is extended by the slack of a transfer that was under way (see `probes`).
+Reads and writes are SLOW separately, since a node with a hung disk still serves reads. Hedges away from a SLOW node
+that answers no such call need no budget. The longer a node stays SILENT, the more the client does. Each of these times
+is extended by the slack of a transfer that was under way (see `probes`).
 
 | After | Action |
 | --- | --- |
@@ -64,12 +65,14 @@ class State(enum.IntEnum):
 class _Speed:
     """How one node serves reads, or writes."""
 
-    __slots__ = ("best_s", "is_on_trial", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
+    __slots__ = ("answered_at", "best_s", "is_on_trial", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
 
     def __init__(self) -> None:
         self.last_s = 0.0
         self.last_at = -math.inf
         """When `record_turn` set `last_s`."""
+        self.answered_at = -math.inf
+        """When a sampled call was last answered before any hedge."""
         self.best_s = math.inf
         self.is_on_trial = False
         self.slow_answers = 0
@@ -85,8 +88,8 @@ class Health:
         """`on_stalled` is called at every check once the node has been SILENT for _STALLED_S."""
         self.watched: Connection | None = None
         """The connection that is being checked."""
-        self.samples = True
-        """Whether to sample the latency of the next request."""
+        self.samples = [True, True]
+        """By `is_read`: whether to sample the latency of the next request."""
         self._group = group
         self._on_silent = on_silent
         self._on_stalled = on_stalled
@@ -118,6 +121,13 @@ class Health:
     def is_slow(self, is_read: bool) -> bool:
         """Whether a node that is connected and not silent is SLOW."""
         return self._is_backlogged or self._speeds[is_read].trial_s > 0
+
+    def is_stuck(self, is_read: bool, since: float) -> bool:
+        """Whether the node is SLOW, and no call of this class has been answered there first since then.
+
+        Such a node may still answer probes, as when it is cut off from its peers. An overloaded one would answer calls.
+        """
+        return self.is_slow(is_read) and self._speeds[is_read].answered_at < since
 
     @property
     def has_contact(self) -> bool:
@@ -166,7 +176,7 @@ class Health:
     def _check(self, connection: Connection) -> None:
         if self.watched is not connection:
             return
-        self.samples = True
+        self.samples = [True, True]
         is_owed = connection.has_pending or bool(connection.probes.unanswered) or connection.is_silent
         if connection.takes_ids and connection.heard:
             connection.refresh_clock()
@@ -216,7 +226,7 @@ class Health:
     def record_latency(self, is_read: bool, seconds: float, is_chosen: bool) -> None:
         """Record a sample. The leader or the user's choice, `is_chosen`, is not given up for its latency alone."""
         others = [last_s for each in self._group if each is not self and (last_s := each._speeds[is_read].last_s)]
-        self._judge(self._speeds[is_read], seconds, math.inf if is_chosen else min(others, default=seconds))
+        self._judge(is_read, seconds, math.inf if is_chosen else min(others, default=seconds))
 
     def record_turn(self, is_read: bool, seconds: float, now: float) -> None:
         """Record a sample of a node that gets all the calls while the others idle, as a preferred node does."""
@@ -231,13 +241,11 @@ class Health:
         """
         others = [each._speeds[is_read] for each in self._group if each is not self and not each.is_slow(is_read)]
         others_s = max([other.last_s for other in others if now < other.last_at + _TURN_S_MAX], default=0.0)
-        speed = self._speeds[is_read]
-        self._judge(speed, speed.last_s, others_s if has_successor else math.inf)
+        self._judge(is_read, self._speeds[is_read].last_s, others_s if has_successor else math.inf)
 
-    def _judge(self, speed: _Speed, seconds: float, others_s: float) -> None:
-        # A read's sample must not take the place of a trial write's, or the reverse.
-        speed.is_on_trial = False
-        self.samples = any([each.is_on_trial for each in self._speeds])
+    def _judge(self, is_read: bool, seconds: float, others_s: float) -> None:
+        speed = self._speeds[is_read]
+        speed.is_on_trial = self.samples[is_read] = False
         speed.last_s, speed.best_s = seconds, min(speed.best_s, seconds)
         # The baseline includes the node's own best, so that distance alone does not move its keys to other nodes.
         is_slow = seconds > _SLOW_TIMES * max(others_s, speed.best_s) + _SLOW_S
@@ -246,8 +254,9 @@ class Health:
     def record_answer(self, is_read: bool, now: float) -> None:
         """Record that the node has answered before any hedge did. That ends SLOW, unless its latency says otherwise."""
         speed = self._speeds[is_read]
+        speed.answered_at = now
         if speed.is_on_trial:
-            # The trial was a transaction or a large call, whose latency is not comparable.
+            # A transaction or a large call has served as the trial, and its latency is not comparable.
             speed.is_on_trial, speed.slow_answers = False, 0
         if speed.slow_answers < _SLOW_ANSWERS:
             speed.trial_s = 0.0
@@ -257,6 +266,7 @@ class Health:
     def mark_slow(self, is_read: bool, now: float) -> None:
         """Route reads or writes around the node, except for trial calls."""
         speed = self._speeds[is_read]
+        speed.is_on_trial = False
         if not speed.trial_s:
             speed.trial_s, speed.trial_at = _TRIAL_S_MIN, now + _TRIAL_S_MIN
 
@@ -266,7 +276,7 @@ class Health:
         if self._is_backlogged or now < speed.trial_at:
             return False
         speed.trial_s = min(2 * speed.trial_s, _TRIAL_S_MAX)
-        speed.trial_at, speed.is_on_trial, self.samples = now + speed.trial_s, True, True
+        speed.trial_at, speed.is_on_trial, self.samples[is_read] = now + speed.trial_s, True, True
         return True
 
 

@@ -285,9 +285,9 @@ class Router:
         is_chosen = link is self._chosen_for(is_read)
         if self._topology.is_preferring and not is_chosen:
             link.health.record_turn(is_read, seconds, now)
-            if link.health.samples:
+            if link.health.samples[is_read]:
                 link.health.judge_turn(is_read, now, any([each.usable for each in self.links if each is not link]))
-        elif link.health.samples:
+        elif link.health.samples[is_read]:
             link.health.record_latency(is_read, seconds, is_chosen)
 
     def pick_replica(self, key: bytes, avoid: Container[Link]) -> Link | None:

@@ -211,7 +211,7 @@ class RetryingRequest:
             self._attempts[0].link.health.mark_slow(self._is_read, self._loop.time())
         router.hedging.replies += 1
         is_on_one_key = request.request_class in (READ, WRITE)
-        if attempt.link.health.samples or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
+        if attempt.link.health.samples[self._is_read] or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
             self._record_latency(attempt)
         if request.request_class == TRANSACTION:
             return reply  # Only its decoded value tells which action has failed.
@@ -344,23 +344,14 @@ class RetryingRequest:
             tried.clear()
         # Leaving a node that has stopped adds no load, so it needs no budget.
         elif all([attempt.link.health.has_stopped(attempt.connection, now) for attempt in attempts]) or (
-            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and (self._is_stuck() or router.hedging.take_token(now))
+            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and (self._is_stuck(now) or router.hedging.take_token(now))
         ):
             # While limits are being changed, nodes differ. That error would be definite, but a copy is in flight.
             with contextlib.suppress(OutOfLimits):
                 self._send(link, now)
 
-    def _is_stuck(self) -> bool:
-        """Whether every attempt is at a node that hedges have overtaken, and that has answered no call since.
-
-        Such a node may still answer probes, as when it is cut off from its peers. An overloaded one would answer calls.
-        """
-        return all(
-            [
-                attempt.link.health.is_slow(self._is_read) and attempt.connection.answered_at < attempt.sent_at
-                for attempt in self._attempts
-            ]
-        )
+    def _is_stuck(self, now: float) -> bool:
+        return all([attempt.link.health.is_stuck(self._is_read, now - attempt.limit_s) for attempt in self._attempts])
 
     def _pick(self, avoid: Container[Link]) -> Link | None:
         return self._router.pick(self._request.key, avoid, self._is_read)

@@ -17,6 +17,7 @@ import pytest
 from cli.calling import PROGRAM, Call, program
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
+from harness.waiting import eventually
 
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -234,12 +235,19 @@ def test_without_a_majority_a_started_write_is_unknown_and_an_unstarted_one_is_u
 ) -> None:
     first = ["--endpoints", cluster.endpoints[0]]
     paxoskv("put", "held-by-1", "v", *first)
+
+    def has_lost_its_peers():
+        [status] = json.loads(paxoskv("status", *first, "--json").stdout)
+        return all(link["state"] != "up" for link in status["peers"].values())
+
     with paused(cluster, 2, 3):
         for arguments, exit_code, error, definite in (
             (["put", "held-by-1", "w"], UNKNOWN, "outcome-unknown", False),
             (["put", "never-seen", "w"], DEFINITE, "unavailable", True),
             (["get", "held-by-1"], DEFINITE, "unavailable", True),
         ):
+            if definite:  # Any write starts at once while a peer seems to be connected.
+                eventually(has_lost_its_peers)
             result = paxoskv(*arguments, *first, "--timeout", "1.5", "--json")
             found = printed(result.stdout)
             assert (result.exit_code, found["error"], found["definite"]) == (exit_code, error, definite)

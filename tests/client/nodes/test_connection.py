@@ -38,6 +38,16 @@ async def test_requests_of_one_loop_iteration_are_sent_as_one_frame(node: FakeNo
     connection.close()
 
 
+async def test_a_burst_is_cut_into_frames_that_the_node_can_start_on(node: FakeNode) -> None:
+    connection = await connect(node)
+    pending = submit(connection, operations.INCR, b"n", 1)
+    connection.flush()
+    connection.heard_at -= 1  # The node is slow, but the connection is not idle.
+    await asyncio.gather(pending, *[submit(connection, operations.INCR, b"n", 1) for _ in range(300)])
+    assert node.frames == [1, 128, 128, 44]
+    connection.close()
+
+
 async def test_no_frame_exceeds_the_nodes_limit_even_if_only_the_keys_are_long(node: FakeNode) -> None:
     """An oversized frame would close the connection and leave the whole batch in doubt."""
     connection = await connect(node)

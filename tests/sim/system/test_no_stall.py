@@ -78,15 +78,21 @@ def test_a_failed_node_delays_no_call_for_long(call, node, bound_s, fault):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("fault", ["pause", "cut off from its peers"])
+@pytest.mark.parametrize("fault", ["pause", "cut off from its peers", "hung disk"])
 def test_calls_beyond_the_hedging_budget_leave_a_failed_node_too(fault):
-    async def script(stage, kv):
-        for number in range(100):
-            await kv.put(f"key/{number}", "v")
-        with contextlib.ExitStack() as stack:
-            fail(stage, stack, fault, 1)
-            began = stage.now
-            await asyncio.gather(*[kv.put(f"key/{number}", "w") for number in range(1000)])
-            assert stage.now - began < 0.1
+    async def script(stage, _):
+        async def read():
+            while not writes.done():
+                await kv.get("other")
+
+        async with stage.connect(prefer=0) as kv:
+            for number in range(100):
+                await kv.put(f"key/{number}", "v")
+            with contextlib.ExitStack() as stack:
+                fail(stage, stack, fault, 1)
+                began = stage.now
+                writes = asyncio.gather(*[kv.put(f"key/{number}", "w") for number in range(1000)])
+                await asyncio.gather(writes, read())  # A node whose disk hangs still answers reads.
+                assert stage.now - began < 0.1
 
     run(script)

@@ -172,6 +172,34 @@ def test_a_slow_preferred_node_is_left_although_the_others_have_no_samples(sent,
     run(script)
 
 
+def test_an_unanswered_trial_read_does_not_let_one_late_frame_move_the_writes(sent, monkeypatch):
+    async def script(stage, kv):
+        await write_for(stage, kv, sent, 0.3)
+        health = kv._router.link_to(1).health
+        health.mark_slow(True, stage.now - 1)
+        assert health.take_trial(True)
+        with delayed_replies(monkeypatch, lambda connection: 0.018):
+            await count_by_node(sent, puts(kv))
+        assert set(await count_by_node(sent, puts(kv))) == {1}
+
+    run(script)
+
+
+def test_transactions_return_to_a_preferred_node_that_was_slow(sent, monkeypatch):
+    async def script(stage, kv):
+        with delayed_replies(monkeypatch, lambda connection: 0.018 * (connection.hello.node == 1) * (stage.now > end)):
+            end = stage.now + 0.3
+            await write_for(stage, kv, sent, 1.5)
+        health = kv._router.link_to(1).health
+        assert health.is_slow(False)
+        for _ in range(12):
+            await asyncio.sleep(0.1)
+            await kv.atomic().put("a", "1").put("b", "2").commit()
+        assert not health.is_slow(False)
+
+    run(script)
+
+
 def test_load_that_would_slow_any_node_does_not_keep_moving_the_calls(sent, monkeypatch):
     async def script(stage, kv):
         await write_for(stage, kv, sent, 0.3)

@@ -394,12 +394,18 @@ def test_a_key_whose_write_is_stuck_silences_no_other():
         watch = kv.watch(prefix="p/")
         state = await follow(watch, {}, 0.5)
         lost = without_quorum(stage, (1, 2))
-        stuck = next(key for key in lost if Placement(stage.cluster.map).home(key) > 2)
+        stuck = lost[0]
         reachable = [key for key in KEYS if key not in lost]
+        # The survivor must own the key. It would not vote for a take-over before a peer has.
+        survivor = await stage.through(max(Placement(stage.cluster.map).replicas(stuck).nodes))
+        for _ in range(2):
+            await asyncio.sleep(0.5)
+            await survivor.put(stuck, "old")
         stage.cluster.servers[0].kill()
         stage.cluster.servers[1].drive.hung_until[JOURNAL] = stage.world.scheduler.now + 20
         with pytest.raises(paxoskv.OutcomeUnknown):
-            await kv.put(stuck, "new", timeout=0.5)
+            await survivor.put(stuck, "new", timeout=0.5)
+        await survivor.close()
         await follow(watch, state, 5)
         await kv.put_many(dict.fromkeys(reachable, "new"))
         assert await follow(watch, state, 7) == dict.fromkeys(reachable, b"new") | dict.fromkeys(lost, b"old")
@@ -712,6 +718,7 @@ def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
                 await asyncio.sleep(0.5)
                 await other.put("k", value)
 
+        await kv.put("k", "owned")  # The promises for a new owner would end the watch's poll before the write does.
         watch = kv.watch("k")
         await anext(watch)
         writing, waiting = asyncio.create_task(stage.remote(write)), asyncio.create_task(anext(watch))
