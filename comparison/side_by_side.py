@@ -23,7 +23,7 @@ from comparison.__main__ import Names
 from comparison.install import BUILD
 from comparison.systems import ALL as SYSTEMS
 from paxoskv.tools.compare.load import Load, LoadFailed, Measurement
-from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.modes import Leaderless, Raft, Spread
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.system import Layout, System, node_folders
 
@@ -110,14 +110,14 @@ def table(found: Figures) -> Table:
 
 
 def built(program: str) -> dict[str, type[System]]:
-    """Return both modes of another paxoskv build, given as NAME=PYTHON."""
+    """Return the systems of another paxoskv build, given as NAME=PYTHON."""
     name, _, python = program.partition("=")
     if not name or not shutil.which(python):
         raise click.BadParameter(f"{program!r} is not NAME=PYTHON, where PYTHON is the interpreter of that build")
     command = (python, "-P", "-m", "paxoskv")
     return {
         f"{name}:{kind.name}": type(kind.__name__, (kind,), {"program": command, "name": f"{name}-{kind.name}"})
-        for kind in (Leaderless, Raft)
+        for kind in (Leaderless, Spread, Raft)
     }
 
 
@@ -155,7 +155,7 @@ def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: t
         python -m comparison.side_by_side --only raft,leaderless --ask writes-16,inserts-16,reads-16,cpu-16
         python -m comparison.side_by_side --build before=../before/.venv/bin/python --only before:leaderless,leaderless
     """
-    known = dict(SYSTEMS)
+    known = {**SYSTEMS, Spread.name: Spread}
     for program in builds:
         known |= built(program)
     names = dict.fromkeys(Names(list(known)).convert(only, None, None))

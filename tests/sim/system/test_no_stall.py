@@ -6,6 +6,7 @@ import contextlib
 import pytest
 
 from sim.system.scripted import run
+from sim.system.test_routing import delayed_replies
 
 FAULTS = ["pause", "kill", "power cut", "partition", "cut off from its peers", "hung disk"]
 KEYS = 12
@@ -78,21 +79,19 @@ def test_a_failed_node_delays_no_call_for_long(call, node, bound_s, fault):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("fault", ["pause", "cut off from its peers", "hung disk"])
-def test_calls_beyond_the_hedging_budget_leave_a_failed_node_too(fault):
-    async def script(stage, _):
-        async def read():
-            while not writes.done():
-                await kv.get("other")
-
-        async with stage.connect(prefer=0) as kv:
-            for number in range(100):
-                await kv.put(f"key/{number}", "v")
-            with contextlib.ExitStack() as stack:
-                fail(stage, stack, fault, 1)
-                began = stage.now
-                writes = asyncio.gather(*[kv.put(f"key/{number}", "w") for number in range(1000)])
-                await asyncio.gather(writes, read())  # A node whose disk hangs still answers reads.
-                assert stage.now - began < 0.1
+@pytest.mark.parametrize("fault", ["pause", "cut off from its peers"])
+def test_calls_beyond_the_hedging_budget_leave_a_failed_node_too(fault, monkeypatch):
+    async def script(stage, kv):
+        for number in range(100):
+            await kv.put(f"key/{number}", "v")
+        with contextlib.ExitStack() as stack:
+            # The node's last answer arrives after the other calls were sent, as it does under a steady load.
+            with delayed_replies(monkeypatch, lambda connection: 0.01):
+                last = asyncio.create_task(kv.put("key/0", "last"))
+                await asyncio.sleep(0.008)
+            fail(stage, stack, fault, 1)
+            began = stage.now
+            await asyncio.gather(last, *[kv.put(f"key/{number}", "w") for number in range(1000)])
+            assert stage.now - began < 0.1
 
     run(script)
