@@ -33,8 +33,8 @@ UNSENT: Final = -2
 
 # Flush at this size, so that a frame stays within the node's limit even after adding the largest request.
 _FRAME_BYTES: Final = 256 * 1024
-# A frame with this many requests leaves at once, so that the node works on it while this process builds the next.
-_FRAME_REQUESTS: Final = 128
+BATCH_CALLS: Final = 128
+"""A full batch. Its frame leaves at once, so that the node works on it while this process builds the next."""
 # Maximum encoded size of a request, excluding its key and values.
 _REQUEST_BYTES: Final = 69
 PAUSE_S: Final = 0.01
@@ -157,7 +157,7 @@ class Connection(NodeStream):
                 self.loop.call_soon(self.loop.call_soon, self.flush)
             else:
                 self.loop.call_soon(self.flush)
-        if size > _FRAME_BYTES or (len(self._requests) >= _FRAME_REQUESTS and not self._awaits_poll):
+        if size > _FRAME_BYTES or (len(self._requests) >= BATCH_CALLS and not self._awaits_poll):
             self.flush()
         return identifier
 

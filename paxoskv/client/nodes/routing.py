@@ -20,7 +20,7 @@ from collections.abc import Callable, Container, Iterable
 from typing import Any, Final
 
 from paxoskv.client.deadlines import Deadlines
-from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.connection import BATCH_CALLS, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.client.nodes.health import Health, State
@@ -36,8 +36,6 @@ from paxoskv.core.retry import SEED_BITS, WriteIds
 from paxoskv.wire.net.machine import current_machine
 
 CLOSED: Final = "the client is closed; create a new one with connect()"
-BATCH_CALLS: Final = 48
-"""A node with this many of the client's calls in flight has a full batch, so further reads go to the next replica."""
 
 # Once one node has connected, the others get twice as long as it took, within these bounds.
 _GRACE_S_MIN: Final = 0.01

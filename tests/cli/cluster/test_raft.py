@@ -157,7 +157,7 @@ def test_bench_writes_through_the_leader_and_spreads_many_reads(paxoskv: Call, c
     writes = under_leader(paxoskv, 2, lambda: measure(paxoskv, *load))
     assert writes.exit_code == 0
     assert list(json.loads(writes.stdout)["coordinators"]) == [cluster.endpoints[1]]
-    for options in (("--read-ratio", "1", "--clients", "256"), ("--route", "any")):
+    for options in (("--read-ratio", "1", "--clients", "512"), ("--route", "any")):
         command = partial(measure, paxoskv, *load, *options, enough=lambda found: len(found["coordinators"]) == 3)
         result = under_leader(paxoskv, 2, command)
         assert result.exit_code == 0

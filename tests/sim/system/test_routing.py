@@ -7,8 +7,7 @@ from collections import Counter
 import pytest
 
 from paxoskv.client.admin import members
-from paxoskv.client.nodes.connection import Connection
-from paxoskv.client.nodes.routing import BATCH_CALLS
+from paxoskv.client.nodes.connection import BATCH_CALLS, Connection
 from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
