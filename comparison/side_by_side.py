@@ -55,12 +55,14 @@ _GENERATOR: Final = tuple(QUESTIONS)
 for _tasks in (1, 16, 256):
     _load = Load(_tasks, driver="client")
     _inserts = dataclasses.replace(_load, distribution="sequential", keys=_FRESH_KEYS)
-    QUESTIONS |= {
-        f"writes-{_tasks}": Question(_load, "ops_per_s", f"writes/s, {_tasks}"),
-        f"inserts-{_tasks}": Question(_inserts, "ops_per_s", f"inserts/s, {_tasks}"),
-        f"reads-{_tasks}": Question(dataclasses.replace(_load, read_ratio=1.0), "ops_per_s", f"reads/s, {_tasks}"),
-        f"cpu-{_tasks}": Question(_load, _NODE_CPU, f"node µs/write, {_tasks}"),
-    }
+    QUESTIONS.update(
+        {
+            f"writes-{_tasks}": Question(_load, "ops_per_s", f"writes/s, {_tasks}"),
+            f"inserts-{_tasks}": Question(_inserts, "ops_per_s", f"inserts/s, {_tasks}"),
+            f"reads-{_tasks}": Question(dataclasses.replace(_load, read_ratio=1.0), "ops_per_s", f"reads/s, {_tasks}"),
+            f"cpu-{_tasks}": Question(_load, _NODE_CPU, f"node µs/write, {_tasks}"),
+        }
+    )
 Figures = dict[str, dict[str, list[float]]]
 """One value per round, by question and then by system."""
 
@@ -155,7 +157,8 @@ def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: t
         python -m comparison.side_by_side --only raft,leaderless --ask writes-16,inserts-16,reads-16,cpu-16
         python -m comparison.side_by_side --build before=../before/.venv/bin/python --only before:leaderless,leaderless
     """
-    known = {**SYSTEMS, Spread.name: Spread}
+    known = dict(SYSTEMS)
+    known[Spread.name] = Spread
     for program in builds:
         known |= built(program)
     names = dict.fromkeys(Names(list(known)).convert(only, None, None))
