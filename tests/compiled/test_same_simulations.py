@@ -23,7 +23,7 @@ def test_both_builds_produce_the_same_traces(mode: str) -> None:
     assert output_words(other) == ["True", *own]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, 3])  # In seed 3, a peer link replaces a stalled connection.
 def test_both_builds_log_the_same_system_simulation(mode: str, seed: int, tmp_path) -> None:
     options = f"simulate --system --mode {mode} --seeds {seed} --change watchers=2 --change duration_s=2 --json --log"
     other = start_compiled(COMMAND_LINE, *options.split(), str(tmp_path / "compiled"))

@@ -238,7 +238,7 @@ class PeerLink:
         while True:
             self._wakeup.clear()
             reason = refusal = ""
-            connection, self._spare = self._spare, None
+            connection = self._take_spare()
             try:
                 connection = connection or await self._dial()
                 self.version, hello = await self._shake_hands(connection)
@@ -280,6 +280,10 @@ class PeerLink:
                     async with asyncio.timeout(backoff * self._context.machine.rng.uniform(0.5, 1.0)):
                         await self._wakeup.wait()
                 backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    def _take_spare(self) -> Outgoing | None:
+        spare, self._spare = self._spare, None
+        return spare
 
     async def _wait_until_lost(self, connection: Outgoing) -> str:
         """Return the reason why the connection ended."""

@@ -164,7 +164,7 @@ class PeerConnection(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._transport is not None and not self._transport.is_closing():
+        if not self._transport.is_closing():
             self._transport.write(peer.pack_hello(self._host.hello()))
         self._host.on_accepted(hello)
 
