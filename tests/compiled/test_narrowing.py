@@ -2,6 +2,7 @@
 
 mypy assumes that an attribute keeps its value across calls and awaits, and mypyc checks that assumption at run time. So
 `self.spare = None; await connect(); if self.spare is None` raises TypeError, but only in the compiled build.
+This finds the forms that involve None, and not those of `isinstance`.
 """
 
 import runpy

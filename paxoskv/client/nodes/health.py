@@ -65,14 +65,12 @@ class State(enum.IntEnum):
 class _Speed:
     """How one node serves reads, or writes."""
 
-    __slots__ = ("answered_at", "best_s", "is_on_trial", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
+    __slots__ = ("best_s", "is_on_trial", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
 
     def __init__(self) -> None:
         self.last_s = 0.0
         self.last_at = -math.inf
         """When `record_turn` set `last_s`."""
-        self.answered_at = -math.inf
-        """When a sampled call was last answered before any hedge."""
         self.best_s = math.inf
         self.is_on_trial = False
         self.slow_answers = 0
@@ -90,6 +88,8 @@ class Health:
         """The connection that is being checked."""
         self.samples = [True, True]
         """By `is_read`: whether to sample the latency of the next request."""
+        self.answered_at = [-math.inf, -math.inf]
+        """By `is_read`: when the node last gave a call its result."""
         self._group = group
         self._on_silent = on_silent
         self._on_stalled = on_stalled
@@ -123,11 +123,11 @@ class Health:
         return self._is_backlogged or self._speeds[is_read].trial_s > 0
 
     def is_stuck(self, is_read: bool, since: float) -> bool:
-        """Whether the node is SLOW, and no call of this class has been answered there first since then.
+        """Whether the node is SLOW, and has given no call of this class its result since then.
 
         Such a node may still answer probes, as when it is cut off from its peers. An overloaded one would answer calls.
         """
-        return self.is_slow(is_read) and self._speeds[is_read].answered_at < since
+        return self.is_slow(is_read) and self.answered_at[is_read] < since
 
     @property
     def has_contact(self) -> bool:
@@ -254,7 +254,6 @@ class Health:
     def record_answer(self, is_read: bool, now: float) -> None:
         """Record that the node has answered before any hedge did. That ends SLOW, unless its latency says otherwise."""
         speed = self._speeds[is_read]
-        speed.answered_at = now
         if speed.is_on_trial:
             # A transaction or a large call has served as the trial, and its latency is not comparable.
             speed.is_on_trial, speed.slow_answers = False, 0

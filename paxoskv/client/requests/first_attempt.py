@@ -80,11 +80,13 @@ class FirstAttempt(Struct, eq=False):
             ids.acknowledge(key, self.retry)  # R8: this was the only copy.
         hedging, health = self.router.hedging, self.link.health
         hedging.replies += 1
-        if health.samples[kind == GET] or not hedging.replies % SAMPLE_EVERY:
-            request_class = READ if kind == GET else WRITE
+        is_read = kind == GET
+        health.answered_at[is_read] = now
+        if health.samples[is_read] or not hedging.replies % SAMPLE_EVERY:
+            request_class = READ if is_read else WRITE
             if type(argument) is not bytes or len(argument) <= SMALL_BYTES:
                 self.router.record_latency(self.link, request_class, now - self.sent_at, now)
-            health.record_answer(kind == GET, now)
+            health.record_answer(is_read, now)
         return True
 
     @property

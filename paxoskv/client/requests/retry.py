@@ -210,6 +210,7 @@ class RetryingRequest:
         if attempt is not self._attempts[0]:
             self._attempts[0].link.health.mark_slow(self._is_read, self._loop.time())
         router.hedging.replies += 1
+        attempt.link.health.answered_at[self._is_read] = attempt.connection.answered_at
         is_on_one_key = request.request_class in (READ, WRITE)
         if attempt.link.health.samples[self._is_read] or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
             self._record_latency(attempt)
