@@ -41,7 +41,11 @@ def test_the_routing_is_set_after_an_upgrade_beside_a_released_client(release, t
         assert run(cluster, "status").stdout.count(" preferred ") >= 3
         with client_process(cluster, release.environment) as old, paxoskv.sync.connect(cluster.endpoints) as new:
             for count, routing in enumerate(("spread", "preferred")):
-                assert f"routing: {routing}" in run(cluster, *SPREAD[:-1], routing).stdout
+                command, former = (*SPREAD[:-1], routing), ("preferred", "spread")[count]
+                planned = json.loads(run(cluster, *command, "--dry-run", "--json").stdout)
+                assert (planned["routing"], planned["requested_routing"]) == (former, routing)
+                assert run(cluster, *command).stdout == f"routing: {routing} (was {former})\n"
+                assert run(cluster, *command).stdout == f"routing: {routing} (unchanged)\n"
                 assert json.loads(run(cluster, "member", "list", "--json").stdout)["routing"] == routing
                 assert old("kv.incr('n').value") == 2 * count + 1
                 assert new.incr("n", timeout=60).value == 2 * count + 2

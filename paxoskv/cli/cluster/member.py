@@ -151,7 +151,7 @@ def set_routing(
     Examples:
         paxoskv member set-routing spread
     """
-    _run(endpoints, timeout, lambda kv: _change(kv, SetRouting(routing), dry_run, as_json))
+    _run(endpoints, timeout, lambda kv: _set_routing(kv, SetRouting(routing), dry_run, as_json))
 
 
 @member.command(short_help="Cancel the move in progress.")
@@ -279,8 +279,20 @@ async def _change(kv: Client, change: MapChange, dry_run: bool, as_json: bool, h
         found = await members.finish_change(kv, change, plan, progress.moving)
     if as_json or not dry_run:
         _show_members(found, as_json, dry_run=dry_run, transfers=plan.transfers, warnings=plan.warnings)
-        if isinstance(change, SetRouting) and found.routing == PREFERRED and not as_json:
-            click.echo(f"routing: {PREFERRED}")  # The table names only the other setting.
+
+
+async def _set_routing(kv: Client, change: SetRouting, dry_run: bool, as_json: bool) -> None:
+    found = before = await members.list_members(kv)
+    plan = await members.begin_change(kv, change, dry_run, _Progress().waiting)
+    if not dry_run:
+        found = await members.finish_change(kv, change, plan)
+    if as_json:
+        _show_members(found, True, dry_run=dry_run, previous_routing=before.routing, requested_routing=change.routing)
+        return
+    was = "unchanged" if before.routing == change.routing else f"was {before.routing}"
+    click.echo(f"routing: {change.routing} ({was})")
+    if dry_run:
+        click.echo("dry run: nothing was changed")
 
 
 async def _abort(kv: Client, dry_run: bool, as_json: bool) -> None:

@@ -76,7 +76,7 @@ def connection_options(command: F) -> F:
         envvar="PAXOSKV_PREFER",
         show_envvar=True,
         metavar="HOST:PORT",
-        help="Send all requests to this node while it is reachable.  [default: chosen by key]",
+        help="Send all requests to this node while it is reachable.  [default: by the cluster's routing]",
     )
     return endpoints_option(prefer(timeout_option(json_option("Print the result or error as JSON.")(command))))
 

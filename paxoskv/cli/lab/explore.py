@@ -123,7 +123,7 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
 @click.option(
     "--take-over",
     is_flag=True,
-    help="Paxos only: let nodes take keys over in one round. Without it, they always run two phases.",
+    help="Paxos only: let nodes take keys over in one round, which needs at most three nodes.",
 )
 @click.option(
     "--timeouts",
@@ -189,7 +189,7 @@ def explore(
 
     A breadth-first search tries all delivery orders and faults within the given bounds. It checks invariants and
     linearizability in every state, reads from every node in quiescent states, and checks Raft's five safety properties
-    in Raft mode. It prints the shortest path to any violation.
+    in Raft mode. It prints the shortest path to any violation. It does not run on the compiled build.
 
     Exits with 0 if there is no violation, 1 if there is one, and 3 if the search reached --states first.
 

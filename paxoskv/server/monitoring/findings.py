@@ -152,8 +152,8 @@ KINDS: Final = {
     ),
     "preferred-node-saturated": Kind(
         WARNING,
-        f"A preferred node has used over {_SATURATED_LOAD:.0%} of a core for {CPU_WINDOW_S} s, and the other replicas "
-        f"under {_SPARE_LOAD:.0%}",
+        f"A preferred Paxos node has used over {_SATURATED_LOAD:.0%} of a core for {CPU_WINDOW_S} s, and the other "
+        f"replicas under {_SPARE_LOAD:.0%}",
         "Run `paxoskv member set-routing spread`, so that all replicas coordinate calls.",
         is_notice=True,
     ),
