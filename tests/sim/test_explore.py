@@ -74,10 +74,12 @@ RACE = Bounds(((1, INCR_OF_1), (2, INCR_OF_1)), crowded=True, take_over=True)
     [
         Bounds(((2, INCR_OF_1),), crowded=True, take_over=True, crashes=1, slow_disks=True),
         Bounds(((2, INCR_OF_1),), crowded=True, take_over=True, duplicates=1, losses=1, ticks=1),
-        dataclasses.replace(RACE, crashes=1),
-        Bounds(((1, DELETE_OF_1), (2, INCR_OF_1)), crowded=True, take_over=True, forgets=1),
+        RACE,
+        Bounds(((2, DELETE_OF_1),), crowded=True, take_over=True, forgets=1),
+        # With three nodes, a race and a crash have over 200,000 states.
+        Bounds(((1, DELETE_OF_1), (2, INCR_OF_1)), nodes=2, crowded=True, take_over=True, forgets=1, crashes=1),
     ],
-    ids=["a crash", "a faulty network", "a race and a crash", "tombstone collection"],
+    ids=["a crash", "a faulty network", "a race", "tombstone collection", "a race, a crash and collection"],
 )
 def test_no_state_of_a_take_over_violates_anything(bounds: Bounds) -> None:
     found = explore(bounds)
