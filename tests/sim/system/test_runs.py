@@ -24,9 +24,10 @@ both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SEEDS_MAX = 250
 # These seeds reach every rare branch between them. Trying them first saves time, and the search goes on if they do not.
 FIRST_SEEDS = {
-    ("paxos", "--no-transactions"): (4, 63, 32, 33, 19, 34, 56, 12, 84),
-    ("paxos", "--transactions"): (*range(20), 136),
-    ("raft", "--no-transactions"): (4, 20, 14, 31, 30, 0, 19, 3, 32, 1, 8, 17),
+    ("paxos", "--no-transactions"): (40, 1, 60, 34, 7, 32, 9, 13, 20, 66, 12),
+    ("paxos", "--transactions"): (15, 4, 1, 12, 21),
+    ("raft", "--no-transactions"): (10, 13, 17, 1, 40, 51, 14, 20, 8, 65, 66),
+    ("raft", "--transactions"): (7, 12, 14, 11, 18),
 }
 
 
