@@ -121,6 +121,11 @@ def test_regression_seeds_still_catch_their_bugs(mutant: Mutant, seed: int) -> N
 
 
 @pytest.mark.extended
+def test_the_refinement_check_allows_an_expiry_in_an_accept_that_a_single_replica_repeats() -> None:
+    assert run.Simulations("paxos", None, 300).simulate(1407).failure is None
+
+
+@pytest.mark.extended
 def test_most_operations_complete() -> None:
     """Runs in which most operations fail would reveal few bugs."""
     reports = [run.simulate(draw(seed, operations=100)) for seed in range(30)]

@@ -58,7 +58,7 @@ class Search:
                 writes = [w for w in submitted.get(origin, ()) if after < w.number <= number and w.exposed > horizon]
                 self._writes[origin] = sorted(writes, key=lambda write: write.number)
                 self._origin_at[version.step] = origin
-        self._last_write = max(self._origin_at, default=self._last)
+        self._last_write = max(self._origin_at, default=first - 1)
 
     @property
     def writes(self) -> list[Operation]:
