@@ -126,6 +126,11 @@ def test_the_refinement_check_allows_an_expiry_in_an_accept_that_a_single_replic
 
 
 @pytest.mark.extended
+def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_over() -> None:
+    assert run.Simulations("paxos", None, 300).simulate(2806).failure is None
+
+
+@pytest.mark.extended
 def test_most_operations_complete() -> None:
     """Runs in which most operations fail would reveal few bugs."""
     reports = [run.simulate(draw(seed, operations=100)) for seed in range(30)]

@@ -104,9 +104,15 @@ class Tree:
 
     def is_new_proposal(self, node: int, epoch: int, version: Version) -> bool:
         """Whether an Accept of this version adds a proposal. A take-over is added by the vote that confirms it."""
+        first = Version(version.ballot, 1)
+        if version.ballot in self._taken_over and reference.is_quorum(
+            self.promises[version.ballot, epoch].keys() - {node}, self._placements[epoch].replicas(self.key).old
+        ):
+            # The peers have promised the ballot in a later Prepare, so none has granted the take-over, or ever may.
+            self._taken_over.remove(version.ballot)
+            self.offers.pop(first, None)
         if version in self.proposals or version in self.offers:
             return False
-        first = Version(version.ballot, 1)
         if version.ballot in self._taken_over and not any(self._votes[version.ballot].values()):
             raise self.error(f"(P4) node {node} proposes {show(version)} before a peer has voted for {show(first)}")
         return version.ballot in self._tails or not self.is_alone(node, epoch)
