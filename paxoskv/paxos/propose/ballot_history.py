@@ -1,4 +1,4 @@
-"""Ballot selection. A node must never use the same ballot twice for one key (A3)."""
+"""Ballot selection. A node must never finish phase 1 twice with the same ballot for one key (A3)."""
 
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context

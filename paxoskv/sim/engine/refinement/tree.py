@@ -105,17 +105,20 @@ class Tree:
     def is_new_proposal(self, node: int, epoch: int, version: Version) -> bool:
         """Whether an Accept of this version adds a proposal. A take-over is added by the vote that confirms it."""
         first = Version(version.ballot, 1)
-        if version.ballot in self._taken_over and reference.is_quorum(
-            self.promises[version.ballot, epoch].keys() - {node}, self._placements[epoch].replicas(self.key).old
-        ):
-            # The peers have promised the ballot in a later Prepare, so none has granted the take-over, or ever may.
-            self._taken_over.remove(version.ballot)
-            self.offers.pop(first, None)
+        if version.ballot in self._taken_over and version.ballot not in self._tails:
+            self._drop_superseded_offer(first, epoch)
         if version in self.proposals or version in self.offers:
             return False
         if version.ballot in self._taken_over and not any(self._votes[version.ballot].values()):
             raise self.error(f"(P4) node {node} proposes {show(version)} before a peer has voted for {show(first)}")
         return version.ballot in self._tails or not self.is_alone(node, epoch)
+
+    def _drop_superseded_offer(self, version: Version, epoch: int) -> None:
+        """Forget a take-over whose ballot the peers have promised in a later Prepare. None may grant it any more."""
+        peers = self.promises[version.ballot, epoch].keys() - {version.ballot.node}
+        if reference.is_quorum(peers, self._placements[epoch].replicas(self.key).old):
+            self._taken_over.remove(version.ballot)
+            self.offers.pop(version, None)
 
     def offer(self, version: Version, offer: Offer) -> None:
         """Record a take-over that is being sent."""
