@@ -20,8 +20,8 @@ _DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
 # The estimate before any reply, high enough not to hedge every first call across regions.
 _LATENCY_S_FIRST: Final = 0.05
 # Enough for an application's calls in flight when a node fails. Under sustained overload, hedges add at most
-# _HEDGES_PER_REPLY to the load, plus a trickle that lets a stalled client recover. Calls leave a node that
-# answers none without a token.
+# _HEDGES_PER_REPLY to the load, plus a trickle that lets a stalled client recover. Hedges away from a stuck
+# node need no token (see `Health.is_stuck`).
 _BURST: Final = 512.0
 _HEDGES_PER_REPLY: Final = 0.05
 _HEDGES_PER_S: Final = 10.0
