@@ -131,6 +131,12 @@ def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_o
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("seed", [3758, 4261])
+def test_a_sync_need_not_dispute_a_vote_whose_ballot_was_prepared_during_the_move(seed) -> None:
+    assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
+
+
+@pytest.mark.extended
 def test_most_operations_complete() -> None:
     """Runs in which most operations fail would reveal few bugs."""
     reports = [run.simulate(draw(seed, operations=100)) for seed in range(30)]

@@ -86,11 +86,17 @@ class RecoveryCheck:
 
 
 class SyncInvariant:
-    """Checks (M5): a replica finishes a page only when each vote that it held at the start is chosen or superseded."""
+    """Checks (M5): a replica finishes a page only when each vote that it held at the start is chosen or superseded.
+
+    A vote at a ballot that was prepared during the move is exempt. Any higher ballot then needs a majority of the new
+    replicas too, so that vote cannot hide one.
+    """
 
     def __init__(self) -> None:
         self._votes: dict[bytes, dict[int, dict[int, int]]] = defaultdict(lambda: defaultdict(dict))
         """By key, ballot and node: the highest version that the node has journaled, a superset of its votes."""
+        self._prepared_in: dict[tuple[bytes, int], int] = {}
+        """By key and ballot: the earliest epoch in which a node has journaled its Prepare."""
         self._pages: dict[int, tuple[int, bytes]] = {}
         """By node: the epoch and start of the last page that it began."""
         self._held: dict[int, dict[bytes, int]] = defaultdict(dict)
@@ -106,6 +112,8 @@ class SyncInvariant:
         for entry in journal:
             if isinstance(entry, Proposals):
                 self._record_votes(node, entry.accept_keys, entry.accept_versions)
+                for prepare in zip(entry.prepare_keys, entry.prepare_ballots, strict=True):
+                    self._prepared_in[prepare] = min(self._prepared_in.get(prepare, entry.epoch), entry.epoch)
             elif isinstance(entry, SyncPage):
                 self._record_votes(node, entry.keys, entry.versions)
 
@@ -132,7 +140,8 @@ class SyncInvariant:
 
     def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:
         group = engine.context.placement.replicas(key)
-        if group.is_joint and engine.node in group.new:
+        is_exempt = self._prepared_in.get((key, ballot_of(vote))) == engine.context.epoch
+        if group.is_joint and engine.node in group.new and not is_exempt:
             assert any(
                 is_majority(group.old, {node for node, version in by_node.items() if version >= vote})
                 for by_node in self._votes[key].values()

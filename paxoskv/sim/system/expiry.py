@@ -7,10 +7,13 @@ from typing import Final
 
 from paxoskv.client.client import Client
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.server.peers.intervals import TOLERANCE_MS
 from paxoskv.sim.system.world import World
 
 _TTLS_S: Final = (0.2, 1.5, 4.0, 30.0, 3600.0)
-_TOLERANCE_S: Final = 1.0
+_EARLY_S: Final = 1.0
+# A node that has just been cut off may start a TTL at an upper bound that is this far ahead (T9).
+_LATE_S: Final = TOLERANCE_MS / 1000
 
 
 class Expirer:
@@ -45,7 +48,7 @@ class Expirer:
         world = self._world
         for key, (_, latest) in list(self._expiries.items()):
             began_at, left_s = world.scheduler.now, await self._read(kv, key)
-            if left_s is not None and world.trusts_clocks and began_at + left_s > latest + _TOLERANCE_S:
+            if left_s is not None and world.trusts_clocks and began_at + left_s > latest + _LATE_S:
                 world.fail("expiry", f"{key!r} should expire by {latest:.3f} s, and has {left_s} s left")
 
     async def _put(self, kv: Client, key: bytes, ttl_s: float) -> None:
@@ -74,5 +77,5 @@ class Expirer:
     def _check_absence(self, key: bytes, earliest: float) -> None:
         world = self._world
         world.marks["key expired"] += 1
-        if world.trusts_clocks and world.scheduler.now < earliest - _TOLERANCE_S:
+        if world.trusts_clocks and world.scheduler.now < earliest - _EARLY_S:
             world.fail("expiry", f"{key!r} is gone, and should last until {earliest:.3f} s")

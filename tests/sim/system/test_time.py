@@ -151,3 +151,16 @@ def test_a_holder_that_is_cut_off_stops_in_time_unless_its_clock_is_a_tenth_slow
             await lock.release()
 
     run(script)
+
+
+@pytest.mark.parametrize("outage_s", [8, 15, 17, 30])
+def test_a_ttl_that_is_set_just_as_a_lone_node_hears_its_peers_again_lasts_at_most_two_seconds_longer(outage_s):
+    async def script(stage, kv):
+        with stage.killed(2), stage.killed(3):
+            await asyncio.sleep(outage_s)
+        async with through(stage, 1) as one:
+            await one.put("key", "alive", ttl=60)
+            await asyncio.sleep(1)
+            assert 59 - 0.5 < await one.ttl("key") <= 59 + 2
+
+    run(script)
