@@ -132,7 +132,7 @@ def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_o
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", [3758, 4261])
-def test_a_sync_need_not_dispute_a_vote_whose_ballot_was_prepared_during_the_move(seed) -> None:
+def test_a_sync_need_not_dispute_a_vote_that_is_cast_at_the_start_of_its_page(seed) -> None:
     assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
 
 

@@ -114,7 +114,7 @@ class _Watch:
         self._joins.check(engine, effects.journal)
         self._recoveries[node].check(engine)
         if engine.context.epoch:
-            self._syncs.check(engine)
+            self._syncs.check(engine, effects.journal)
         for messages in effects.sends.values():
             self._see(messages)
 

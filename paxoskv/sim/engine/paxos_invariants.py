@@ -88,8 +88,8 @@ class RecoveryCheck:
 class SyncInvariant:
     """Checks (M5): a replica finishes a page only when each vote that it held at the start is chosen or superseded.
 
-    A vote at a ballot that was prepared during the move is exempt. Any higher ballot then needs a majority of the new
-    replicas too, so that vote cannot hide one.
+    A joining replica may keep a vote that its sources' pages lack, if the ballot was prepared during the move. Any
+    higher ballot then needs a majority of the new replicas too, so that vote cannot hide one.
     """
 
     def __init__(self) -> None:
@@ -122,7 +122,7 @@ class SyncInvariant:
             by_node = self._votes[key][ballot_of(version)]
             by_node[node] = max(by_node.get(node, 0), version)
 
-    def check(self, engine: PaxosEngine) -> None:
+    def check(self, engine: PaxosEngine, journal: Sequence[Message]) -> None:
         """Check the page that an iteration has finished, and note the votes if it has begun one."""
         node, epoch = engine.node, engine.context.epoch
         start, is_requested = engine.sync.position
@@ -133,14 +133,17 @@ class SyncInvariant:
             self._check_vote(engine, key, held.pop(key))
         if start is not None and is_requested and self._pages.get(node) != (epoch, start):
             self._pages[node] = (epoch, start)
+            # The votes of this iteration may have been cast after the node read its own page.
+            recent = {key for entry in journal if isinstance(entry, Proposals) for key in entry.accept_keys}
             for key, record in engine.records.resident.items():
                 # The sources may have no record of a partly collected tombstone.
-                if key >= start and record.accepted and not is_tombstone(record.register):
+                if key >= start and key not in recent and record.accepted and not is_tombstone(record.register):
                     held[key] = record.accepted
 
     def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:
         group = engine.context.placement.replicas(key)
-        is_exempt = self._prepared_in.get((key, ballot_of(vote))) == engine.context.epoch
+        is_new_ballot = self._prepared_in.get((key, ballot_of(vote))) == engine.context.epoch
+        is_exempt = is_new_ballot and engine.node not in group.old
         if group.is_joint and engine.node in group.new and not is_exempt:
             assert any(
                 is_majority(group.old, {node for node, version in by_node.items() if version >= vote})
