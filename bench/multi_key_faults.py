@@ -12,8 +12,8 @@ import paxoskv
 from paxoskv.client.client import Client
 from paxoskv.client.transactions.execution import Hold, begin_hold, release_hold
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.transaction import HOLD_MS_MIN
 from paxoskv.tools.compare.modes import Mode
-from paxoskv.transactions.coordinator import HOLD_S
 
 FAULTS: Final = {"no fault": None, "paused": signal.SIGSTOP, "killed": signal.SIGKILL}
 KINDS: Final = ("get", "put", "snapshot", "transaction")
@@ -23,6 +23,7 @@ _THINK_S: Final = 0.005
 _WARMUP_S: Final = 0.5
 _AFTER_S: Final = 0.5
 _HOLD_TRIES: Final = 200
+_HOLD_S: Final = HOLD_MS_MIN / 1000
 
 Call = Callable[[], Awaitable[object]]
 
@@ -65,12 +66,12 @@ async def _hold(pinned: Client, address: str, keys: list[bytes]) -> tuple[Hold, 
     """Have the node lock the keys. Also returns a time before which the hold does not lapse."""
     for _ in range(_HOLD_TRIES):
         began = time.perf_counter()
-        hold, _entries = await begin_hold(pinned, keys, (), (), 5.0, False)
+        hold, _entries = await begin_hold(pinned, keys, (), (), 5.0, False, HOLD_MS_MIN)
         assert hold is not None
-        if hold.link.address == address and time.perf_counter() < began + 0.8 * HOLD_S:
-            return hold, began + HOLD_S
+        if hold.link.address == address and time.perf_counter() < began + 0.8 * _HOLD_S:
+            return hold, began + _HOLD_S
         release_hold(hold)
-    raise RuntimeError(f"the machine is too busy: no locks were granted within {HOLD_S:g} s")
+    raise RuntimeError(f"the machine is too busy: no locks were granted within {_HOLD_S:g} s")
 
 
 async def _disturb(cluster: Mode, victim: int, fault: signal.Signals | None) -> dict[str, dict[str, float]] | None:

@@ -16,12 +16,13 @@ class Decided(NamedTuple):
     """A committed write."""
 
     record: Record
-    """Its version is the name of the key's lock (X2)."""
+    """Its version is the name of the key's lock (X2), or one that was reserved under that lock (X26)."""
     source: Survivor
+    lock_name: int
 
     def is_missing_from(self, stored: Record) -> bool:
         """Whether a record of the key precedes this write."""
-        name = self.record.version
+        name = self.lock_name
         if stored.lock is not None and stored.lock.name == name:
             return True
         # Locks and queues raise the rank without changing the value, but an absent key has no version.
@@ -44,12 +45,14 @@ class Decisions:
             if (lock := record.lock) is None:
                 continue
             decision = guard.decode_decision(lock.decision)
-            names = [name for name, _ in decision.values()]
+            names = [max(name, write.version if write else 0) for name, write, _ in decision.values()]
             self.highest_version = max(self.highest_version, lock.name, lock.anchor_name, *names)
             # An older copy may hold a Commit that only a minority accepted. The value's version proves otherwise.
-            if chosen is not None and (record is chosen or chosen.version == lock.name):
-                for key, (name, write) in decision.items():
-                    self._add(Decided(Record(key, name, write.value, name, write.expires_at), survivor))
+            if chosen is not None and (record is chosen or chosen.version == record.version >= lock.name):
+                for key, (name, write, _) in decision.items():
+                    if write is not None:
+                        version = write.version or name
+                        self._add(Decided(Record(key, version, write.value, version, write.expires_at), survivor, name))
 
     def _add(self, decided: Decided) -> None:
         key = decided.record.key

@@ -96,7 +96,7 @@ class Merge:
                 # If the lock must have reached these survivors, the key has since been deleted and collected.
                 is_missing = not (is_certain if self._is_raft else self._meet_every_quorum(witnesses, slot))
             if is_missing:
-                record, source = decided
+                record, source = decided.record, decided.source
         if key in self._named:
             saved = source if record is not None and record.value is not None else None
             outcome: Outcome = "recovered" if is_certain else "stale" if saved else "lost"

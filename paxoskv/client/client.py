@@ -330,7 +330,7 @@ class Client(KeyOperations):
             The key's new `Entry`.
 
         Raises:
-            ConditionFailed: Other writers kept changing the key for `timeout` seconds.
+            Contended: Other writers kept changing the key for `timeout` seconds.
         """
         update = self._begin_update(key, ttl, timeout)
         while (entry := await update.write(function(await update.read()))) is None:
@@ -421,7 +421,7 @@ class Client(KeyOperations):
             The result of the function's last run.
 
         Raises:
-            ConditionFailed: Other writers kept changing the keys for `timeout` seconds. Nothing changed.
+            Contended: Other writers kept changing the keys for `timeout` seconds. Nothing changed.
             LockNotHeld: `lock` or `lease` is not held, or was lost or released before the commit. Nothing changed.
             OutOfLimits: The transaction has more than 1,000 keys, or is too large for one request.
             BadRequest: A plain function read a key that is not in `keys`.

@@ -6,7 +6,7 @@ from typing import Final
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Store
-from paxoskv.core.errors import ConditionFailed
+from paxoskv.core.errors import ConditionFailed, Contended
 from paxoskv.wire.net.machine import current_machine
 
 _BACKOFF_S_MIN: Final = 0.002
@@ -46,7 +46,7 @@ class Update:
         except ConditionFailed as conflict:
             if self._machine.monotonic() >= self._deadline:
                 reason = f"other writers kept changing the key for {self._timeout:g} s; the update was not applied"
-                raise ConditionFailed(reason, conflict.value, conflict.version) from None
+                raise Contended(reason, conflict.value, conflict.version) from None
             await asyncio.sleep(self._machine.rng.uniform(0, self._backoff_s))
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
             return None

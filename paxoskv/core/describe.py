@@ -5,7 +5,7 @@ Guards and the operations on them are binary encodings; see `core.guard`.
 
 from paxoskv.core import guard as guards
 from paxoskv.core import guard_operations
-from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Write
+from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Reserve, Write
 from paxoskv.core.operations import ERROR_STATUS_MIN, GUARD, KIND_NAMES, LOCKED, Argument
 from paxoskv.core.results import Result
 from paxoskv.core.text import shown, text, words
@@ -20,10 +20,12 @@ def operation(kind: int, argument: Argument) -> tuple[str, str | int | None]:
     if isinstance(request, Acquire):
         return "acquire", f"under anchor {text(request.anchor)}" if request.anchor else "as anchor"
     if isinstance(request, Commit):
-        others = [f"{text(key)} {_write(each[1])}" for key, each in guards.decode_decision(request.decision).items()]
+        others = [f"{text(key)} {_write(each.write)}" for key, each in guards.decode_decision(request.decision).items()]
         return "commit", ", ".join([_write(request.write), *others])
     if isinstance(request, Release):
         return "release", None if request.write is None else _write(request.write)
+    if isinstance(request, Reserve):
+        return "reserve", None
     if isinstance(request, Evict):
         return "evict", None
     return "retry", words(KIND_NAMES[request.kind], request.argument)

@@ -50,6 +50,15 @@ class ConditionFailed(PaxosKVError):
         """After `Atomic.commit()`, the position of the action that failed, counted from 0. Otherwise `None`."""
 
 
+class Contended(ConditionFailed):
+    """Other writers kept changing the keys of `transact` or `update` until its timeout. Nothing changed.
+
+    No condition of the application has failed, so the call may be repeated.
+    """
+
+    code, status, retryable = "contended", 0, True
+
+
 class NotAnInteger(ConditionFailed):
     """An increment found a value that is not a signed 64-bit decimal integer. Nothing changed."""
 

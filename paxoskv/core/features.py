@@ -6,13 +6,14 @@ CLUSTER_MAP: Final = "cluster-map"
 RETRYABLE_WRITES: Final = "retryable-writes"
 SCRIPT_RIGHTS: Final = "script-rights"
 TAKE_OVER: Final = "take-over"
+TRANSACTION_GROUPS: Final = "transaction-groups"
 TRANSACTIONS: Final = "transactions"
 USERS: Final = "users"
 WATCH: Final = "watch"
 
 BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 """The features of the oldest release that can be a peer."""
-ALL: Final = (*BASELINE, TAKE_OVER, TRANSACTIONS)
+ALL: Final = (*BASELINE, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS)
 """The features that turn on by themselves."""
 ON_DEMAND: Final = (SCRIPT_RIGHTS,)
 """These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""

@@ -10,11 +10,13 @@ Only the transaction layer sees the statuses of these results:
 | Get | LOCKED | The guard and the stored value; see `split` | The key's | The key's |
 | Refused write or Acquire | LOCKED | | The node's ticket | |
 | Acquire | OK | The lock's name and the value; see `granted` | The key's | The key's |
+| Reserve | OK | | That of its step | |
 | Commit | COMMITTED, UNCHANGED or ABORTED | The outcome | The name in the request | The next node |
 | Release of a decided lock | LOCKED | The decision | | |
 | Release, Evict | OK | | | The next node |
 
-The *next node* is first in the queue of a key that the operation has left unlocked, or 0.
+The *next node* is first in the queue of a key that the operation has left unlocked, or 0. `core.receipts` adds what
+an Acquire or a Release does with the key's result table.
 """
 
 from functools import lru_cache
@@ -25,7 +27,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxoskv.core import guard_operations, operations
-from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Retry, Write
+from paxoskv.core.guard_operations import Acquire, Change, Commit, Evict, Release, Reserve, Retry, Write
 from paxoskv.core.operations import ABORTED, COMMITTED, GET, GUARD, LOCKED, OK, UNCHANGED, Operation
 from paxoskv.core.results import Result
 
@@ -90,8 +92,8 @@ class Cell(Struct, gc=False):
         return 0 if self.value is None else self.modified
 
 
-Decision = dict[bytes, tuple[int, Write]]
-"""For each written key except the anchor, the name of its lock and its new state."""
+Decision = dict[bytes, Change]
+"""The keys that get a write or receipts. The anchor is listed only for its receipts: the Commit carries its write."""
 
 UNGUARDED: Final = Guard()
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -128,7 +130,8 @@ def is_locked(encoded: bytes) -> bool:
 
 def encode_decision(decision: Decision) -> bytes:
     """Encode a decision. It is empty if the anchor is the only key to write."""
-    return _encode(decision) if decision else b""
+    # Release 0.2.0 expects pairs.
+    return _encode({key: each if each.receipts else each[:2] for key, each in decision.items()}) if decision else b""
 
 
 @lru_cache(maxsize=2)  # A scan asks for one decision once per key.
@@ -180,6 +183,8 @@ def apply(cell: Cell, operation: Operation, origin: int, version: int, value_byt
         return _release(cell, guard, request)
     if type(request) is Commit:
         return _commit(cell, guard, request)
+    if type(request) is Reserve:
+        return Result(OK, None, version)
     if type(request) is Evict:
         guard = Guard(guard.lock, tuple([place for place in guard.queue if place.ticket != request.ticket]))
         return Result(OK, None, 0, _store(cell, guard))
@@ -244,5 +249,5 @@ def _release(cell: Cell, guard: Guard, request: Release) -> Result:
 
 def _install(cell: Cell, lock: Lock, write: Write | None) -> None:
     if write is not None:
-        cell.value, cell.modified = write.value, lock.name
+        cell.value, cell.modified = write.value, write.version or lock.name
         cell.expires_at = 0 if write.value is None else write.expires_at

@@ -1,10 +1,11 @@
 """The arguments of GUARD operations, with which the transaction layer changes a key's lock and queue.
 
 They travel as the operation's `argument`, so the engines forward and replicate them like any other write. `core.guard`
-defines their effect. Clients cannot send them.
+defines their effect. Clients cannot send them. `Reserve`, and the fields for groups, are used only once the cluster has
+enabled `features.TRANSACTION_GROUPS`. Until then those fields have their defaults, and release 0.2.0 ignores them.
 """
 
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
@@ -20,6 +21,26 @@ class Write(Struct, frozen=True, gc=False, array_like=True):
 
     value: bytes | None
     expires_at: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
+    version: Version = 0
+    """In a group, a version that `Reserve` has returned. Otherwise the key gets the name of its lock."""
+
+
+class Receipt(Struct, frozen=True, gc=False, array_like=True):
+    """The outcome of a group's member, on its way to the result table of that member's own anchor (X25)."""
+
+    retry: Annotated[bytes, Meta(min_length=17)]
+    """The member's `Operation.retry`."""
+    has_written: bool
+    outcome: bytes
+
+
+class Change(NamedTuple):
+    """What a committed transaction leaves in one key."""
+
+    name: Version
+    """The name of the key's lock."""
+    write: Write | None
+    receipts: tuple[Receipt, ...] = ()
 
 
 class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=0):
@@ -33,6 +54,8 @@ class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=0):
     returns_value: bool
     waits: bool
     """Whether a refusal queues the node."""
+    ids: tuple[bytes, ...] = ()
+    """The operation ids of a group's members whose own anchor is this key (X24)."""
 
 
 class Commit(Struct, frozen=True, gc=False, array_like=True, tag=1):
@@ -54,6 +77,8 @@ class Release(Struct, frozen=True, gc=False, array_like=True, tag=2):
     write: Write | None = None
     is_finished: bool = False
     """All other keys have their new values. Without this, a decided lock stays and the result is its decision."""
+    receipts: tuple[Receipt, ...] = ()
+    """These are stored even if the lock is gone."""
 
 
 class Evict(Struct, frozen=True, gc=False, array_like=True, tag=3):
@@ -72,11 +97,15 @@ class Retry(Struct, frozen=True, gc=False, array_like=True, tag=4):
     argument: bytes | int | None
 
 
-GuardOperation = Acquire | Commit | Release | Evict | Retry
+class Reserve(Struct, frozen=True, gc=False, array_like=True, tag=5):
+    """Change nothing, and return the version of this step for one of a group's writes (X26)."""
+
+
+GuardOperation = Acquire | Commit | Release | Evict | Retry | Reserve
 
 encode: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final[msgspec.msgpack.Decoder[GuardOperation]] = msgspec.msgpack.Decoder(GuardOperation)
-_DECISIONS: Final = msgspec.msgpack.Decoder(dict[Key, tuple[Version, Write]])
+_DECISIONS: Final = msgspec.msgpack.Decoder(dict[Key, Change])
 
 
 def decode(argument: bytes) -> GuardOperation:

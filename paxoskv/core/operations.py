@@ -77,6 +77,7 @@ LOCKED: Final = 8
 ABORTED: Final = 9
 COMMITTED: Final = 10
 UNCHANGED: Final = 11  # a transaction has committed without a write
+ID_USED: Final = 12  # a lock was granted, but the key may have seen one of the request's operation ids
 ERROR_STATUS_MIN: Final = 16
 
 CONDITION_MAX: Final = 2**64 - 1

@@ -118,15 +118,23 @@ class ResultTable:
         """Return the write's stored result, if any."""
         return self.results.get(retry[:ID_BYTES])
 
-    def check(self, retry: bytes, now_ms: int) -> Result | None:
-        """Apply the copy's acknowledgements. Return its stored result or a refusal, or None if it must execute."""
-        results = self.results
+    def is_new(self, retry: bytes) -> bool:
+        """Whether a first copy is known to be the first with its id (R3, R4)."""
+        return retry[:ID_BYTES] not in self.results and retry[:TIMESTAMP_BYTES] > self.evicted_resent
+
+    def acknowledge(self, retry: bytes) -> None:
+        """Apply a copy's acknowledgements (R8)."""
         end = len(retry)
         while end > HEADER_BYTES:
             acknowledged = retry[end - ID_BYTES : end]
             end -= ID_BYTES
             if acknowledged not in self.resent:
-                results.pop(acknowledged, None)
+                self.results.pop(acknowledged, None)
+
+    def check(self, retry: bytes, now_ms: int) -> Result | None:
+        """Apply the copy's acknowledgements. Return its stored result or a refusal, or None if it must execute."""
+        self.acknowledge(retry)
+        results = self.results
         stored = results.get(retry[:ID_BYTES])
         if stored is not None:
             return stored

@@ -10,13 +10,19 @@ import msgspec
 from msgspec import Meta, Struct
 
 from paxoskv.core import operations
+from paxoskv.core.limits import VALUE_BYTES_CEILING
 from paxoskv.core.operations import GET, Argument, Condition, Expiry
 from paxoskv.core.results import Result
 
 KEYS_MAX: Final = 1000
 ACTIONS_MAX: Final = 10_000
+READ_BYTES_MAX: Final = 2 * VALUE_BYTES_CEILING
+"""Limit on the values that one transaction reads."""
 CHECK: Final = 64
 """The kind of an action that only tests a condition. Without one, it only makes its key part of the transaction."""
+HOLD_MS_MIN: Final = 50
+HOLD_MS_MAX: Final = 500
+"""The longest time for which a client that has failed can keep keys locked (X17)."""
 
 _OVERHEAD_BYTES: Final = 128 * 1024
 
@@ -62,6 +68,8 @@ class Request(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Lock the keys, answer, and keep the locks briefly. No action may write."""
     holds_only_if_needed: bool = False
     """With `begins_hold`: first try to read the keys without locks. If that works, there is no hold."""
+    hold_ms: Annotated[int, Meta(ge=0)] = 0
+    """With `begins_hold`: how long to keep the locks. The node clamps it to `HOLD_MS_MIN` and `HOLD_MS_MAX`."""
 
     def keys(self) -> tuple[bytes, ...]:
         """Return the distinct keys in ascending order. The first is the anchor."""
@@ -81,6 +89,11 @@ class Answer(Struct, frozen=True, array_like=True):
 encode: Final = msgspec.msgpack.Encoder().encode
 decode_request: Final = msgspec.msgpack.Decoder(Request).decode
 decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
+
+
+def encode_request(request: Request) -> bytes:
+    """Encode a request. Release 0.2.0 refuses one that has `hold_ms`, so that is left out if it is 0."""
+    return encode(request if request.hold_ms else msgspec.structs.astuple(request)[:-1])
 
 
 def bytes_max(value_bytes_max: int) -> int:

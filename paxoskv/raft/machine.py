@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import islice, repeat
 from typing import Final, NamedTuple
 
-from paxoskv.core import errors, guard, operations
+from paxoskv.core import errors, guard, guard_operations, operations
 from paxoskv.core.limits import Retention
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.records.cache import DIRTY
@@ -216,6 +216,11 @@ class StateMachine:
                 and retries.record_first_copy(key, retry, version, Result(operations.OK, None, version), latest)
             ):
                 retry = b""  # The table has its result already.
+            request = None
+            if kind == operations.GUARD and not retry:
+                assert type(argument) is bytes
+                request = guard_operations.decode(argument)
+                retries.store_receipts(key, request, version)
             answer = retries.check(key, retry, version, wall_ms) if retry else None
             if answer is None and record.version >= version:
                 answer = ALREADY_APPLIED
@@ -242,6 +247,8 @@ class StateMachine:
             elif record.guarded is not None or kind == operations.GUARD:
                 scratch.kind, scratch.argument, scratch.condition, scratch.expiry = kind, argument, condition, expiry
                 result = self._apply_guarded(record, batch.origin, version, entry)
+                if request is not None and results is not None:
+                    result = retries.check_ids(key, request, result)
                 self._report(result, key, retry, version, results)
                 continue
             else:

@@ -13,7 +13,8 @@ from zlib import crc32
 
 import msgspec
 
-from paxoskv.core import errors
+from paxoskv.core import errors, receipts
+from paxoskv.core.guard_operations import GuardOperation, Release
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
 from paxoskv.core.retry import ID_BYTES, TIMESTAMP_BYTES
@@ -24,6 +25,7 @@ RESULT_LOST: Final = Result(errors.OutcomeUnknown.status, b"this node does not h
 # With these limits, full tables encode to less than 1 MiB, so a base fits in one frame.
 _TABLES: Final = 64
 _SAVED_RESULT_BYTES: Final = 6 * 1024
+_EMPTY: Final = ResultTable()
 
 # (number, evicted, evicted_resent, concatenated ids, positions of resent ids, results of the last ids)
 _SavedTable = tuple[int, bytes, bytes, bytes, list[int], list[Result]]
@@ -44,11 +46,7 @@ class Retries:
         """Return the answer to a copy that must not execute. After None, execute the copy and call `record`."""
         if version <= self.version:
             return RESULT_LOST  # The records saved with the base reflect it too.
-        number = crc32(key) % _TABLES
-        table = self._tables.get(number)
-        if table is None:
-            table = self._tables[number] = ResultTable()
-        answer = table.check(retry, wall_ms)
+        answer = self._table_of(key).check(retry, wall_ms)
         if answer is not None:
             self.version = version
         return answer
@@ -70,6 +68,25 @@ class Retries:
         if len(table.results) > self._entries_max:
             table.evict_earliest(self._entries_max // 8 + 1)
         return True
+
+    def store_receipts(self, key: bytes, request: GuardOperation, version: int) -> None:
+        """Store the receipts of a guard operation, even one that replay skips."""
+        if version > self.version and type(request) is Release and request.receipts:
+            self.version, table = version, self._table_of(key)
+            receipts.store(table, request)
+            if (excess := len(table.results) - self._entries_max) > 0:
+                table.evict_earliest(excess + self._entries_max // 8)
+
+    def check_ids(self, key: bytes, request: GuardOperation, result: Result) -> Result:
+        """See `receipts.check_ids`."""
+        return receipts.check_ids(self._tables.get(crc32(key) % _TABLES) or _EMPTY, request, result)
+
+    def _table_of(self, key: bytes) -> ResultTable:
+        number = crc32(key) % _TABLES
+        table = self._tables.get(number)
+        if table is None:
+            table = self._tables[number] = ResultTable()
+        return table
 
     def encode(self) -> bytes:
         """Return the state for a base. It is empty until the first retryable write."""

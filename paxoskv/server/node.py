@@ -68,6 +68,7 @@ class Node:
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
         engine.use_features(self.cluster.features)
         self.driver = self._create_driver(engine)
+        self.driver.transactions.use_features(self.cluster.features)
         self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
         self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
@@ -162,6 +163,7 @@ class Node:
 
     def _on_cluster_change(self) -> None:
         self.driver.engine.use_features(self.cluster.features)
+        self.driver.transactions.use_features(self.cluster.features)
         self.peers.send_heartbeats()
         self.peers.join_if_ready()
         self.clients.announce_cluster_state()

@@ -4,22 +4,23 @@ An attempt is identified by the name of its anchor's lock. It ends for good when
 is sent, it has changed no value, so every error is definite and it may simply be started again.
 """
 
-from typing import Final
+from bisect import insort
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
 from paxoskv.core import guard, guard_operations
 from paxoskv.core.guard import Decision
-from paxoskv.core.guard_operations import Acquire, Commit, GuardOperation, Release
-from paxoskv.core.limits import VALUE_BYTES_CEILING
-from paxoskv.core.operations import GET, GUARD, LOCKED, OK, Operation
+from paxoskv.core.guard_operations import Acquire, Commit, GuardOperation, Release, Reserve
+from paxoskv.core.operations import GET, GUARD, ID_USED, LOCKED, OK, Operation
 from paxoskv.core.results import Result
+from paxoskv.core.transaction import READ_BYTES_MAX
 from paxoskv.transactions.probes import PLACE, UNNAMED
+from paxoskv.transactions.recovery import release_of
 from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import KeyState, Transaction
 
-READ_BYTES_MAX: Final = 2 * VALUE_BYTES_CEILING
-"""Limit on the values that one transaction reads."""
 # Keys that are locked or read at once.
 _WINDOW_MAX: Final = 256
 _WINDOW_MIN: Final = 8
@@ -27,6 +28,24 @@ _FIRST_READS: Final = 32
 # What one round of locks may return at worst. An engine's output backlog limits only gets.
 _ROUND_BYTES_MAX: Final = 256 * 1024 * 1024
 _ATTEMPT_MAX: Final = 255
+_RESERVE: Final = guard_operations.encode(Reserve())
+
+
+class GroupNeeds(NamedTuple):
+    """What a group needs from its keys besides their locks."""
+
+    ids: Mapping[bytes, tuple[bytes, ...]]
+    """The operation ids to check (X24)."""
+    spare_versions: Mapping[bytes, int]
+    """How many versions to reserve beyond the lock's name (X26)."""
+
+
+_NO_NEEDS: Final = GroupNeeds({}, {})
+
+
+def round_keys_max(value_bytes_max: int) -> int:
+    """Return how many keys may be locked and read in one round, whatever their values."""
+    return min(_WINDOW_MAX, _ROUND_BYTES_MAX // value_bytes_max)
 
 
 def read_window(count: int, read_bytes: int) -> int:
@@ -39,14 +58,22 @@ def read_window(count: int, read_bytes: int) -> int:
 class Attempt:
     """The locks of one attempt. The task that creates it must end it with `finish` or `abort`."""
 
-    def __init__(self, services: Services, transaction: Transaction, number: int) -> None:
+    def __init__(
+        self, services: Services, transaction: Transaction, number: int, needs: GroupNeeds = _NO_NEEDS
+    ) -> None:
         self.states: dict[bytes, KeyState] = {}
-        """The locked keys. Between rounds they are a prefix of the transaction's keys."""
+        """The locked keys. Between the rounds of `lock_all` they are a prefix of the transaction's keys."""
+        self.reserved: dict[bytes, list[int]] = {}
+        """The ascending versions that were reserved under a key's lock."""
+        self.keys_with_used_ids: set[bytes] = set()
+        self.refused: set[bytes] = set()
+        """The keys that `try_lock_all` has asked for in vain."""
         self.read_bytes = 0
         self.has_sent_commit = False
         self.has_met_conflict = False
         self._services = services
         self._transaction = transaction
+        self._needs = needs
         self._anchor = transaction.keys[0]
         self._claimed: list[bytes] = []
         self._task = services.scheduler.current
@@ -77,8 +104,7 @@ class Attempt:
                 claimed.append(keys[start])
             if start:
                 if self._transaction.reads:
-                    fitting = _ROUND_BYTES_MAX // services.value_bytes_max
-                    window = min(window, fitting, read_window(start, self.read_bytes))
+                    window = min(window, round_keys_max(services.value_bytes_max), read_window(start, self.read_bytes))
                 for key in keys[start + 1 : start + window]:
                     if not services.claims.try_claim(key):
                         break
@@ -98,39 +124,78 @@ class Attempt:
                 return failure
         return None
 
+    def try_lock_all(self) -> Routine[None]:
+        """Lock the keys that are free, in two rounds. It never waits for a lock, so it need not keep to their order."""
+        claims, keys = self._services.claims, self._transaction.keys
+        if not self._transaction.is_read_only:
+            yield from self._services.reports.await_delay()
+        for wanted in (keys[:1], keys[1:]):
+            claimed = [key for key in wanted if claims.try_claim(key)]
+            yield from self._acquire(claimed, False)
+            for key in claimed:
+                if key in self.states:
+                    self._claimed.append(key)
+                else:
+                    claims.release(key)
+            self.refused.update([key for key in wanted if key not in self.states])
+            if not self.states:
+                return
+
     def _lock_claimed(self, start: int) -> Routine[Result | None]:
         """Lock the claimed keys from `start` on. After a refusal, keep only the locks below it, and its claim."""
         services, keys = self._services, self._claimed[start:]
         work = services.probes.work
-        anchor, anchor_name = (self._anchor, self.name) if start else (b"", 0)
+        services.claims.forget_call(keys[0])
+        work[keys[0], PLACE] = self._task
+        failure = yield from self._acquire(keys, True)
+        del work[keys[0], PLACE]
+        if failure is None and len(self.states) < len(self._claimed):
+            refused = next(position for position, key in enumerate(keys) if key not in self.states)
+            failure = yield from self._release(start + refused + 1, {})
+        return failure
+
+    def _acquire(self, keys: list[bytes], waits: bool) -> Routine[Result | None]:
+        """Run one round of Acquires, and return any error. With `waits`, a refusal of the first key queues the node."""
+        services, (ids, spare_versions) = self._services, self._needs
+        work = services.probes.work
+        anchor, anchor_name = (self._anchor, self.name) if self.states else (b"", 0)
         reads, deadline = self._transaction.reads, self._transaction.operation.deadline
         operations: list[Operation] = []
         for key in keys:
-            request = Acquire(anchor, anchor_name, self._task.attempt, key in reads, not operations)
+            is_first = not operations
+            request = Acquire(
+                anchor, anchor_name, self._task.attempt, key in reads, waits and is_first, ids.get(key, ())
+            )
             operations.append(Operation(GUARD, key, guard_operations.encode(request), None, deadline))
             work[key, UNNAMED] = self._task
-        services.claims.forget_call(keys[0])
-        work[keys[0], PLACE] = self._task
+        reserving = [key for key in keys for _ in range(spare_versions.get(key, 0))] if spare_versions else []
+        operations += [Operation(GUARD, key, _RESERVE, None, deadline) for key in reserving]
         results = yield from services.scheduler.execute_all(operations)
-        del work[keys[0], PLACE]
-        failure, refused = None, len(keys)
-        for position, (key, result) in enumerate(zip(keys, results, strict=True)):
+        failure, is_refused = None, False
+        for key, result in zip(keys, results, strict=False):
             del work[key, UNNAMED]
-            if result.status == OK:
-                name, value = guard.granted(result)
-                self.states[key] = KeyState(value, result.version, result.expires_at, name)
-                self.read_bytes += len(value or b"")
-                work[key, name] = self._task
+            if result.status in (OK, ID_USED):
+                self._record_lock(key, result)
             elif result.status == LOCKED:
-                refused, self.has_met_conflict = min(refused, position), True
+                is_refused = self.has_met_conflict = True
             else:
                 failure = result
                 if is_in_doubt(result):
                     services.blockers.monitor(key)
-        if failure is None and refused < len(keys):
-            services.counters["conflicts"] += 1
-            failure = yield from self._release(start + refused + 1, {})
+        for key, result in zip(reserving, results[len(keys) :], strict=True):
+            # A step before the lock could precede another writer's, and so could not be used after it (X26).
+            if result.status == OK and key in self.states and result.version > self.states[key].next_version:
+                insort(self.reserved.setdefault(key, []), result.version)
+        services.counters["conflicts"] += is_refused and failure is None
         return failure
+
+    def _record_lock(self, key: bytes, result: Result) -> None:
+        name, value = guard.granted(result)
+        self.states[key] = KeyState(value, result.version, result.expires_at, name)
+        self.read_bytes += len(value or b"")
+        self._services.probes.work[key, name] = self._task
+        if result.status == ID_USED:
+            self.keys_with_used_ids.add(key)
 
     def _await_turn(self, key: bytes) -> Routine[Result | None]:
         services = self._services
@@ -165,7 +230,7 @@ class Attempt:
             self._services.claims.release(self._claimed.pop(0))
             yield from self._release(0, decision)
         elif (yield from self._release(1, decision)) is None:
-            yield from self._release_anchor(Release(self.name, is_finished=True))
+            yield from self._release_anchor(release_of(self._anchor, self.name, decision, is_finished=True))
         else:
             self._abandon()  # The decision must stay until every key has its value (X7).
 
@@ -183,7 +248,7 @@ class Attempt:
         requests: dict[bytes, GuardOperation] = {}
         for key in keys:
             if (state := self.states.get(key)) is not None:
-                requests[key] = Release(state.next_version, decision[key][1] if key in decision else None)
+                requests[key] = release_of(key, state.next_version, decision)
         failure = yield from services.recovery.submit_all(requests)
         for key in keys:
             if key in requests:
@@ -212,5 +277,6 @@ class Attempt:
 
     def _forget_lock(self, key: bytes) -> None:
         state = self.states.pop(key)
+        self.reserved.pop(key, None)
         self.read_bytes -= len(state.value or b"")
         del self._services.probes.work[key, state.next_version]

@@ -6,26 +6,25 @@ finds its lock gone stores ABORTED under its id, and every copy then continues w
 
 from typing import Final, NamedTuple
 
-from paxoskv.core import errors, guard
+from paxoskv.core import guard
 from paxoskv.core import transaction as requests
 from paxoskv.core.guard import Decision
-from paxoskv.core.guard_operations import Commit
+from paxoskv.core.guard_operations import Change, Commit
 from paxoskv.core.operations import ABORTED, COMMITTED, CONDITION_FAILED, OK, UNCHANGED
 from paxoskv.core.probes import Probe
-from paxoskv.core.result_table import OUTCOME_BYTES_MAX
 from paxoskv.core.results import Result
 from paxoskv.core.retry import REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
 from paxoskv.transactions.attempt import Attempt
-from paxoskv.transactions.results import ID_REUSED, error, is_error, is_in_doubt
+from paxoskv.transactions.results import COMMIT_UNKNOWN, ID_REUSED, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import Outcome, Transaction, too_large
 
 _FINDS_LOCK_GONE: Final = Probe("commit finds its lock gone", "transactions")
 _FINDS_OTHER_COPY: Final = Probe("commit finds the outcome of another copy", "transactions")
+_FINDS_RECEIPT: Final = Probe("commit finds the outcome of a group's member", "transactions")
 _REPEATS: Final = Probe("commit in doubt is repeated", "transactions")
 _RESENDS_MAX: Final = 3
-_UNKNOWN: Final = error(errors.OutcomeUnknown, "the transaction may or may not have happened: its commit got no answer")
 
 
 class Verdict(NamedTuple):
@@ -57,11 +56,11 @@ class Committer:
         if not self._is_clients:
             # The id only lets this node find out what became of its Commit.
             timestamp = self._timestamp or services.scheduler.wall_ms
-            self._retry = services.ids.issue(anchor, timestamp) if outcome.writes else b""
+            self._retry = services.ids.issue(anchor, timestamp) if outcome.writes or decision else b""
         resends = 0
         while True:
             if outcome.writes and len(attempt.states) > 1:
-                services.reports.record(attempt.states)
+                services.reports.record(attempt.states, max([write.version for write in outcome.writes.values()]))
             retry = as_resend(self._retry) if resends else self._retry
             result = yield from attempt.commit(request, retry, self._transaction.operation.deadline)
             if result.status in (COMMITTED, UNCHANGED, VALUE_UNAVAILABLE):
@@ -85,7 +84,9 @@ class Committer:
                 resends += 1
                 _REPEATS.hit()
             elif resends or is_in_doubt(result):
-                return Verdict(_UNKNOWN)  # Whatever became of this Commit, an earlier one may have executed (X12).
+                return Verdict(
+                    COMMIT_UNKNOWN
+                )  # Whatever became of this Commit, an earlier one may have executed (X12).
             elif result.status == REFUSED and not self._is_clients:
                 self._timestamp = min(max(result.expires_at, result.version + 1), TIMESTAMP_MAX)
                 return Verdict(None)
@@ -98,21 +99,23 @@ class Committer:
     def _prepare(self, attempt: Attempt, outcome: Outcome) -> tuple[Outcome, Decision, Commit]:
         """Return the outcome, or an error in place of one that is too large, with its decision and its Commit."""
         anchor, limit = self._transaction.keys[0], requests.bytes_max(self._services.value_bytes_max)
+        states, receipts = attempt.states, outcome.receipts or {}
         decision = {
-            key: (attempt.states[key].next_version, write) for key, write in outcome.writes.items() if key != anchor
+            key: Change(states[key].next_version, write) for key, write in outcome.writes.items() if key != anchor
         }
+        for key, stored_there in receipts.items():
+            decision[key] = Change(
+                states[key].next_version, decision[key].write if key in decision else None, stored_there
+            )
         encoded, write = guard.encode_decision(decision), outcome.writes.get(anchor)
         if len(encoded) + len(b"" if write is None else write.value or b"") > limit:
             return self._prepare(attempt, too_large("write", limit, self._transaction.remedy))
-        stored = b""
-        if self._is_clients:
-            # One byte over the limit has the same effect as the whole value: the table keeps neither.
-            stored = (self._transaction.digest + bytes((outcome.status,)) + outcome.value)[: OUTCOME_BYTES_MAX + 1]
+        stored = self._transaction.stored_form(outcome) if self._is_clients else b""
         return outcome, decision, Commit(attempt.name, write, encoded, stored)
 
     def _result_of_other_copy(self, result: Result) -> Result:
         """Return the client's result, given what another copy of the transaction has stored (X10)."""
-        _FINDS_OTHER_COPY.hit()
+        (_FINDS_OTHER_COPY if result.version else _FINDS_RECEIPT).hit()
         digest, stored = self._transaction.digest, result.value
         assert type(stored) is bytes
         if result.status == VALUE_UNAVAILABLE:

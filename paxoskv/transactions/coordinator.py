@@ -1,23 +1,21 @@
 """Runs the transactions of this node's clients, from admission to the answer."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
 
-from paxoskv.core import errors, guard
+from paxoskv.core import errors
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.transactions.attempt import READ_BYTES_MAX, Attempt, read_window
+from paxoskv.core.transaction import HOLD_MS_MAX, HOLD_MS_MIN, READ_BYTES_MAX
+from paxoskv.transactions.attempt import Attempt, round_keys_max
 from paxoskv.transactions.committer import Committer, Verdict
+from paxoskv.transactions.group import GroupCommit
+from paxoskv.transactions.queue import Group, Member, Queue
 from paxoskv.transactions.reads import Reads
-from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, definite, is_error, is_in_doubt
-from paxoskv.transactions.scheduler import NEVER, Routine, Task
+from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, definite, is_error, is_in_doubt, result_of
+from paxoskv.transactions.scheduler import Routine, Task
 from paxoskv.transactions.services import Services
-from paxoskv.transactions.transaction import KeyState, Outcome, Transaction, too_large
-
-HOLD_S: Final = 0.05
-"""How long a node keeps keys locked for a client's next request (X17)."""
+from paxoskv.transactions.snapshots import read_without_locks
+from paxoskv.transactions.transaction import Outcome, Transaction, too_large
 
 
 @dataclass(eq=False, slots=True)
@@ -33,6 +31,8 @@ class Coordinator:
 
     def __init__(self, services: Services, reads: Reads, capacity: Capacity) -> None:
         self.in_flight = 0
+        keys_max = round_keys_max(services.value_bytes_max)
+        self.queue = Queue(services.scheduler, keys_max, self._run, self._answer_member)
         self._services = services
         self._scheduler = services.scheduler
         self._reads = reads
@@ -52,8 +52,13 @@ class Coordinator:
         if hold is not None:
             hold.successor = None if transaction.begins_hold else transaction
             self._scheduler.wake(hold.task)
-        if hold is None or transaction.begins_hold:
-            self._scheduler.spawn(self._run(transaction))
+        if hold is not None and not transaction.begins_hold:
+            return
+        may_skip_hold = transaction.holds_only_if_needed and not self.queue.is_in_use(transaction.keys)
+        if transaction.is_read_only and (may_skip_hold or not transaction.begins_hold):
+            self._scheduler.spawn(self._try_snapshot(transaction))
+        else:
+            self.queue.add(Member(transaction))
 
     def _count(self, transaction: Transaction, sign: int) -> None:
         self.in_flight += sign
@@ -64,14 +69,26 @@ class Coordinator:
         self._count(transaction, -1)
         self._scheduler.answer(transaction.operation, result)
 
-    def _run(self, transaction: Transaction) -> Routine[None]:
-        services = self._services
-        is_snapshot = transaction.is_read_only and (transaction.holds_only_if_needed or not transaction.begins_hold)
-        if is_snapshot and (result := (yield from self._read_without_locks(transaction))) is not None:
-            services.counters["snapshots"] += 1
+    def _answer_member(self, member: Member, result: Result) -> None:
+        member.is_answered = True
+        self._answer(member.transaction, result)
+
+    def _try_snapshot(self, transaction: Transaction) -> Routine[None]:
+        if (result := (yield from read_without_locks(self._services, self._reads, transaction))) is None:
+            self.queue.add(Member(transaction))
+        else:
+            self._services.counters["snapshots"] += 1
             self._answer(transaction, result)
-            return
-        committer, number, timeout = Committer(services, transaction), 0, KEY_BUSY
+
+    def _run(self, group: Group) -> Routine[None]:
+        if len(group.members) > 1:
+            yield from GroupCommit(self._services, self.queue, group, self._answer_member).run()
+        else:
+            yield from self._run_alone(group)
+
+    def _run_alone(self, group: Group) -> Routine[None]:
+        services, transaction, number = self._services, group.members[0].transaction, group.members[0].attempts
+        committer, timeout = Committer(services, transaction), KEY_BUSY
         while self._scheduler.now < transaction.operation.deadline:
             attempt = Attempt(services, transaction, number)
             number += 1
@@ -82,6 +99,7 @@ class Coordinator:
             elif (held := (yield from self._read_held(transaction, attempt))) is None:
                 verdict = Verdict(None)
             elif (successor := (yield from self._hold(transaction, held))) is None:
+                self.queue.release(group)
                 yield from attempt.abort()
                 return
             else:
@@ -90,11 +108,13 @@ class Coordinator:
             timeout = self._explain(transaction, attempt, timeout)
             if verdict.result is not None:
                 self._answer(transaction, self._explain(transaction, attempt, verdict.result))
+                self.queue.release(group)
             services.counters["aborts" if verdict.decision is None else "commits"] += 1
             yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision)
             if verdict.result is not None:
                 return
         self._answer(transaction, timeout)
+        self.queue.release(group)
 
     def _explain(self, transaction: Transaction, attempt: Attempt, result: Result) -> Result:
         """Report a timeout after a conflict as contention. The replicas may have had almost no time to answer."""
@@ -110,35 +130,17 @@ class Coordinator:
         if attempt.read_bytes > READ_BYTES_MAX:
             outcome: Outcome | None = too_large("read", READ_BYTES_MAX, transaction.remedy)
         else:
-            outcome = yield from self._evaluate(transaction, attempt.states)
+            outcome = yield from self._services.evaluate(transaction, attempt.states)
         return Verdict(KEY_BUSY) if outcome is None else (yield from committer.commit(attempt, outcome))
-
-    def _evaluate(self, transaction: Transaction, states: Mapping[bytes, KeyState]) -> Routine[Outcome | None]:
-        """Return the outcome, or None at the deadline."""
-        scheduler, task = self._scheduler, self._scheduler.current
-        outcomes: list[Outcome] = []
-
-        def finish(outcome: Outcome) -> None:
-            outcomes.append(outcome)
-            if task.busy_since != NEVER:
-                scheduler.wake(task)
-                self._services.wake_driver()
-
-        transaction.evaluate(dict(states), finish)
-        if not outcomes:
-            task.busy_since = scheduler.now
-            yield from scheduler.wait(lambda: outcomes, transaction.operation.deadline)
-            task.busy_since = NEVER
-        return outcomes[0] if outcomes else None
 
     # Holds.
 
     def _read_held(self, transaction: Transaction, attempt: Attempt) -> Routine[Result | None]:
         """Return the answer to the request that begins a hold, or None if the attempt has been aborted."""
-        is_intact = yield from attempt.is_intact()
+        is_intact = len(transaction.keys) == 1 or (yield from attempt.is_intact())
         if isinstance(is_intact, Result):
             return is_intact
-        return _result_of((yield from self._evaluate(transaction, attempt.states))) if is_intact else None
+        return result_of((yield from self._services.evaluate(transaction, attempt.states))) if is_intact else None
 
     def _hold(self, transaction: Transaction, result: Result) -> Routine[Transaction | None]:
         """Answer the request that begins a hold, and return the one that takes it over, if that comes in time."""
@@ -148,65 +150,7 @@ class Coordinator:
             return None
         self._services.counters["holds"] += 1
         hold = self._holds[name] = _Hold(self._scheduler.current)
-        if not (
-            yield from self._scheduler.wait(lambda: self._holds.get(name) is not hold, self._scheduler.now + HOLD_S)
-        ):
+        until = self._scheduler.now + min(max(transaction.hold_s, HOLD_MS_MIN / 1000), HOLD_MS_MAX / 1000)
+        if not (yield from self._scheduler.wait(lambda: self._holds.get(name) is not hold, until)):
             del self._holds[name]
         return hold.successor
-
-    # Snapshots.
-
-    def _read_without_locks(self, transaction: Transaction) -> Routine[Result | None]:
-        """Evaluate a read-only transaction on keys that are quiet. Returns None if it needs locks (X9)."""
-        keys, deadline = transaction.keys, transaction.operation.deadline
-        if len(keys) == 1:
-            found: list[Result] | None = [(yield from self._reads.read(keys[0], deadline, None, False))]
-        else:
-            found = yield from self._read_quiet(keys, deadline)
-            if found is not None and not is_error(found[-1]):
-                versions = _versions(found)
-                found = None  # Only one pass's values are counted as retained.
-                found = yield from self._read_quiet(keys, deadline)
-                # Versions never repeat, so every key had this value at a moment between the two passes.
-                if found is not None and not is_error(found[-1]) and _versions(found) != versions:
-                    found = None
-        if found is None:
-            return None
-        if is_error(found[-1]):
-            return definite(found[-1])
-        states = {}
-        for key, result in zip(keys, found, strict=True):
-            assert not isinstance(result.value, int)
-            states[key] = KeyState(result.value, result.version, result.expires_at, 0)
-        return _result_of((yield from self._evaluate(transaction, states)))
-
-    def _read_quiet(self, keys: tuple[bytes, ...], deadline: float) -> Routine[list[Result] | None]:
-        """Read all keys, ending with an error if there is one. Returns None if a key is locked, absent or too much.
-
-        An absent key has no version, so it may have existed between two reads.
-        """
-        found: list[Result] = []
-        size = 0
-        while (start := len(found)) < len(keys):
-            gets = [Operation(GET, key, deadline=deadline) for key in keys[start : start + read_window(start, size)]]
-            for each in (yield from self._scheduler.execute_all(gets)):
-                seen, result = guard.split(each)
-                found.append(result)
-                if is_error(result):
-                    return found
-                if seen.lock is not None or type(result.value) is not bytes:
-                    return None
-                size += len(result.value)
-            if size > READ_BYTES_MAX:
-                return None
-            if not self._services.may_retain(size):
-                return [OVERLOADED]
-        return found
-
-
-def _versions(results: list[Result]) -> list[int]:
-    return [result.version for result in results]
-
-
-def _result_of(outcome: Outcome | None) -> Result:
-    return KEY_BUSY if outcome is None else Result(outcome.status, outcome.value, 0)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Protocol
 
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
@@ -85,7 +86,11 @@ class IterationRunner:
         self.messages = [received for received in self.messages if received[0] != sender]
 
     def feed(
-        self, engine: Engine[Any], backlog_bytes: int = 0, is_checkpointing: bool = False, is_draining: bool = False
+        self,
+        engine: ClusterEngine[Any],
+        backlog_bytes: int = 0,
+        is_checkpointing: bool = False,
+        is_draining: bool = False,
     ) -> Effects[Any]:
         """Give the engine all queued input, and return its effects.
 
@@ -94,6 +99,7 @@ class IterationRunner:
         """
         # New transactions start first, so that their operations join this iteration.
         if self._layer.is_active and self._layer.has_work:
+            self._layer.use_map(engine.cluster_map)
             self._early_answers = self._run_transactions([], ())
         now = self._now()
         engine.wall(self._wall_ms())

@@ -4,10 +4,13 @@ The driver passes clients' operations through `admit` on their way to the engine
 `take_output` on their way back. Operations on keys that no transaction touches pass unchanged.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
+from paxoskv.core import features
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, LOCKED, Operation
 from paxoskv.core.results import Result
@@ -29,8 +32,10 @@ from paxoskv.transactions.writes import IsSameStream, Writes
 Answers = list[tuple[Operation, Result]]
 
 _COUNTERS: Final = (
-    "commits",  # Attempts that committed, with or without writes.
-    "aborts",  # All other attempts.
+    "commits",  # Transactions that committed, with or without writes.
+    "grouped",  # Those of them that shared a commit.
+    "groups",  # The commits that they shared.
+    "aborts",  # Attempts of a transaction or a group that did not commit.
     "snapshots",  # Read-only transactions that needed no locks.
     "holds",
     "conflicts",  # Rounds in which a lock was refused.
@@ -96,6 +101,16 @@ class TransactionLayer:
         self._inbox: list[tuple[int, Notes]] = []
         self.is_active = False
         """False only while the layer has no work at all. The driver need not call `admit`, `has_work` or `deadline`."""
+
+    def use_features(self, enabled: Collection[str]) -> None:
+        """Take the cluster's durably enabled features, at startup and when they change."""
+        self._coordinator.queue.allows_groups = features.TRANSACTION_GROUPS in enabled
+
+    def use_map(self, cluster_map: ClusterMap) -> None:
+        """Take the current map, by which transactions are grouped. An old one is safe."""
+        queue = self._coordinator.queue
+        if queue.placement is None or queue.placement.map is not cluster_map:
+            queue.placement = Placement(cluster_map)
 
     def admit(self, operations: Sequence[Operation]) -> Sequence[Operation]:
         """Return the operations that go to the engine now. The layer keeps writes on keys that this node is using."""
@@ -175,7 +190,8 @@ class TransactionLayer:
     def idle_s(self, key: bytes, now: float) -> float | None:
         """Return how long the work that is first in line for a key has waited for one result, or None without any."""
         tasks = self._claims.by_key.get(key)
-        return None if tasks is None else max(now - tasks[0].stalled_since, 0.0)
+        task = tasks[0] if tasks else self._coordinator.queue.task_ahead_of(key)
+        return None if task is None else max(now - task.stalled_since, 0.0)
 
     @property
     def in_flight(self) -> int:

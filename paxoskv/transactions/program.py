@@ -9,7 +9,7 @@ from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import ABSENT, CONDITION_FAILED, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import CHECK, Action, Answer, Request
-from paxoskv.transactions.transaction import KeyState, Outcome, Transaction, too_large
+from paxoskv.transactions.transaction import Grouping, KeyState, Outcome, Transaction, too_large
 
 BLIND_KINDS: Final = (operations.PUT, operations.DELETE, CHECK)
 """Without a condition, these do not need the key's value. An expire does, because it writes the value back."""
@@ -26,7 +26,7 @@ def is_blind(action: Action) -> bool:
 def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max: int) -> Transaction:
     """Return the transaction of a valid request. Its lifetimes start at `wall_ms`."""
     actions, keys = request.actions, request.keys()
-    is_read_only = not any([action.writes for action in actions])
+    writes = {action.key for action in actions if action.writes}
 
     def evaluate(states: Mapping[bytes, KeyState], finish: Callable[[Outcome], None]) -> None:
         finish(_evaluate(request, states, wall_ms, value_bytes_max))
@@ -39,12 +39,15 @@ def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max:
         keys,
         set(keys) if request.begins_hold else {action.key for action in actions if not is_blind(action)},
         evaluate,
-        is_read_only,
+        not writes,
         len(operation.argument),
         blake2b(shape, digest_size=_DIGEST_BYTES).digest(),
         request.hold,
         request.begins_hold,
         request.holds_only_if_needed,
+        hold_s=request.hold_ms / 1000,
+        grouping=Grouping.NEVER if request.begins_hold else Grouping.IMMEDIATE,
+        writes=writes,
     )
 
 

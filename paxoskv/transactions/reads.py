@@ -103,11 +103,13 @@ class Reads:
             anchor_lock = guard.lock
         if not anchor_lock.decision:
             return None if awaits_decision else stored
-        name, write = guards.decode_decision(anchor_lock.decision).get(key, (0, None))
+        name, write, _ = guards.decode_decision(anchor_lock.decision).get(key, (0, None, ()))
         if write is None or name != lock.name:
             return stored
         _USES_DECISION.hit()
-        return Result(OK, None, 0) if write.value is None else Result(OK, write.value, name, write.expires_at)
+        if write.value is None:
+            return Result(OK, None, 0)
+        return Result(OK, write.value, write.version or name, write.expires_at)
 
     def _read_anchor(self, anchor: bytes, deadline: float) -> Routine[tuple[Guard, Result]]:
         scheduler = self._scheduler

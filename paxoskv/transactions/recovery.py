@@ -19,6 +19,7 @@ from paxoskv.transactions.scheduler import Routine, Scheduler, Task
 STEP_S_MAX: Final = 3.0
 """The timeout of an operation that no client waits for."""
 _FINISHES: Final = Probe("recovery finishes a decided transaction", "transactions")
+_FINISHES_GROUP: Final = Probe("recovery finishes a group", "transactions")
 _SENDS_MAX: Final = 3
 
 
@@ -82,8 +83,12 @@ class Recovery:
             return self._conclude(anchor, result)
         _FINISHES.hit()
         assert type(result.value) is bytes
-        failure = yield from self.submit_all(releases_of(guard.decode_decision(result.value)))
-        return failure or (yield from self.submit_all({anchor: Release(name, is_finished=True)}))
+        decision = guard.decode_decision(result.value)
+        if any([change.receipts for change in decision.values()]):
+            _FINISHES_GROUP.hit()
+        others = {key: release_of(key, each.name, decision) for key, each in decision.items() if key != anchor}
+        failure = yield from self.submit_all(others)
+        return failure or (yield from self.submit_all({anchor: release_of(anchor, name, decision, is_finished=True)}))
 
     def submit_all(self, requests: Mapping[bytes, GuardOperation], deadline: float = 0.0) -> Routine[Result | None]:
         """Run one Release or Evict for each key. Success means that every one has a definite answer (X7)."""
@@ -113,6 +118,11 @@ class Recovery:
         return None
 
 
-def releases_of(decision: Decision) -> dict[bytes, GuardOperation]:
-    """Return the operations that give a committed transaction's keys their new values."""
-    return {key: Release(name, write) for key, (name, write) in decision.items()}
+def release_of(key: bytes, name: int, decision: Decision, is_finished: bool = False) -> Release:
+    """Return the operation that removes a key's lock, and gives the key what the decision has for it."""
+    change = decision.get(key)
+    return (
+        Release(name, None, is_finished)
+        if change is None
+        else Release(name, change.write, is_finished, change.receipts)
+    )

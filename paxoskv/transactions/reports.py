@@ -92,14 +92,14 @@ class CommitReports:
         """Stop recording for a backup."""
         self._reports.pop(report_id, None)
 
-    def record(self, states: Mapping[bytes, KeyState]) -> None:
-        """Note a transaction's keys before its Commit is sent.
+    def record(self, states: Mapping[bytes, KeyState], reserved: int = 0) -> None:
+        """Note a transaction's keys, and the highest version that it has reserved (X26), before its Commit is sent.
 
         Those that it does not change count too. If it deletes an absent key, a backup must not keep an older value.
         """
         for report_id, report in list(self._reports.items()):
             for key, state in states.items():
-                report.highest_version = max(report.highest_version, state.next_version)
+                report.highest_version = max(report.highest_version, state.next_version, reserved)
                 if key not in report.keys:
                     report.keys[key] = None
                     report.bytes += _KEY_BYTES + len(key)

@@ -5,6 +5,7 @@ from typing import Final
 from paxoskv.core import errors
 from paxoskv.core.operations import ERROR_STATUS_MIN
 from paxoskv.core.results import Result
+from paxoskv.transactions.transaction import Outcome
 
 
 def error(kind: type[errors.PaxosKVError], reason: str) -> Result:
@@ -26,7 +27,15 @@ KEY_BUSY: Final = error(errors.Unavailable, "timed out waiting for another trans
 OVERLOADED: Final = error(
     errors.Overloaded, "too many operations are waiting for transactions; nothing was changed, retry later"
 )
+COMMIT_UNKNOWN: Final = error(
+    errors.OutcomeUnknown, "the transaction may or may not have happened: its commit got no answer"
+)
 ID_REUSED: Final = error(errors.BadRequest, "the operation id belongs to a different request")
+
+
+def result_of(outcome: Outcome | None) -> Result:
+    """Return the client's result for an evaluation, which is None if its time ran out."""
+    return KEY_BUSY if outcome is None else Result(outcome.status, outcome.value, 0)
 
 
 def definite(result: Result) -> Result:

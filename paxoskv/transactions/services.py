@@ -1,6 +1,6 @@
 """The parts of one node's layer that a transaction uses."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,7 +10,8 @@ from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.probes import Probes
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
-from paxoskv.transactions.scheduler import Scheduler
+from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler
+from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
 
 _SMALL_BYTES: Final = 8 * 1024
 
@@ -42,3 +43,31 @@ class Services:
             return False
         scheduler.retain(read_bytes)
         return True
+
+    def start_evaluation(self, transaction: Transaction, states: Mapping[bytes, KeyState]) -> list[Outcome]:
+        """Return a list that gets the outcome, at once or later."""
+        task = self.scheduler.current
+        outcomes: list[Outcome] = []
+
+        def finish(outcome: Outcome) -> None:
+            outcomes.append(outcome)
+            if task.busy_since != NEVER:
+                self.scheduler.wake(task)
+                self.wake_driver()
+
+        transaction.evaluate(states, finish)
+        return outcomes
+
+    def await_evaluation(self, outcomes: list[Outcome], deadline: float) -> Routine[None]:
+        """Wait until the list from `start_evaluation` has its outcome, or until the deadline."""
+        scheduler, task = self.scheduler, self.scheduler.current
+        task.busy_since = scheduler.now
+        yield from scheduler.wait(lambda: outcomes, deadline)
+        task.busy_since = NEVER
+
+    def evaluate(self, transaction: Transaction, states: Mapping[bytes, KeyState]) -> Routine[Outcome | None]:
+        """Return the outcome, or None at the deadline."""
+        outcomes = self.start_evaluation(transaction, dict(states))
+        if not outcomes:
+            yield from self.await_evaluation(outcomes, transaction.operation.deadline)
+        return outcomes[0] if outcomes else None

@@ -2,13 +2,25 @@
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Final, NamedTuple
 
 from paxoskv.core import errors
-from paxoskv.core.guard_operations import Write
+from paxoskv.core.guard_operations import Receipt, Write
 from paxoskv.core.operations import Operation
+from paxoskv.core.result_table import OUTCOME_BYTES_MAX
 
 _SPLIT: Final = "split it into smaller ones"
+
+
+class Grouping(Enum):
+    """Which transactions may commit in one group: those of the same kind, because each waits for all evaluations."""
+
+    NEVER = 0
+    IMMEDIATE = 1
+    """The evaluation finishes at once."""
+    WORKER = 2
+    """The evaluation is short, but waits for the Redis worker."""
 
 
 class KeyState(NamedTuple):
@@ -23,13 +35,15 @@ class KeyState(NamedTuple):
     """The version that the key gets if the transaction writes it, or 0 if the key was read without a lock."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Outcome:
     """The result of an evaluation. With an error status there must be no writes, and `value` is the explanation."""
 
     status: int
     value: bytes
     writes: Mapping[bytes, Write] = field(default_factory=dict)
+    receipts: Mapping[bytes, tuple[Receipt, ...]] | None = None
+    """Only the outcome of a whole group has these."""
 
 
 def too_large(verb: str, limit: int, remedy: str = _SPLIT) -> Outcome:
@@ -43,7 +57,7 @@ Evaluate = Callable[[Mapping[bytes, KeyState], Callable[[Outcome], None]], None]
 only the last outcome takes effect. The states may disagree with each other if that attempt has been aborted already."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Transaction:
     """A transaction whose keys, sizes and rights have been checked."""
 
@@ -66,3 +80,13 @@ class Transaction:
     """See `core.transaction.Request`."""
     remedy: str = _SPLIT
     """The advice in an error for a size limit."""
+    hold_s: float = 0.0
+    """How long the client asks a hold to last."""
+    grouping: Grouping = Grouping.NEVER
+    writes: Collection[bytes] = ()
+    """The keys that the evaluation may write, for which a group reserves versions."""
+
+    def stored_form(self, outcome: Outcome) -> bytes:
+        """Return what the result table keeps of an outcome (X10)."""
+        # One byte over the limit has the same effect as the whole value: the table keeps neither.
+        return (self.digest + bytes((outcome.status,)) + outcome.value)[: OUTCOME_BYTES_MAX + 1]

@@ -11,7 +11,7 @@ from itertools import count
 from math import inf
 from random import Random
 
-from paxoskv.core import errors, guard, guard_operations, transaction
+from paxoskv.core import errors, features, guard, guard_operations, receipts, transaction
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, ERROR_STATUS_MIN, GET, GUARD, INCR, LOCKED, OK, PUT, TRANSACTION, Operation
 from paxoskv.core.result_table import ResultTable
@@ -140,11 +140,11 @@ class World:
         """Return the operation id for the first copy of a request."""
         return self.ids.issue(b"", self.wall_ms)
 
-    def begin(self, node, *actions, retry=b"", evaluation_s=0.0, **options):
+    def begin(self, node, *actions, retry=b"", evaluation_s=0.0, timeout_s=TIMEOUT_S, **options):
         """Start a transaction. `options` are fields of `Request`."""
         request, call = Request(list(actions), **options), Call(self.now)
         argument = transaction.encode(request)
-        operation = Operation(TRANSACTION, request.keys()[0], argument, None, self.now + TIMEOUT_S, call, retry=retry)
+        operation = Operation(TRANSACTION, request.keys()[0], argument, None, self.now + timeout_s, call, retry=retry)
         built = program.build(operation, request, self.wall_ms, VALUE_BYTES_MAX)
         if evaluation_s:
             evaluate = built.evaluate
@@ -222,6 +222,7 @@ class World:
         self.steps = [step for step in self.steps if step.node != node]
         rng = Random(next(self._seeds))
         self.nodes[node] = Node(TransactionLayer(node, rng, Capacity(), VALUE_BYTES_MAX, lambda: None, _is_same_stream))
+        self.nodes[node].layer.use_features(features.ALL)
 
     def evict_results(self, key):
         table = self.registers[key].table
@@ -264,6 +265,10 @@ class World:
         result = register.table.check(operation.retry, self.wall_ms) if operation.retry else None
         if result is None:
             result = guard.apply(register.cell, operation, step.node, version, VALUE_BYTES_MAX)
+            if operation.kind == GUARD:
+                request = guard_operations.decode(operation.argument)
+                receipts.store(register.table, request)
+                result = receipts.check_ids(register.table, request, result)
             if operation.retry:
                 register.table.record(operation.retry, result)
         self._expire(register.cell)

@@ -121,7 +121,7 @@ class TransactionRequest:
         self.is_read = not any([action.writes for action in request.actions])
         self.has_hold = bool(request.hold)
         self._actions = request.actions
-        self._encoded = transaction.encode(request)
+        self._encoded = transaction.encode_request(request)
         self._checked: tuple[int, int] | None = None
         """The limits that the request is known to meet."""
         self.size = len(self._encoded)

@@ -16,11 +16,11 @@ from paxoskv.client.requests.kinds import TransactionRequest
 from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
-from paxoskv.core import errors, operations, transaction
+from paxoskv.core import errors, features, operations, transaction
 from paxoskv.core.errors import ConditionFailed, OutcomeUnknown, OutOfLimits, PaxosKVError, ProtocolError, Unavailable
 from paxoskv.core.operations import GET, OK
 from paxoskv.core.results import Result
-from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action, Answer, Request
+from paxoskv.core.transaction import ACTIONS_MAX, CHECK, HOLD_MS_MIN, KEYS_MAX, Action, Answer, Request
 from paxoskv.wire.net.machine import current_machine
 
 _RENEWAL_POLL_S: Final = 0.005
@@ -123,6 +123,7 @@ async def begin_hold(
     fences: Iterable[Fence],
     timeout: float,
     only_if_needed: bool,
+    hold_ms: int,
 ) -> tuple[Hold | None, dict[bytes, Entry]]:
     """Have a node hold distinct keys, and return the state of those among `reads`. They include those of `fences`.
 
@@ -132,7 +133,8 @@ async def begin_hold(
     client._router.check_open()
     number = 1 + current_machine().rng.getrandbits(62)
     actions = [Action(GET if key in reads else CHECK, key) for key in keys]
-    request = Request(actions, True, number, True, only_if_needed)
+    is_longer = hold_ms > HOLD_MS_MIN and client._router.has_feature(features.TRANSACTION_GROUPS)
+    request = Request(actions, True, number, True, only_if_needed, hold_ms if is_longer else 0)
     async with _taking_turns(client, fences, timeout):
         # Holding takes replicated writes, and the commit will go to the same node.
         answer, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)

@@ -6,9 +6,8 @@ key too, although it has no version: whether it existed in between makes no diff
 """
 
 import asyncio
-import contextlib
 import inspect
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable, Set
 from typing import Any, Final
 
 from paxoskv.client import bulk
@@ -18,13 +17,12 @@ from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
 from paxoskv.client.transactions.execution import Hold, begin_hold, check_counts, execute, read_snapshot, release_hold
 from paxoskv.client.transactions.workspace import Transaction, Workspace
-from paxoskv.core.errors import BadRequest, ConditionFailed, PaxosKVError, PermissionDenied
-from paxoskv.core.transaction import CHECK, KEYS_MAX, Action
+from paxoskv.core.errors import BadRequest, ConditionFailed, Contended, PaxosKVError, PermissionDenied
+from paxoskv.core.transaction import CHECK, HOLD_MS_MAX, HOLD_MS_MIN, KEYS_MAX, READ_BYTES_MAX, Action
 from paxoskv.wire.net.machine import current_machine
 
 LeaseAndKey = tuple[KeysHolder, Data]
 
-CONFLICTS_BEFORE_HOLD: Final = 2
 _BACKOFF_S_MIN: Final = 0.002
 _BACKOFF_S_MAX: Final = 0.2
 _REFUSALS: Final = (BadRequest, PermissionDenied)
@@ -65,46 +63,63 @@ class Transact:
         self._backoff_s = _BACKOFF_S_MIN
         self._workspace = Workspace({})
         self._hold: Hold | None = None
-        self._holds_values = True
-        """False once the values have proved too large for one answer."""
+        self._hold_ms = HOLD_MS_MIN
+        self._oversized: list[set[bytes]] = []
+        """Sets of keys whose values have proved too large for one answer."""
         self._outage: PaxosKVError | None = None
         """The error of a read that has used up its timeout."""
 
     async def begin(self) -> Workspace:
-        """Read the declared keys for the next run of the function."""
+        """Read the declared keys, and those that the last run has read, for the next run of the function."""
         for fence in self._fences:
             fence.check_owner(self._client)
             fence.condition()
         # A snapshot of busy or absent keys takes their locks anyway, and the commit can then use them.
-        wants_hold = self._conflicts >= CONFLICTS_BEFORE_HOLD
-        snapshot = await self._begin_hold(not wants_hold) if wants_hold or len(self._declared) > 1 else None
+        snapshot = await self._begin_hold() if self._conflicts or len(self._declared) > 1 else None
         if snapshot is None:
-            snapshot = await read_snapshot(self._client, self._declared, self._timeout)
-        self._workspace = Workspace(snapshot)
+            snapshot = (
+                await read_snapshot(self._client, self._declared, self._timeout)
+                if self._may_fit(self._declared.keys())
+                else {}
+            )
+        is_one_state = self._declared.keys() <= snapshot.keys()
+        if not is_one_state:
+            await self._read_separately(snapshot)
+        self._workspace = Workspace(snapshot, is_one_state)
         return self._workspace
 
-    async def _begin_hold(self, only_if_needed: bool) -> dict[bytes, Entry] | None:
+    async def _begin_hold(self) -> dict[bytes, Entry] | None:
         """Hold the keys of the last run, so that this one does not starve. Returns None if that is impossible."""
         last = self._workspace
         keys = self._declared | last.keys | dict.fromkeys([fence.tenure.key for fence in self._fences])
         if len(keys) > KEYS_MAX:
             return None
-
-        async def hold(reads: Collection[bytes]) -> dict[bytes, Entry]:
-            self._hold, snapshot = await begin_hold(
-                self._client, keys, reads, self._fences, self._timeout, only_if_needed
-            )
+        # The node refuses to return values that exceed one answer. They are then read one by one.
+        for reads in filter(self._may_fit, ({*self._declared, *last.reads}, {*self._declared}, set())):
+            if not reads and not self._conflicts:
+                break
+            try:
+                self._hold, snapshot = await begin_hold(
+                    self._client, keys, reads, self._fences, self._timeout, not self._conflicts, self._hold_ms
+                )
+            except PermissionDenied:
+                continue  # The last run may have taken a forbidden key from inconsistent reads, or may only write one.
+            except BadRequest:
+                self._oversized.append(reads)
+                continue
             return snapshot
-
-        if self._holds_values:
-            # The node refuses to return values that exceed one answer. The function then reads them one by one.
-            with contextlib.suppress(*_REFUSALS):
-                return await hold(self._declared.keys() | last.reads.keys())
-            self._holds_values = False
-        # The last run may have taken a forbidden key from inconsistent reads.
-        with contextlib.suppress(*_REFUSALS):
-            return await hold(self._declared)
         return None
+
+    def _may_fit(self, keys: Set[bytes]) -> bool:
+        return not any([keys >= each for each in self._oversized if each])
+
+    async def _read_separately(self, entries: dict[bytes, Entry]) -> None:
+        """Add the declared keys, which a plain function could not wait for, as far as a commit could check them."""
+        room = READ_BYTES_MAX
+        for key in self._declared:
+            if room >= 0:
+                entries[key] = await self._client.get(key, timeout=self._timeout)
+                room -= len(entries[key].value or b"")
 
     async def read(self, key: bytes) -> Entry:
         """Read a key outside the snapshot."""
@@ -153,9 +168,10 @@ class Transact:
         return True
 
     async def _record_conflict(self, conflict: ConditionFailed) -> None:
-        """Raise if time is up. Back off if a hold has not helped."""
+        """Raise if time is up. If a hold has not helped, back off and ask for a longer one."""
         self._conflicts += 1
-        if self._conflicts > CONFLICTS_BEFORE_HOLD:
+        if self._conflicts > 1:
+            self._hold_ms = min(2 * self._hold_ms, HOLD_MS_MAX)
             await asyncio.sleep(self._machine.rng.uniform(0, self._backoff_s))
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
         if self._machine.monotonic() >= self._deadline:
@@ -164,7 +180,7 @@ class Transact:
                 f"other writers kept changing the transaction's keys for {self._timeout:g} s, last "
                 f"{key_text(conflict.key)}; nothing was changed; make its function faster or its timeout longer"
             )
-            raise ConditionFailed(reason, conflict.value, conflict.version, conflict.key) from None
+            raise Contended(reason, conflict.value, conflict.version, conflict.key) from None
 
     def end(self) -> None:
         """Finish the call, whatever its outcome. This does not suspend."""

@@ -13,18 +13,20 @@ from paxoskv.core.transaction import Action
 class Workspace:
     """The state of one run of the function. It does no I/O."""
 
-    def __init__(self, snapshot: dict[bytes, Entry]) -> None:
+    def __init__(self, snapshot: dict[bytes, Entry], is_one_state: bool = True) -> None:
+        """`snapshot` has the keys that were read in advance, at one moment if `is_one_state`."""
         self.reads: dict[bytes, Entry] = {}
         self.writes: dict[bytes, Action] = {}
         self.keys: dict[bytes, None] = {}
         """The keys that were read or written, in order."""
         self.is_open = True
         self._snapshot = snapshot
+        self._is_one_state = is_one_state
 
     @property
     def has_read_one_state(self) -> bool:
         """Whether the reads are known to show the keys at one moment."""
-        return len(self.reads) <= 1 or self.reads.keys() <= self._snapshot.keys()
+        return len(self.reads) <= 1 or (self._is_one_state and self.reads.keys() <= self._snapshot.keys())
 
     def needs_read(self, key: bytes) -> bool:
         """Whether `record_read` must come before `value_of`."""

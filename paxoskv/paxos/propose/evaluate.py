@@ -9,7 +9,7 @@ Both of the proposer's paths evaluate here: the general one with `apply_queued`,
 
 from typing import Final
 
-from paxoskv.core import errors, guard, operations
+from paxoskv.core import errors, guard, guard_operations, operations, receipts
 from paxoskv.core.operations import GUARD, OK, PUT, Operation
 from paxoskv.core.result_table import FirstCopies, ResultTable
 from paxoskv.core.results import Result
@@ -194,7 +194,7 @@ def _execute(tail: Register, operation: Operation, origin: int, version: int, va
         result = guard.apply(cell, operation, origin, version, value_bytes_max)
         tail.value, tail.modified, tail.expires_at, tail.guard = cell.value, cell.modified, cell.expires_at, cell.guard
         tail.had_guard = True
-        return result
+        return _use_table(tail, operation, result) if operation.kind == GUARD else result
     value = tail.value
     expires_at = tail.expires_at
     evaluation = operations.evaluate(
@@ -206,6 +206,19 @@ def _execute(tail: Register, operation: Operation, origin: int, version: int, va
         tail.expires_at = expires_at = evaluation.expires_at
         return Result(evaluation.status, evaluation.result, 0 if evaluation.value is None else version, expires_at)
     return Result(evaluation.status, evaluation.result, 0 if value is None else tail.modified, expires_at)
+
+
+def _use_table(tail: Register, operation: Operation, result: Result) -> Result:
+    """Check the ids, or store the receipts, of a group's operation."""
+    assert type(operation.argument) is bytes
+    request = guard_operations.decode(operation.argument)
+    if not receipts.uses_table(request):
+        return result
+    table = tail.table
+    if table is None:
+        table = tail.table = ResultTable()
+    receipts.store(table, request)
+    return receipts.check_ids(table, request, result)
 
 
 def _duplicate_result(tail: Register, operation: Operation, last: tuple[int, int], value_bytes_max: int) -> Result:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.core import transaction
+from paxoskv.core import features, transaction
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
@@ -35,6 +35,7 @@ _SLICE_RECORDS: Final = 4
 _LOAD_RECORDS: Final = 2
 _LOADS_MAX: Final = 10_000
 # Share of the incarnations that have no CPU time to spare for background scans.
+_GROUPING_SHARE: Final = 0.9
 _SPENT_BUDGET_SHARE: Final = 0.2
 
 # Arbitrary wall-clock origin, large enough to keep every expiry time positive.
@@ -109,6 +110,9 @@ class Replica:
         self.transactions = TransactionLayer(
             self.number, self._layer_rng, self._capacity, VALUE_BYTES_MAX, self._schedule, is_same_stream
         )
+        # Nodes learn of a feature at different times, so some may not form groups yet.
+        if self._configuration.new_rng(f"groups of {self.number} {self.crashes}").random() < _GROUPING_SHARE:
+            self.transactions.use_features(features.ALL)
         self._runner = IterationRunner(
             self.transactions,
             now=self.clock,

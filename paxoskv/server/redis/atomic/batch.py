@@ -214,6 +214,8 @@ class JobBatch:
             is_read_only,
             sum([job.size for job in jobs]),
             remedy=REMEDY,
+            grouping=self._grouping(),
+            writes=() if is_read_only else keys,
         )
         self._replies = []
         self._host.begin(transaction, needs, access)
@@ -223,6 +225,11 @@ class JobBatch:
                 return event
             states, finish = event
             finish(await self._evaluate_locked(states, is_read_only))
+
+    def _grouping(self) -> layer.Grouping:
+        if any([job.runs_scripts for job in self._jobs]):
+            return layer.Grouping.NEVER  # A script may run for seconds.
+        return layer.Grouping.IMMEDIATE if self._jobs[0].puts else layer.Grouping.WORKER
 
     def _request_evaluation(self, states: LockedStates, finish: Finish) -> None:
         if self._jobs[0].puts:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from paxoskv.core import guard, operations
+from paxoskv.core import guard, guard_operations, operations, receipts
 from paxoskv.core.operations import Operation
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
@@ -132,7 +132,14 @@ def _execute(origin: int, write: Operation, value: Value, version: Version) -> t
     if value.guard or write.kind == operations.GUARD:
         cell = guard.Cell(value.data, value.modified, value.expires_at, value.guard)
         result = guard.apply(cell, write, origin, pack(version), VALUE_BYTES_MAX)
-        return Value(cell.value, cell.modified, cell.expires_at, value.horizon, value.table, cell.guard, True), result
+        table = ResultTable(value.table)
+        if write.kind == operations.GUARD:
+            assert isinstance(write.argument, bytes)
+            request = guard_operations.decode(write.argument)
+            receipts.store(table, request)
+            result = receipts.check_ids(table, request, result)
+        after = Value(cell.value, cell.modified, cell.expires_at, value.horizon, table.encode(), cell.guard, True)
+        return after, result
     evaluation = operations.evaluate(write, *value.visible, VALUE_BYTES_MAX)
     if evaluation.effect:
         value = value._replace(data=evaluation.value, modified=pack(version), expires_at=evaluation.expires_at)

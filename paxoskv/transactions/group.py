@@ -1,0 +1,243 @@
+"""Commits several transactions as one: lock the union of their keys, evaluate them in order, and commit once.
+
+To other nodes a group is one transaction. Its members overlap in time, so any order of them is valid. A member that is
+not committed here has had no effect, and returns to the queue (X27).
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core import transaction as requests
+from paxoskv.core.guard_operations import Receipt, Write
+from paxoskv.core.operations import OK, TRANSACTION, Operation
+from paxoskv.core.probes import Probe
+from paxoskv.core.result_table import latest_timestamp
+from paxoskv.core.results import Result
+from paxoskv.core.retry import ID_BYTES, TIMESTAMP_BYTES
+from paxoskv.core.transaction import READ_BYTES_MAX
+from paxoskv.transactions.attempt import Attempt, GroupNeeds
+from paxoskv.transactions.committer import Committer, Verdict
+from paxoskv.transactions.queue import Group, Member, Queue
+from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, UNANSWERED, is_in_doubt
+from paxoskv.transactions.scheduler import Routine
+from paxoskv.transactions.services import Services
+from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
+
+# Half of a result table, so that one group's outcomes do not evict each other.
+_RECEIPT_BYTES_MAX: Final = 8 * 1024
+# More than a decision needs for one write or receipt, apart from its key and value.
+_ENTRY_BYTES: Final = 64
+
+_MEETS_LOCK: Final = Probe("member leaves its group for a locked key", "transactions")
+_MEETS_COPY: Final = Probe("member leaves its group for a used id", "transactions")
+_SHARES_KEY: Final = Probe("group writes a key twice", "transactions")
+
+
+class GroupCommit:
+    """One attempt of a group."""
+
+    def __init__(
+        self, services: Services, queue: Queue, group: Group, answer: Callable[[Member, Result], None]
+    ) -> None:
+        self._services = services
+        self._scheduler = services.scheduler
+        self._queue = queue
+        self._group = group
+        self._answer = answer
+        self._members = dict.fromkeys(group.members)
+        """Those that this group has neither answered nor returned."""
+        self._results: dict[Member, Result] = {}
+        """The outcomes of the members whose effects the Commit carries."""
+
+    def run(self) -> Routine[None]:
+        """Answer each member or return it to the queue, and remove the group's locks."""
+        services, group = self._services, self._group
+        timer = self._scheduler.spawn(self._time_out())
+        needs, whole = self._collect_needs(), self._combine()
+        attempt = Attempt(services, whole, max([member.attempts for member in group.members]), needs)
+        verdict = Verdict(None)
+        if (yield from self._lock(attempt)):
+            outcome = yield from self._evaluate(attempt)
+            if self._results:
+                verdict = yield from Committer(services, whole).commit(attempt, outcome)
+                self._conclude(verdict)
+        self._queue.release(group)
+        for member in list(self._members):
+            self._return(member)
+        self._scheduler.wake(timer)
+        services.counters["aborts" if verdict.decision is None else "groups"] += 1
+        yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision)
+
+    def _collect_needs(self) -> GroupNeeds:
+        ids: dict[bytes, tuple[bytes, ...]] = {}
+        writers: dict[bytes, int] = {}
+        latest = latest_timestamp(self._scheduler.wall_ms)
+        for member in self._group.members:
+            transaction = member.transaction
+            if retry := _id_of(transaction):
+                anchor, operation_id = transaction.keys[0], retry[:ID_BYTES]
+                # The Commit of a lone transaction refuses an id from the future (R13), and deduplicates a repeated one.
+                if retry[:TIMESTAMP_BYTES] > latest or operation_id in ids.get(anchor, ()):
+                    self._return(member, is_alone=True)
+                    continue
+                ids[anchor] = (*ids.get(anchor, ()), operation_id)
+            for key in transaction.writes:
+                writers[key] = writers.get(key, 0) + 1
+        return GroupNeeds(ids, {key: count - 1 for key, count in writers.items() if count > 1})
+
+    def _combine(self) -> Transaction:
+        """Return the group as one transaction without an id. It lasts as long as any member."""
+        members, keys = [each.transaction for each in self._group.members], tuple(sorted(self._group.keys))
+        operation = Operation(TRANSACTION, keys[0], deadline=max([each.operation.deadline for each in members]))
+        reads = {key for each in members for key in each.reads}
+        return Transaction(
+            operation, keys, reads, lambda states, finish: None, all([each.is_read_only for each in members])
+        )
+
+    def _lock(self, attempt: Attempt) -> Routine[bool]:
+        """Take the locks, and return the members that cannot use them. Returns whether any can."""
+        failure = yield from attempt.lock_all() if self._group.waits else attempt.try_lock_all()
+        is_too_large = attempt.read_bytes > READ_BYTES_MAX or not self._services.may_retain(attempt.read_bytes)
+        for member in list(self._members):
+            keys = member.transaction.keys
+            if failure is not None or is_too_large:
+                # Any one of the members may be the cause. Alone, each gets only its own errors.
+                member.attempts += 1
+                self._return(member, is_alone=failure is None or not is_in_doubt(failure))
+            elif not attempt.refused.isdisjoint(keys):
+                _MEETS_LOCK.hit()
+                member.is_contended = True
+                self._return(member)
+            elif keys[0] in attempt.keys_with_used_ids and _id_of(member.transaction):
+                _MEETS_COPY.hit()
+                self._return(member, is_alone=True)
+        return bool(self._members and attempt.states)
+
+    def _evaluate(self, attempt: Attempt) -> Routine[Outcome]:
+        """Evaluate the members in order. Those that share no key may wait for their outcomes at the same time."""
+        draft = _Draft(attempt, requests.bytes_max(self._services.value_bytes_max))
+        running: dict[Member, list[Outcome]] = {}
+        running_keys: set[bytes] = set()
+        for member in list(self._members):
+            if not running_keys.isdisjoint(member.transaction.keys):
+                yield from self._collect(running, draft)
+                running_keys.clear()
+            if member not in self._members:
+                continue
+            outcomes = self._services.start_evaluation(member.transaction, draft.states_for(member.transaction))
+            if outcomes:
+                self._include(member, outcomes[0], draft)
+            else:
+                running[member] = outcomes
+                running_keys.update(member.transaction.keys)
+        yield from self._collect(running, draft)
+        return Outcome(OK, b"", draft.writes, draft.receipts)
+
+    def _collect(self, running: dict[Member, list[Outcome]], draft: "_Draft") -> Routine[None]:
+        """Wait for the evaluations that are running, and add their outcomes."""
+        for member, outcomes in running.items():
+            yield from self._services.await_evaluation(outcomes, member.transaction.operation.deadline)
+            if outcomes and member in self._members:
+                self._include(member, outcomes[0], draft)
+        running.clear()
+
+    def _include(self, member: Member, outcome: Outcome, draft: "_Draft") -> None:
+        if draft.add(member.transaction, outcome):
+            self._results[member] = Result(outcome.status, outcome.value, 0)
+        else:
+            member.attempts += 1
+            self._return(member)
+
+    def _conclude(self, verdict: Verdict) -> None:
+        """Answer the members unless the Commit has certainly failed."""
+        for member, result in self._results.items():
+            if member not in self._members:
+                continue
+            if verdict.decision is not None:
+                self._services.counters["commits"] += 1
+                self._services.counters["grouped"] += 1
+                self._finish(member, result)
+            elif verdict.result is not None and is_in_doubt(verdict.result) and not member.transaction.is_read_only:
+                self._finish(member, verdict.result)
+            else:
+                member.attempts += 1
+
+    def _time_out(self) -> Routine[None]:
+        """Answer each member at its own deadline, while the group goes on."""
+        scheduler, members = self._scheduler, self._members
+        while members:
+            deadline = min([member.transaction.operation.deadline for member in members])
+            yield from scheduler.wait(lambda: not members, deadline)
+            for member in [each for each in members if each.transaction.operation.deadline <= scheduler.now]:
+                if member in self._results and not member.transaction.is_read_only:
+                    self._finish(member, COMMIT_UNKNOWN)  # Later members may have read its writes, so they stay.
+                else:
+                    self._finish(member, KEY_BUSY if self._group.waits else UNANSWERED)
+
+    def _finish(self, member: Member, result: Result) -> None:
+        del self._members[member]
+        self._answer(member, result)
+
+    def _return(self, member: Member, is_alone: bool = False) -> None:
+        del self._members[member]
+        member.may_share &= not is_alone
+        self._queue.add(member)
+
+
+def _id_of(transaction: Transaction) -> bytes:
+    """Return the `Operation.retry` under which the outcome must be stored, if any."""
+    return b"" if transaction.is_read_only else transaction.operation.retry
+
+
+class _Draft:
+    """The state of a group's keys after the members that it has taken so far."""
+
+    def __init__(self, attempt: Attempt, bytes_max: int) -> None:
+        self.writes: dict[bytes, Write] = {}
+        self.receipts: dict[bytes, tuple[Receipt, ...]] = {}
+        self._states = dict(attempt.states)
+        """A `next_version` of 0 means that the key's versions are used up."""
+        self._reserved = {key: iter(versions) for key, versions in attempt.reserved.items()}
+        self._room = bytes_max
+
+    def states_for(self, transaction: Transaction) -> dict[bytes, KeyState]:
+        """Return the input of a member's evaluation."""
+        return {key: self._states[key] for key in transaction.keys}
+
+    def add(self, transaction: Transaction, outcome: Outcome) -> bool:
+        """Apply a member's outcome. Returns False, having changed nothing, if the group cannot take it."""
+        states, anchor, size = self._states, transaction.keys[0], 0
+        for key, write in outcome.writes.items():
+            if not states[key].next_version:
+                return False
+            size += len(write.value or b"") + _ENTRY_BYTES + len(key)
+            if key in self.writes:
+                size -= len(self.writes[key].value or b"") + _ENTRY_BYTES + len(key)
+        receipts = self.receipts.get(anchor, ())
+        if retry := _id_of(transaction):
+            receipt = Receipt(retry, bool(outcome.writes), transaction.stored_form(outcome))
+            receipts += (receipt,)
+            size += len(retry) + len(receipt.outcome) + _ENTRY_BYTES + len(anchor)
+            if len(receipts) > 1 and sum([ID_BYTES + len(each.outcome) for each in receipts]) > _RECEIPT_BYTES_MAX:
+                return False
+        if size > self._room:
+            return False
+        self._room -= size
+        if receipts:
+            self.receipts[anchor] = receipts
+        for key, write in outcome.writes.items():
+            self._write(key, write)
+        return True
+
+    def _write(self, key: bytes, write: Write) -> None:
+        """Give the first write the name of the key's lock as its version, and each later one a reserved one (X26)."""
+        version = self._states[key].next_version
+        if key in self.writes:
+            _SHARES_KEY.hit()
+            write = Write(write.value, write.expires_at, version)
+        self.writes[key] = write
+        following = next(self._reserved[key], 0) if key in self._reserved else 0
+        if write.value is None:
+            self._states[key] = KeyState(None, 0, 0, following)
+        else:
+            self._states[key] = KeyState(write.value, version, write.expires_at, following)
