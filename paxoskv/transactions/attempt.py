@@ -5,7 +5,7 @@ is sent, it has changed no value, so every error is definite and it may simply b
 """
 
 from bisect import insort
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from paxoskv.core import guard, guard_operations
@@ -223,13 +223,14 @@ class Attempt:
 
     # Rounds 4 and 5.
 
-    def finish(self, decision: Decision) -> Routine[None]:
-        """Release the keys of a committed attempt, with their new values."""
+    def finish(self, decision: Decision, on_free: Callable[[], None]) -> Routine[None]:
+        """Release the keys of a committed attempt, with their new values. `on_free` comes before the last round."""
         if not decision:
             self._forget_lock(self._anchor)  # The Commit has released it.
             self._services.claims.release(self._claimed.pop(0))
             yield from self._release(0, decision)
         elif (yield from self._release(1, decision)) is None:
+            on_free()
             yield from self._release_anchor(release_of(self._anchor, self.name, decision, is_finished=True))
         else:
             self._abandon()  # The decision must stay until every key has its value (X7).

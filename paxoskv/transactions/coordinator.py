@@ -1,6 +1,8 @@
 """Runs the transactions of this node's clients, from admission to the answer."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from paxoskv.core import errors
 from paxoskv.core.limits import Capacity
@@ -81,13 +83,15 @@ class Coordinator:
             self._answer(transaction, result)
 
     def _run(self, group: Group) -> Routine[None]:
+        release = partial(self.queue.release, group)
         if len(group.members) > 1:
-            yield from GroupCommit(self._services, self.queue, group, self._answer_member).run()
+            yield from GroupCommit(self._services, self.queue, group, self._answer_member).run(release)
         else:
-            yield from self._run_alone(group)
+            yield from self._run_alone(group.members[0], release)
+        release()
 
-    def _run_alone(self, group: Group) -> Routine[None]:
-        services, transaction, number = self._services, group.members[0].transaction, group.members[0].attempts
+    def _run_alone(self, member: Member, release: Callable[[], None]) -> Routine[None]:
+        services, transaction, number = self._services, member.transaction, member.attempts
         committer, timeout = Committer(services, transaction), KEY_BUSY
         while self._scheduler.now < transaction.operation.deadline:
             attempt = Attempt(services, transaction, number)
@@ -99,7 +103,7 @@ class Coordinator:
             elif (held := (yield from self._read_held(transaction, attempt))) is None:
                 verdict = Verdict(None)
             elif (successor := (yield from self._hold(transaction, held))) is None:
-                self.queue.release(group)
+                release()
                 yield from attempt.abort()
                 return
             else:
@@ -108,13 +112,13 @@ class Coordinator:
             timeout = self._explain(transaction, attempt, timeout)
             if verdict.result is not None:
                 self._answer(transaction, self._explain(transaction, attempt, verdict.result))
-                self.queue.release(group)
+                if transaction.hold:
+                    release()  # The next hold can lock its other keys meanwhile, and gains nothing by waiting.
             services.counters["aborts" if verdict.decision is None else "commits"] += 1
-            yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision)
+            yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision, release)
             if verdict.result is not None:
                 return
         self._answer(transaction, timeout)
-        self.queue.release(group)
 
     def _explain(self, transaction: Transaction, attempt: Attempt, result: Result) -> Result:
         """Report a timeout after a conflict as contention. The replicas may have had almost no time to answer."""

@@ -49,8 +49,12 @@ class GroupCommit:
         self._results: dict[Member, Result] = {}
         """The outcomes of the members whose effects the Commit carries."""
 
-    def run(self) -> Routine[None]:
-        """Answer each member or return it to the queue, and remove the group's locks."""
+    def run(self, release: Callable[[], None]) -> Routine[None]:
+        """Answer each member or return it to the queue, and remove the group's locks.
+
+        `release` lets the next group start. After a commit that waits for a round, in which the clients that have just
+        been answered can send their next transactions. Otherwise they would split into two groups that take turns.
+        """
         services, group = self._services, self._group
         timer = self._scheduler.spawn(self._time_out())
         needs, whole = self._collect_needs(), self._combine()
@@ -61,12 +65,13 @@ class GroupCommit:
             if self._results:
                 verdict = yield from Committer(services, whole).commit(attempt, outcome)
                 self._conclude(verdict)
-        self._queue.release(group)
+        if verdict.decision is None:
+            release()
         for member in list(self._members):
             self._return(member)
         self._scheduler.wake(timer)
         services.counters["aborts" if verdict.decision is None else "groups"] += 1
-        yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision)
+        yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision, release)
 
     def _collect_needs(self) -> GroupNeeds:
         ids: dict[bytes, tuple[bytes, ...]] = {}
