@@ -1,7 +1,7 @@
 """Transactions over several keys, built from single-key operations (docs/internals/transactions.md).
 
-The layer sits between a driver and its engine, and is as deterministic as the engine. It knows nothing of shards, moves
-or the consensus mode. A node locks a transaction's keys, evaluates it, and commits with one write on the smallest key,
+The layer sits between a driver and its engine, and is as deterministic as the engine. It knows nothing of the consensus
+mode. A node locks a transaction's keys, evaluates it, and commits with one write on the smallest key,
 the *anchor*. Any node may abort it before that write, or finish it afterwards.
 
     coordinator                          anchor                other keys
@@ -17,6 +17,8 @@ the *anchor*. Any node may abort it before that write, or finish it afterwards.
 | `iteration` | The order in which a driver's input reaches the layer and the engine |
 | `layer` | The layer's interface |
 | `coordinator`, `attempt`, `committer` | Run a `transaction`. Read `attempt` first |
+| `queue`, `group` | Decide when transactions start, and commit several as one |
+| `snapshots` | Answer a read-only transaction without locks |
 | `program` | Evaluate a native client's transaction |
 | `reads`, `writes` | Complete ordinary operations that have met a lock |
 | `blockers`, `probes`, `recovery` | Wait for a lock, decide that its holder has failed, and remove it |

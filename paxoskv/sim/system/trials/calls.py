@@ -40,6 +40,9 @@ async def transact_burst(trial: Trial) -> None:
         await kv.transact(function, keys=[_HOT_KEY, token] if names_keys else [], timeout=_AMPLE_S)
 
     async with trial.connect() as first, trial.connect() as second:
+        # Until a client has timed a transaction, it hedges after a delay that one round can take on a slow machine.
+        for kv in (first, second):
+            await trial.require("a transaction", kv.atomic().put(b"first/a", b"").put(b"first/b", b"").commit())
         with trial.expecting_few_copies():
             calls = [append(rng.choice((first, second)), token) for token in tokens]
             await trial.require_all(f"a burst of {len(tokens)} transactions", calls)
