@@ -35,10 +35,11 @@ class KeysHolder(Protocol):
 class Fence:
     """The tenure that a holder had when it was named for a transaction. Acquiring again does not revive it."""
 
-    def __init__(self, owner: Owner, shown: str, tenure: Tenure | None) -> None:
+    def __init__(self, owner: Owner, shown: str, tenure: Tenure | None, ttl: float) -> None:
         """Raises LockNotHeld without a tenure."""
         self._owner = owner
         self.shown = shown
+        self.ttl = ttl
         if tenure is None:
             raise self.error()
         self.tenure: Tenure = tenure

@@ -12,7 +12,7 @@ from paxoskv.core.guard_operations import Acquire, GuardOperation, Release
 from paxoskv.core.operations import COMMITTED, ID_USED, OK, UNCHANGED
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
-from paxoskv.core.retry import next_id
+from paxoskv.core.retry import ID_BYTES, next_id
 
 
 def uses_table(request: GuardOperation) -> bool:
@@ -35,6 +35,8 @@ def store(table: ResultTable, request: GuardOperation) -> None:
         retry = receipt.retry
         table.acknowledge(retry)
         # A resend whose lock was gone has stored ABORTED under the id, and continues with the next one (X11).
-        while table.lookup(retry) is not None:
+        while retry[:ID_BYTES] in table.resent:
             retry = next_id(retry)
-        table.record(retry, Result(COMMITTED if receipt.has_written else UNCHANGED, receipt.outcome, 0))
+        # The first copy is in the group, so any other entry is this receipt, from an earlier Release.
+        if table.lookup(retry) is None:
+            table.record(retry, Result(COMMITTED if receipt.has_written else UNCHANGED, receipt.outcome, 0))

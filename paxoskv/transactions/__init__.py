@@ -1,8 +1,8 @@
 """Transactions over several keys, built from single-key operations (docs/internals/transactions.md).
 
 The layer sits between a driver and its engine, and is as deterministic as the engine. It knows nothing of the consensus
-mode. A node locks a transaction's keys, evaluates it, and commits with one write on the smallest key,
-the *anchor*. Any node may abort it before that write, or finish it afterwards.
+mode. A node locks a transaction's keys, evaluates it, and commits with one write on the smallest key, the *anchor*.
+Any node may abort it before that write, or finish it afterwards.
 
     coordinator                          anchor                other keys
        | -- Acquire ----------------------> |

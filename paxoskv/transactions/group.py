@@ -17,7 +17,8 @@ from paxoskv.core.retry import ID_BYTES, TIMESTAMP_BYTES
 from paxoskv.core.transaction import READ_BYTES_MAX
 from paxoskv.transactions.attempt import Attempt, GroupNeeds
 from paxoskv.transactions.committer import Committer, Verdict
-from paxoskv.transactions.queue import Group, Member, Queue
+from paxoskv.transactions.members import Group, Member
+from paxoskv.transactions.queue import Queues
 from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, UNANSWERED, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
@@ -27,6 +28,8 @@ from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
 _RECEIPT_BYTES_MAX: Final = 8 * 1024
 # More than a decision needs for one write or receipt, apart from its key and value.
 _ENTRY_BYTES: Final = 64
+# A member whose evaluation takes longer runs alone, so that it does not keep the others' keys locked.
+_EVALUATION_S: Final = 0.05
 
 _MEETS_LOCK: Final = Probe("member leaves its group for a locked key", "transactions")
 _MEETS_COPY: Final = Probe("member leaves its group for a used id", "transactions")
@@ -37,7 +40,7 @@ class GroupCommit:
     """One attempt of a group."""
 
     def __init__(
-        self, services: Services, queue: Queue, group: Group, answer: Callable[[Member, Result], None]
+        self, services: Services, queue: Queues, group: Group, answer: Callable[[Member, Result], None]
     ) -> None:
         self._services = services
         self._scheduler = services.scheduler
@@ -65,13 +68,18 @@ class GroupCommit:
             if self._results:
                 verdict = yield from Committer(services, whole).commit(attempt, outcome)
                 self._conclude(verdict)
-        if verdict.decision is None:
-            release()
         for member in list(self._members):
             self._return(member)
         self._scheduler.wake(timer)
-        services.counters["aborts" if verdict.decision is None else "groups"] += 1
-        yield from attempt.abort() if verdict.decision is None else attempt.finish(verdict.decision, release)
+        if verdict.decision is None:
+            services.counters["aborts"] += not attempt.refused
+            release()
+            yield from attempt.abort()
+        else:
+            services.counters["groups"] += 1
+            services.counters["finishing_groups"] += 1
+            yield from attempt.finish(verdict.decision, release)
+            services.counters["finishing_groups"] -= 1
 
     def _collect_needs(self) -> GroupNeeds:
         ids: dict[bytes, tuple[bytes, ...]] = {}
@@ -109,52 +117,48 @@ class GroupCommit:
                 # Any one of the members may be the cause. Alone, each gets only its own errors.
                 member.attempts += 1
                 self._return(member, is_alone=failure is None or not is_in_doubt(failure))
-            elif not attempt.refused.isdisjoint(keys):
+            elif not (attempt.states and attempt.refused.isdisjoint(keys)):
                 _MEETS_LOCK.hit()
                 member.is_contended = True
                 self._return(member)
             elif keys[0] in attempt.keys_with_used_ids and _id_of(member.transaction):
                 _MEETS_COPY.hit()
                 self._return(member, is_alone=True)
-        return bool(self._members and attempt.states)
+        return bool(self._members)
 
     def _evaluate(self, attempt: Attempt) -> Routine[Outcome]:
-        """Evaluate the members in order. Those that share no key may wait for their outcomes at the same time."""
-        draft = _Draft(attempt, requests.bytes_max(self._services.value_bytes_max))
+        """Evaluate the members in order. Those whose outcomes come later are evaluated at the same time."""
+        services = self._services
+        draft = _Draft(attempt, requests.bytes_max(services.value_bytes_max))
         running: dict[Member, list[Outcome]] = {}
         running_keys: set[bytes] = set()
         for member in list(self._members):
             if not running_keys.isdisjoint(member.transaction.keys):
-                yield from self._collect(running, draft)
-                running_keys.clear()
-            if member not in self._members:
-                continue
-            outcomes = self._services.start_evaluation(member.transaction, draft.states_for(member.transaction))
-            if outcomes:
+                self._return(member)
+            elif outcomes := services.start_evaluation(member.transaction, draft.states_for(member.transaction)):
                 self._include(member, outcomes[0], draft)
             else:
                 running[member] = outcomes
                 running_keys.update(member.transaction.keys)
-        yield from self._collect(running, draft)
-        return Outcome(OK, b"", draft.writes, draft.receipts)
-
-    def _collect(self, running: dict[Member, list[Outcome]], draft: "_Draft") -> Routine[None]:
-        """Wait for the evaluations that are running, and add their outcomes."""
+        until = self._scheduler.now + _EVALUATION_S
+        for outcomes in running.values():
+            yield from services.await_evaluation(outcomes, until)
         for member, outcomes in running.items():
-            yield from self._services.await_evaluation(outcomes, member.transaction.operation.deadline)
-            if outcomes and member in self._members:
+            if member in self._members and outcomes:
                 self._include(member, outcomes[0], draft)
-        running.clear()
+            elif member in self._members:
+                self._return(member, is_alone=True)
+        return Outcome(OK, b"", draft.writes, draft.receipts)
 
     def _include(self, member: Member, outcome: Outcome, draft: "_Draft") -> None:
         if draft.add(member.transaction, outcome):
             self._results[member] = Result(outcome.status, outcome.value, 0)
         else:
-            member.attempts += 1
-            self._return(member)
+            self._return(member, is_alone=not self._results)
 
     def _conclude(self, verdict: Verdict) -> None:
         """Answer the members unless the Commit has certainly failed."""
+        assert verdict.decision is None or verdict.result == Result(OK, b"", 0), "(X27) the draft keeps to the limits"
         for member, result in self._results.items():
             if member not in self._members:
                 continue

@@ -35,6 +35,7 @@ _COUNTERS: Final = (
     "commits",  # Transactions that committed, with or without writes.
     "grouped",  # Those of them that shared a commit.
     "groups",  # The commits that they shared.
+    "finishing_groups",  # A gauge: groups that have committed and still have locks.
     "aborts",  # Attempts of a transaction or a group that did not commit.
     "snapshots",  # Read-only transactions that needed no locks.
     "holds",

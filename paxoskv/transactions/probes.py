@@ -83,7 +83,8 @@ class Probes:
             task = self.work.get((key, UNNAMED))
         if task is None:
             return False
-        return self._scheduler.now < task.stalled_since + stall_s(self._scheduler) * _factor(task.attempt)
+        stall_s = max(_STALL_S_MIN, _ROUND_TRIPS * self._scheduler.latency_s) * _factor(task.attempt)
+        return self._scheduler.now < task.stalled_since + stall_s
 
     def ask(
         self, node: int, key: bytes, name: int, attempt: int, stop: Callable[[], bool], deadline: float
@@ -158,11 +159,6 @@ class Probes:
         """Return the messages to send, with their recipients."""
         outbox, self.outbox, self._open = self.outbox, [], {}
         return outbox
-
-
-def stall_s(scheduler: Scheduler) -> float:
-    """Return how long a first attempt may wait for one result and still count as making progress."""
-    return max(_STALL_S_MIN, _ROUND_TRIPS * scheduler.latency_s)
 
 
 def _factor(attempt: int) -> int:

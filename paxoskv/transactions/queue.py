@@ -4,22 +4,24 @@ A transaction waits here while a running group uses one of its keys. When that g
 waited for it and share keys form the next one. Transactions that arrive together on free keys form a group too. A
 transaction that cannot share a commit is a group of one.
 
-The queue affects only speed. Groups that it starts on the same key still take turns, through `claims`.
+Transactions that need different shards have different queues, so that a failed shard delays only those that use it.
+The queues affect only speed. Groups that start on the same key still take turns, through `claims`.
 """
 
 import heapq
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
+from functools import partial
 from itertools import count
 from operator import attrgetter
 from typing import Final
 
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.results import Result
-from paxoskv.core.retry import ID_BYTES
-from paxoskv.transactions.probes import stall_s
+from paxoskv.transactions.claims import Claims
+from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.results import KEY_BUSY
-from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler, Task
-from paxoskv.transactions.transaction import Grouping, Transaction
+from paxoskv.transactions.scheduler import Routine, Scheduler, Task
+from paxoskv.transactions.transaction import Grouping
 
 MEMBERS_MAX: Final = 128
 REQUEST_BYTES_MAX: Final = 64 * 1024
@@ -27,79 +29,74 @@ REQUEST_BYTES_MAX: Final = 64 * 1024
 _GROUP_ATTEMPTS_MAX: Final = 3
 # After so many later transactions have taken one of its keys, a transaction starts although its keys are in use.
 _OVERTAKEN_MAX: Final = 8
-_STALL_CHECK_S: Final = 0.05
+# For this long, a group keeps others from the keys that it has not claimed yet.
+_HEAD_START_S: Final = 0.025
 
 
-class Member:
-    """A transaction, from its admission until its answer."""
-
-    __slots__ = (
-        "attempts",
-        "awaited_key",
-        "is_answered",
-        "is_contended",
-        "may_share",
-        "number",
-        "overtaken",
-        "timer",
-        "transaction",
-    )
-
-    def __init__(self, transaction: Transaction) -> None:
-        retry = transaction.operation.retry
-        self.transaction = transaction
-        self.number = 0
-        """Orders the members by their first arrival in the queue."""
-        self.is_answered = False
-        self.attempts = 0
-        """How many groups have failed to commit it, for any reason but a key that was in use."""
-        self.is_contended = False
-        """Whether it has found a key in use. Its group then waits for locks, so it must not delay unrelated ones."""
-        self.may_share = transaction.grouping is not Grouping.NEVER and not (retry and retry[ID_BYTES])
-        """A resend commits alone, so that at most one copy of a transaction is ever in a group (X24)."""
-        self.overtaken = 0
-        self.awaited_key = b""
-        self.timer: Task | None = None
-        """While it waits in the queue, the task that answers it at its deadline."""
-
-
-class Group:
-    """Transactions that start together, in order of evaluation."""
-
-    __slots__ = ("first_number", "keys", "kind", "members", "size", "task", "waits")
-
-    def __init__(self, kind: Hashable, first: Member) -> None:
-        self.kind = kind
-        """Equal for all members, or None if no other may join."""
-        self.waits = first.is_contended
-        """Whether it waits for keys that are locked. Otherwise it goes on without the members that need them."""
-        self.first_number = first.number
-        self.members: list[Member] = []
-        self.keys: set[bytes] = set()
-        self.size = 0
-        self.task: Task | None = None
-        """Set once it has started."""
-
-
-class Queue:
+class Queues:
     """The transactions of one node that need locks."""
 
     def __init__(
         self,
         scheduler: Scheduler,
+        claims: Claims,
         keys_max: int,
-        run: Callable[[Group], Routine[None]],
+        run: Callable[[Group, Callable[[], None]], Routine[None]],
         answer: Callable[[Member, Result], None],
     ) -> None:
-        """`run` commits a group, and must call `release`. A group of several has at most `keys_max` keys."""
+        """`run` commits a group, and may call its second argument to let the next one start early."""
         self.allows_groups = False
         self.placement: Placement | None = None
         """None means that all keys have the same replicas."""
-        self._scheduler = scheduler
-        self._keys_max = keys_max
+        self.scheduler = scheduler
+        self.claims = claims
+        self.keys_max = keys_max
+        """Limit on the keys of a group of several."""
+        self.answer = answer
         self._run = run
-        self._answer = answer
         self._numbers = count(1)
+        self._by_shards: dict[Hashable, _Queue] = {}
+
+    def add(self, member: Member) -> None:
+        """Queue a transaction. One that returns from a group keeps its seniority."""
+        member.number = member.number or next(self._numbers)
+        member.may_share &= self.allows_groups and member.attempts < _GROUP_ATTEMPTS_MAX
+        shards = self._shards_of(member.transaction.keys)
+        if shards not in self._by_shards:
+            self._by_shards[shards] = _Queue(self, shards)
+        self._by_shards[shards].add(member)
+
+    def _shards_of(self, keys: tuple[bytes, ...]) -> Hashable:
+        """The anchor's shard counts separately, because its failure also keeps the other keys locked (X7)."""
+        if self.placement is None or len(self.placement.groups) == 1:
+            return None
+        shards = [self.placement.replicas(key) for key in keys]
+        return shards[0], frozenset(shards)
+
+    def is_in_use(self, keys: tuple[bytes, ...]) -> bool:
+        """Whether a transaction on these keys would have to wait in its queue."""
+        queue = self._by_shards.get(self._shards_of(keys))
+        return queue is not None and queue.is_in_use(keys)
+
+    def task_ahead_of(self, anchor: bytes) -> Task | None:
+        """Return a task that runs, or that holds up, transactions with this smallest key."""
+        return next(filter(None, [queue.task_ahead_of(anchor) for queue in self._by_shards.values()]), None)
+
+    def run(self, queue: "_Queue", group: Group) -> Routine[None]:
+        """Run a group of a queue, and drop that queue if it is then empty."""
+        yield from self._run(group, partial(queue.release, group, group.keys))
+        queue.release(group, group.keys)
+        if queue.is_empty and self._by_shards.get(queue.shards) is queue:
+            del self._by_shards[queue.shards]
+
+
+class _Queue:
+    """The transactions that need one set of shards."""
+
+    def __init__(self, owner: Queues, shards: Hashable) -> None:
+        self.shards = shards
+        self._owner = owner
+        self._scheduler = owner.scheduler
         self._users: dict[bytes, Group] = {}
         """The latest group on each key."""
         self._lines: dict[bytes, list[tuple[int, Member]]] = {}
@@ -111,18 +108,20 @@ class Queue:
         """Keys that have a line, and no group."""
         self._dispatcher: Task | None = None
         self._forming: dict[Group, None] = {}
-        self._open: dict[Hashable, Group] = {}
+        self._open: dict[Grouping, Group] = {}
         """By kind: the forming group that takes members whose keys are all free."""
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self._users or self._by_anchor or self._arrived)
+
     def add(self, member: Member) -> None:
-        """Queue a transaction. One that returns from a group keeps its seniority."""
-        member.number = member.number or next(self._numbers)
         self._arrived.append(member)
         self._wake()
 
-    def release(self, group: Group) -> None:
-        """Let other transactions start on a group's keys. This may be repeated."""
-        for key in sorted(group.keys):
+    def release(self, group: Group, keys: Iterable[bytes]) -> None:
+        """Let other transactions start on keys of a group. This may be repeated."""
+        for key in keys:
             if self._users.get(key) is group:
                 del self._users[key]
                 if key in self._lines:
@@ -131,11 +130,9 @@ class Queue:
             self._wake()
 
     def is_in_use(self, keys: tuple[bytes, ...]) -> bool:
-        """Whether a group uses any of the keys."""
         return not self._users.keys().isdisjoint(keys)
 
     def task_ahead_of(self, anchor: bytes) -> Task | None:
-        """Return the task that runs, or that holds up, the transactions with this smallest key."""
         if anchor not in self._users and anchor in self._by_anchor:
             anchor = next(iter(self._by_anchor[anchor])).awaited_key
         return self._users[anchor].task if anchor in self._users else None
@@ -150,15 +147,15 @@ class Queue:
 
     def _dispatch(self) -> Routine[None]:
         scheduler = self._scheduler
-        check_at = scheduler.now + _STALL_CHECK_S
+        check_at = scheduler.now + _HEAD_START_S
         while True:
             if scheduler.now >= check_at:
-                check_at = scheduler.now + _STALL_CHECK_S
-                self._release_stalled()
+                check_at = scheduler.now + _HEAD_START_S
+                self._release_unclaimed()
             while self._arrived or self._freed:
                 self._form_groups()
             for group in self._forming:
-                group.task = scheduler.spawn(self._run(group))
+                group.task = scheduler.spawn(self._owner.run(self, group))
             self._forming, self._open = {}, {}
             if not self._by_anchor:
                 break
@@ -166,13 +163,13 @@ class Queue:
         self._lines.clear()
         self._dispatcher = None
 
-    def _release_stalled(self) -> None:
-        """A group may hang on a shard that those behind it do not need."""
-        since = self._scheduler.now - stall_s(self._scheduler)
+    def _release_unclaimed(self) -> None:
+        """A group may wait for a lock that those behind it do not need."""
+        claimed, since = self._owner.claims.by_key, self._scheduler.now - _HEAD_START_S
         for key in self._lines:
             group = self._users.get(key)
-            if group is not None and (NEVER if group.task is None else group.task.stalled_since) < since:
-                self.release(group)
+            if group is not None and group.formed_at <= since and group.task not in claimed.get(key, ()):
+                self.release(group, (key,))
 
     def _form_groups(self) -> None:
         """Place the new members, and the oldest of those whose key has been freed."""
@@ -180,7 +177,8 @@ class Queue:
         self._arrived, self._freed = [], {}
         for key in freed:
             line = self._lines.get(key, [])
-            members += [heapq.heappop(line)[1] for _ in range(min(len(line), MEMBERS_MAX))]
+            wanted = MEMBERS_MAX if line and line[0][1].may_share else 1
+            members += [heapq.heappop(line)[1] for _ in range(min(len(line), wanted))]
             if not line:
                 self._lines.pop(key, None)
         members.sort(key=attrgetter("number"))
@@ -190,7 +188,8 @@ class Queue:
         self._freed = {key: None for key in freed if key in self._lines and key not in self._users}
 
     def _place(self, member: Member) -> None:
-        users, keys, kind = self._users, member.transaction.keys, self._kind_of(member)
+        users, keys = self._users, member.transaction.keys
+        kind = member.transaction.grouping if member.may_share else Grouping.NEVER
         met = {users[key]: key for key in keys if key in users}
         if not met and not member.is_contended and kind in self._open:
             if self._can_unite([self._open[kind]], member, kind):
@@ -204,31 +203,21 @@ class Queue:
             member.overtaken += any([group.first_number > member.number for group in met])
             self._wait(member, met[ahead])
             return
-        group = Group(kind, member)
+        group = Group(kind, member, self._scheduler.now)
         self._forming[group] = None
-        if kind is not None and not group.waits:
+        if kind is not Grouping.NEVER and not group.waits:
             self._open[kind] = group
         self._unite([group], member)
 
-    def _kind_of(self, member: Member) -> Hashable:
-        """Members must need the same shards, so that a failed shard delays only the transactions that use it."""
-        if not (self.allows_groups and member.may_share and member.attempts < _GROUP_ATTEMPTS_MAX):
-            return None
-        transaction, placement = member.transaction, self.placement
-        if placement is None or len(placement.groups) == 1:
-            return transaction.grouping
-        shards = [placement.replicas(key) for key in transaction.keys]
-        return transaction.grouping, shards[0], frozenset(shards)
-
-    def _can_unite(self, groups: list[Group], member: Member, kind: Hashable) -> bool:
+    def _can_unite(self, groups: list[Group], member: Member, kind: Grouping) -> bool:
         transaction, waits = member.transaction, groups[0].waits or member.is_contended
         members, size, keys = 1, transaction.size, 0
         for group in groups:
-            if kind is None or group.task is not None or group.kind != kind or group.waits != waits:
+            if kind is Grouping.NEVER or group.task is not None or group.kind != kind or group.waits != waits:
                 return False
             members, size, keys = members + len(group.members), size + group.size, keys + len(group.keys)
         keys += sum([key not in self._users for key in transaction.keys])
-        return members <= MEMBERS_MAX and size <= REQUEST_BYTES_MAX and keys <= self._keys_max
+        return members <= MEMBERS_MAX and size <= REQUEST_BYTES_MAX and keys <= self._owner.keys_max
 
     def _unite(self, groups: list[Group], member: Member) -> None:
         """Move a member, and those of the other groups, into the first group."""
@@ -244,7 +233,7 @@ class Queue:
         for each in joining:
             group.size += each.transaction.size
             for key in each.transaction.keys:
-                group.keys.add(key)
+                group.keys[key] = None
                 self._users[key] = group
 
     # Waiting.
@@ -260,7 +249,7 @@ class Queue:
         task, deadline = self._scheduler.current, member.transaction.operation.deadline
         if not (yield from self._scheduler.wait(lambda: member.timer is not task, deadline)):
             self._stop_waiting(member)
-            self._answer(member, KEY_BUSY)
+            self._owner.answer(member, KEY_BUSY)
 
     def _stop_waiting(self, member: Member) -> None:
         if member.timer is not None:

@@ -5,7 +5,7 @@ from functools import partial
 from harness import raft
 from harness.moves import KEY, MovingCluster
 from paxoskv.core import guard, guard_operations
-from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Write
+from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Reserve, Write
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, GUARD, OK, Operation
 from paxoskv.raft.context import Timing
@@ -18,16 +18,20 @@ def _operation(request, key, retry=b""):
     return Operation(GUARD, key, guard_operations.encode(request), retry=retry)
 
 
-def acquire(key=KEY):
-    return _operation(Acquire(b"", 0, 0, returns_value=True, waits=True), key)
+def acquire(key=KEY, ids=()):
+    return _operation(Acquire(b"", 0, 0, returns_value=True, waits=True, ids=ids), key)
+
+
+def reserve(key=KEY):
+    return _operation(Reserve(), key)
 
 
 def commit(name, value, key=KEY, retry=b""):
     return _operation(Commit(name, Write(value), b"", b"outcome"), key, retry)
 
 
-def release(name, key=KEY):
-    return _operation(Release(name), key)
+def release(name, key=KEY, **fields):
+    return _operation(Release(name, **fields), key)
 
 
 def evict(ticket, key=KEY):

@@ -116,7 +116,7 @@ def test_copies_of_a_refused_write_continue_with_the_same_id():
     assert world.settle() == {"a": b"1", "b": b"11"}
 
 
-@catches("X12", "no_node_id", COMMITTER + "commit", "if outcome.writes else", "if False else", True, False)
+@catches("X12", "no_node_id", COMMITTER + "commit", "if outcome.writes or decision else", "if False else", True, False)
 @pytest.mark.parametrize("has_id", [True, False])
 @pytest.mark.parametrize("has_executed", [True, False])
 def test_a_commit_with_a_lost_result_is_repeated(has_executed, has_id):

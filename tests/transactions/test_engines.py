@@ -1,11 +1,13 @@
 """What the transaction layer needs from both engines (docs/internals/transactions.md)."""
 
 import pytest
-from harness.guards import START_MS, PaxosCluster, RaftCluster, acquire, commit, release
+from harness.guards import START_MS, PaxosCluster, RaftCluster, acquire, commit, release, reserve
 from harness.moves import KEY
 from harness.rules import Rules
 
-from paxoskv.core.operations import ABORTED, COMMITTED, DELETE, INCR, LOCKED, OK, PUT, Operation
+from paxoskv.core import guard
+from paxoskv.core.guard_operations import Receipt, Write
+from paxoskv.core.operations import ABORTED, COMMITTED, DELETE, ID_USED, INCR, LOCKED, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import REFUSED, WriteIds, as_resend
 from paxoskv.core.scan import ScanOperation
@@ -205,6 +207,33 @@ def test_the_sweep_reports_a_lock_that_no_checkpoint_has_saved(build):
     cluster.idle(62.0)
     assert found == {KEY}
     assert not [node for node in cluster.nodes.values() if KEY in node.disk.records]
+
+
+@catches(
+    "X24",
+    "paxos_ignores_ids",
+    EVALUATE + "_use_table",
+    "receipts.check_ids(table, request, result)",
+    "result",
+    PaxosCluster,
+)
+@catches(
+    "X24", "raft_ignores_ids", MACHINE + "_evaluate", "retries.check_ids(key, request, result)", "result", RaftCluster
+)
+@catches("X25", "paxos_drops_receipts", EVALUATE + "_use_table", "receipts.store(table, request)", "pass", PaxosCluster)
+@both_engines
+def test_a_receipt_and_a_reserved_version_survive_a_restart(build):
+    cluster, first = build(), WriteIds(0).issue(KEY, START_MS)
+    granted = cluster.execute(1, acquire(ids=(first,)))
+    name, version = guard.granted(granted)[0], cluster.execute(1, reserve()).version
+    assert (granted.status, version > name) == (OK, True)
+    cluster.execute(2, release(name, write=Write(b"v", 0, version), receipts=(Receipt(first, True, b"its own"),)))
+    cluster.restart_from_checkpoints()
+    assert cluster.inspect(3) == (None, Result(OK, b"v", version))
+    granted = cluster.execute(2, acquire(ids=(first,)))
+    assert (granted.status, guard.granted(granted)[0] > version) == (ID_USED, True)
+    stored = cluster.execute(2, commit(guard.granted(granted)[0], b"twice", retry=as_resend(first)))
+    assert stored == Result(COMMITTED, b"its own", 0)
 
 
 test_each_mutant_is_caught = pytest.mark.extended(rules.mutant_test())

@@ -156,7 +156,7 @@ def test_a_condition_fails_only_on_a_state_that_has_existed():
 
 
 @catches("X5", "abort_decided", "core.guard:_release", "lock.decision and not request.is_finished", "False", A)
-@catches("X5", "finish_without_values", "transactions.recovery:releases_of", "Release(name, write)", "Release(name)", B)
+@catches("X5", "finish_without_values", "transactions.recovery:release_of", "change.write", "None", B)
 @pytest.mark.parametrize("key", [A, B, C])
 def test_recovery_finishes_a_committed_transaction(key):
     world = World()
@@ -249,6 +249,7 @@ def test_a_node_refuses_large_reads_while_its_transactions_keep_too_many_bytes(l
     monkeypatch.setattr("harness.transactions.Capacity", lambda: Capacity(answer_bytes=25_000))
     groups = [[b"%d-%d" % (number, part) for part in range(20)] for number in range(5)]
     world = World(**{key.decode(): bytes(500) for keys in groups for key in keys})
+    world.nodes[1].layer.use_features(())  # One group would count as one transaction.
 
     def begin(keys):
         writes = [incr(keys[0] + b"-count")] if locks else []
@@ -265,6 +266,7 @@ def test_transactions_that_grow_together_do_not_all_give_up(monkeypatch):
     monkeypatch.setattr("harness.transactions.Capacity", lambda: Capacity(answer_bytes=25_000))
     groups = [[b"%d-a" % number, b"%d-b" % number] for number in range(8)]
     world = World(**{key.decode(): bytes(10_000) for keys in groups for key in keys})
+    world.nodes[1].layer.use_features(())
     calls = [world.begin(1, *map(get, keys), incr(keys[1] + b"-count"), wants_results=False) for keys in groups]
     world.wait(*calls)
     assert {call.status for call in calls} == {OK, Overloaded.status}

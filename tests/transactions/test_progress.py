@@ -1,6 +1,7 @@
 """Rules X13 to X15 and X17 of docs/internals/transactions.md. All times are virtual, with a round trip of 1 ms."""
 
 from math import inf
+from unittest.mock import patch
 
 import pytest
 from harness.rules import Rules
@@ -228,6 +229,7 @@ def test_a_coordinator_whose_engine_hangs_is_aborted():
 
 
 @catches("X15", "claim_hides_stall", "transactions.claims:Claims.claim", "wait_behind(self.by_key[key], ", "wait(")
+@patch("paxoskv.transactions.queue._OVERTAKEN_MAX", 0)  # Otherwise it would wait in the queue, without a lock.
 def test_a_coordinator_that_waits_behind_a_hanging_one_is_aborted():
     world = World()
     world.begin(1, incr(B))
@@ -320,13 +322,40 @@ def test_a_held_transaction_commits_on_a_hot_key():
     assert world.settle()["a"] == b.value
 
 
-@catches("X17", "endless_hold", COORDINATOR + "_hold", "HOLD_S", "1.0")
+@catches("X17", "endless_hold", COORDINATOR + "_hold", "HOLD_MS_MIN / 1000", "1.0")
 def test_a_hold_ends_if_its_client_does_not_return():
     world = World(a=b"0", b=b"0")
     _, b = world.wait(world.begin(1, get(A), get(B), hold=7, begins_hold=True)).results
     assert_prompt(world.wait(world.submit(2, incr(B))))
     assert world.wait(world.begin(1, check(B, b.version), put(A, b"stale"), hold=7)).status != OK
     assert world.settle() == {"a": b"0", "b": b"1"}
+
+
+@catches("X17", "hold_not_extended", COORDINATOR + "_hold", "transaction.hold_s", "0", 200, 0.2)
+@catches("X17", "hold_unbounded", COORDINATOR + "_hold", "HOLD_MS_MAX / 1000", "9", 2000, 0.5)
+@pytest.mark.parametrize(("hold_ms", "seconds"), [(1, 0.05), (200, 0.2), (2000, 0.5)])
+def test_a_hold_lasts_as_long_as_its_client_asks_within_bounds(hold_ms, seconds):
+    world = World(a=b"0", b=b"0")
+    world.transact(1, get(A), get(B), hold=7, begins_hold=True, hold_ms=hold_ms)
+    assert world.wait(world.submit(2, incr(B))).seconds == pytest.approx(seconds, abs=0.015)
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_write_waits_for_one_hold_however_many_a_failed_client_has_queued(node):
+    world = World(a=b"0")
+    for number in range(1, 6):
+        world.begin(1, get(A), get(b"%d" % number), hold=number, begins_hold=True, hold_ms=500)
+    world.run(0.01)
+    assert_prompt(world.wait(world.submit(node, incr(A))), seconds=0.52)
+
+
+@catches("X17", "holds_add_up", COORDINATOR + "_hold", "attempt.locked_at", "self._scheduler.now")
+def test_each_further_hold_in_a_chain_adds_only_the_shortest_time():
+    world = World()
+    for node, keys in ((1, [C]), (2, [B, C]), (3, [A, B])):
+        world.begin(node, *map(get, keys), hold=node, begins_hold=True, hold_ms=500)
+        world.run(0.005)
+    assert_prompt(world.wait(world.submit(1, incr(A))), seconds=0.62)
 
 
 @catches("X17", "hold_unchecked", COORDINATOR + "_read_held", "if is_intact else", "if True else")

@@ -4,6 +4,7 @@ from harness.guards import START_MS, RaftCluster, acquire, commit, evict, releas
 from harness.moves import KEY
 from harness.rules import Rules
 
+from paxoskv.core.guard_operations import Receipt
 from paxoskv.core.operations import APPEND, COMMITTED, LOCKED, PUT, Operation
 from paxoskv.core.retry import WriteIds, as_resend, next_id
 from paxoskv.raft.configuration import POSITION_BITS
@@ -109,6 +110,24 @@ def test_replay_agrees_on_the_copies_of_an_aborted_commit():
         (2, commit(version_of(4), b"next id", retry=next_id(as_resend(FIRST)))),
     ]
     assert value_after_every_replay(log) == b"next id"
+
+
+@catches(
+    "X25",
+    "receipts_after_skip",
+    MACHINE + "_evaluate",
+    "retries.store_receipts(",
+    "record.version < version and retries.store_receipts(",
+)
+def test_replay_stores_the_receipts_of_a_release_that_it_skips():
+    log = [
+        (1, append(b"a")),
+        (1, acquire()),
+        (1, release(version_of(2), receipts=(Receipt(FIRST, True, b"outcome"),))),
+        (2, acquire()),
+        (2, commit(version_of(4), b"twice", retry=as_resend(FIRST))),
+    ]
+    assert value_after_every_replay(log) == b"a"
 
 
 @catches(

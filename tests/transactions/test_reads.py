@@ -10,7 +10,7 @@ from paxoskv.core.transaction import Action
 
 A, B, C = b"a", b"b", b"c"
 READS = "transactions.reads:Reads."
-COORDINATOR = "transactions.coordinator:Coordinator."
+SNAPSHOTS = "transactions.snapshots:"
 rules = Rules()
 catches = rules.catches
 
@@ -119,11 +119,12 @@ def test_a_snapshot_of_quiet_keys_writes_nothing():
 @catches(
     "X9",
     "read_once",
-    COORDINATOR + "_read_without_locks",
+    SNAPSHOTS + "read_without_locks",
     "if found is not None and not is_error(found[-1]):",
     "if False:",
+    also=("transactions.coordinator",),
 )
-@catches("X9", "any_version", "transactions.coordinator:_versions", "result.version for", "0 for")
+@catches("X9", "any_version", SNAPSHOTS + "_versions", "result.version for", "0 for")
 def test_a_snapshot_notices_transfers_between_its_reads():
     world = World(a=b"5", b=b"5")
     snapshot = world.begin(1, get(A), get(B))
@@ -137,7 +138,7 @@ def test_a_snapshot_notices_transfers_between_its_reads():
 @catches(
     "X9",
     "accept_absent",
-    COORDINATOR + "_read_quiet",
+    SNAPSHOTS + "_read_quiet",
     "if seen.lock",
     "if result.value is None and not seen.lock:\n                continue\n            if seen.lock",
 )
@@ -155,7 +156,7 @@ def test_a_snapshot_finds_a_value_that_is_always_in_the_key_that_it_is_not_readi
     assert snapshot.values == [None, b"token"]
 
 
-@catches("X9", "accept_locked", COORDINATOR + "_read_quiet", "seen.lock is not None or ", "")
+@catches("X9", "accept_locked", SNAPSHOTS + "_read_quiet", "seen.lock is not None or ", "")
 def test_a_snapshot_does_not_show_half_of_a_committed_transaction():
     world = World(a=b"5", b=b"5")
     world.begin(1, incr(A, -1), incr(B, 1))

@@ -71,7 +71,7 @@ class Lease:
     def _fence_key(self, key: bytes) -> Fence:
         each = self._keys.get(key)
         tenure = LeaseTenure(each) if each is not None and self.holds(key) else None
-        return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure)
+        return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure, self.ttl)
 
     async def put(self, key: Data, value: Data, *, timeout: float | None = None) -> int:
         """Set a key, whatever it holds now, and renew it from then on. Calls on one key take effect in order.

@@ -73,7 +73,9 @@ class Election:
 
     def _fence(self) -> Fence:
         term = self._term
-        return Fence(self._store, f"election {key_text(self.name)}", None) if term is None else term._fence()
+        if term is None:
+            return Fence(self._store, f"election {key_text(self.name)}", None, self._ttl)
+        return term._fence()
 
     async def leader(self) -> bytes | None:
         """Read who leads, within the client's default timeout.

@@ -199,7 +199,7 @@ class Lock:
         return f"{self._noun} {key_text(self.name)}"
 
     def _fence(self) -> Fence:
-        return Fence(self._store, self._shown, self._claim if self.held else None)
+        return Fence(self._store, self._shown, self._claim if self.held else None, self._ttl)
 
     def _cancel_block(self) -> None:
         if self._block is not None:

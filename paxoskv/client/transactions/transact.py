@@ -64,6 +64,7 @@ class Transact:
         self._workspace = Workspace({})
         self._hold: Hold | None = None
         self._hold_ms = HOLD_MS_MIN
+        self._run_began_at = 0.0
         self._oversized: list[set[bytes]] = []
         """Sets of keys whose values have proved too large for one answer."""
         self._outage: PaxosKVError | None = None
@@ -85,7 +86,7 @@ class Transact:
         is_one_state = self._declared.keys() <= snapshot.keys()
         if not is_one_state:
             await self._read_separately(snapshot)
-        self._workspace = Workspace(snapshot, is_one_state)
+        self._workspace, self._run_began_at = Workspace(snapshot, is_one_state), self._machine.monotonic()
         return self._workspace
 
     async def _begin_hold(self) -> dict[bytes, Entry] | None:
@@ -147,6 +148,7 @@ class Transact:
     async def _finish(self, writes: list[Action], fences: list[Fence]) -> bool:
         workspace = self._workspace
         workspace.is_open = False
+        run_s = self._machine.monotonic() - self._run_began_at
         if not writes and not fences and workspace.has_read_one_state:
             return True
         # Fences go first, so that a lost lock is not taken for a conflict.
@@ -163,15 +165,17 @@ class Transact:
         try:
             await execute(self._client, actions, dict(enumerate(fences)), self._timeout, wants_results=False, hold=hold)
         except ConditionFailed as conflict:
-            await self._record_conflict(conflict)
+            await self._record_conflict(conflict, run_s)
             return False
         return True
 
-    async def _record_conflict(self, conflict: ConditionFailed) -> None:
-        """Raise if time is up. If a hold has not helped, back off and ask for a longer one."""
+    async def _record_conflict(self, conflict: ConditionFailed, run_s: float) -> None:
+        """Raise if time is up. Otherwise choose the length of the next hold, and back off if one has not helped."""
         self._conflicts += 1
+        wanted_ms = max(self._hold_ms * min(self._conflicts, 2), 2000 * run_s)
+        # A hold includes the keys of the fences, whose renewals must wait for it.
+        self._hold_ms = int(min(wanted_ms, HOLD_MS_MAX, *[1000 * fence.ttl / 4 for fence in self._fences]))
         if self._conflicts > 1:
-            self._hold_ms = min(2 * self._hold_ms, HOLD_MS_MAX)
             await asyncio.sleep(self._machine.rng.uniform(0, self._backoff_s))
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
         if self._machine.monotonic() >= self._deadline:

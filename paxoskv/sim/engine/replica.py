@@ -232,6 +232,8 @@ class Replica:
             return
         self._coverage = self.marks()
         self._coverage["crashes"] += 1
+        if self._coverage.pop("layer finishing_groups", 0):
+            self._coverage["crash splits a group"] += 1
         self.engine = None
         self.die_after = None
         self.crashes += 1

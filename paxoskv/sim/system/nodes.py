@@ -74,6 +74,8 @@ class Server:
         if self.process is not None and self.is_running:
             self.host.has_power = not cuts_power
             self._cluster.world.marks["crashes"] += 1
+            if self.node is not None and self.node.driver.transactions.counters["finishing_groups"]:
+                self._cluster.world.marks["crash splits a group"] += 1
             self.process.loop.kill()
 
     def request_stop(self) -> None:
