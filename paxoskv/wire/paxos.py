@@ -10,7 +10,7 @@ from paxoskv.paxos.register import HEAD_BYTES, check
 from paxoskv.wire.peer import Codec
 from paxoskv.wire.tagged import make_codec
 
-_STATUSES: Final = frozenset((*range(operations.UNCHANGED + 1), *errors.BY_STATUS))
+_STATUSES: Final = frozenset((*range(operations.ID_USED + 1), *errors.BY_STATUS))
 _UNEQUAL: Final = "columns of unequal length"
 
 

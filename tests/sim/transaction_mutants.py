@@ -5,7 +5,7 @@ from harness.mutants import Mutant
 _GUARD = "paxoskv.core.guard:"
 _ATTEMPT = "paxoskv.transactions.attempt:Attempt."
 _COMMITTER = "paxoskv.transactions.committer:Committer."
-_COORDINATOR = "paxoskv.transactions.coordinator:Coordinator."
+_GROUP = "paxoskv.transactions.group:GroupCommit."
 _READS = "paxoskv.transactions.reads:Reads."
 _RECOVERY = "paxoskv.transactions.recovery:Recovery."
 _WRITES = "paxoskv.transactions.writes:Writes."
@@ -36,6 +36,7 @@ PAXOS = (
     Mutant(
         "result inferred despite a guard", "X21", _EVALUATE + "_duplicate_result", "if tail.had_guard:", "if False:"
     ),
+    Mutant("engine drops receipts", "X25", _EVALUATE + "_use_table", "receipts.store(table, request)", "pass"),
     Mutant(
         "scan ignores guards",
         "X8",
@@ -63,13 +64,14 @@ RAFT = (
     Mutant(
         "keys that are only read are not held",
         "X3",
-        _ATTEMPT + "_lock_claimed",
-        "work[key, name] = self._task",
-        "work[key, name] = self._task\n"
+        _ATTEMPT + "_acquire",
+        "self._record_lock(key, result)",
+        "self._record_lock(key, result)\n"
         "            from paxoskv.core.transaction import decode_request\n"
-        "            actions = decode_request(self._transaction.operation.argument).actions\n"
-        "            if key != self._anchor and not any(each.writes and each.key == key for each in actions):\n"
-        "                yield from services.recovery.submit_all({key: Release(name)})",
+        "            argument = self._transaction.operation.argument\n"
+        "            actions = decode_request(argument).actions if argument else ()\n"
+        "            if actions and anchor and not any(each.writes and each.key == key for each in actions):\n"
+        "                yield from services.recovery.submit_all({key: Release(self.states[key].next_version)})",
     ),
     Mutant(
         "commit needs no lock",
@@ -110,7 +112,13 @@ RAFT = (
         "    if not decision:",
     ),
     Mutant("read ignores the decision", "X8", _READS + "_read_through", "write is None or name != lock.name", "True"),
-    Mutant("snapshot accepts a locked key", "X9", _COORDINATOR + "_read_quiet", "seen.lock is not None or ", ""),
+    Mutant(
+        "snapshot accepts a locked key",
+        "X9",
+        "paxoskv.transactions.snapshots:_read_quiet",
+        "seen.lock is not None or ",
+        "",
+    ),
     Mutant("commit has no client id", "X10", _COMMITTER + "__init__", "bool(transaction.operation.retry)", "False"),
     Mutant(
         "another copy's commit counts as own", "X10", _COMMITTER + "commit", "result.version != request.name", "False"
@@ -127,8 +135,8 @@ RAFT = (
         "commit in doubt fails definitely",
         "X12",
         _COMMITTER + "commit",
-        "Verdict(_UNKNOWN)",
-        "Verdict(error(errors.Unavailable, ''))",
+        "Verdict(COMMIT_UNKNOWN)",
+        "Verdict(Result(18, b'', 0))",
     ),
     Mutant(
         "sweep ignores guards",
@@ -144,6 +152,10 @@ RAFT = (
         "waiting.refused + waiting.held\n",
         "(waiting.refused + waiting.held)[::-1]\n",
     ),
+    Mutant("group ignores a used id", "X24", _GROUP + "_lock", "keys[0] in attempt.keys_with_used_ids", "False"),
+    Mutant("release has no receipts", "X25", "paxoskv.core.receipts:store", "in request.receipts:", "in ():"),
+    Mutant("last writer gets the lock's name", "X26", _GUARD + "_install", "write.version or ", ""),
+    Mutant("aborted group answers", "X27", _GROUP + "_conclude", "if verdict.decision is not None:", "if True:"),
     Mutant(
         "guard change keeps the record's version",
         "X22",

@@ -100,10 +100,12 @@ class Clients:
         self._carrier.issue(process, client.node, write, timeout_s, may_resend=False).pipeline = pipeline
 
     def _choose_node(self, client: _Client) -> int:
+        up = [number for number, replica in self._replicas.items() if replica.up]
+        if up and self._configuration.crowding and client.rng.random() < self._configuration.crowding:
+            return up[0]
         stays = client.node and client.rng.random() < self._configuration.sticky
         if stays and client.node in self._replicas and self._replicas[client.node].up:
             return client.node
-        up = [number for number, replica in self._replicas.items() if replica.up]
         return client.rng.choice(up or list(self._replicas))
 
     def _draw_page(self, client: _Client) -> ScanOperation:

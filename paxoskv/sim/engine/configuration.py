@@ -24,6 +24,7 @@ _SLOW_S_MAX: Final = 0.3
 _LITTLE_BACKLOG_BYTES: Final = {"paxos": 8000, "raft": 1000}
 _SWARM_SHARE: Final = 0.4
 _STALLING_SHARE: Final = 0.5
+_CROWDED_SHARE: Final = 0.4
 _COLLECTING_SHARE: Final = 0.2
 # A counter shows less than a list, and its unanswered increments make the search for an order a subset-sum problem.
 _TRANSACTION_WORKLOADS: Final = ("append", "append", "append", "churn", "churn", "contended", "mixed", "register")
@@ -252,6 +253,8 @@ def add_transactions(configuration: Configuration) -> Configuration:
         # Heartbeats would otherwise be most of a short run.
         election_s=configuration.election_s and max(configuration.election_s, 0.05),
     )
+    if not is_collecting and configuration.new_rng("crowding").random() < _CROWDED_SHARE:
+        configuration = replace(configuration, crowding=0.8, group_crashes=0.05, transactions=0.8, clients=6)
     return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
 
 

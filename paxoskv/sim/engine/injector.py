@@ -86,7 +86,7 @@ class Injector:
             self._end(injection)
         self._network.heal()
         for replica in self._replicas.values():
-            replica.die_after = None
+            replica.die_after, replica.group_crashes = None, 0.0
             replica.disk.fail_next = False
             replica.disk.stop_slow_requests()
             for other in replica.peers.values():

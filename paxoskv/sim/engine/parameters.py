@@ -125,6 +125,10 @@ class Configuration:
     """Fraction of requests that are transactions. Above 0, the history is checked across keys."""
     pipelines: float = 0.0
     """With transactions: fraction of the other requests that are pipelines of writes to one key."""
+    crowding: float = 0.0
+    """With transactions: fraction of requests that go to the first running node, where they can form groups."""
+    group_crashes: float = 0.0
+    """Probability that a node crashes in an iteration in which it has a committed group to finish."""
     take_over: float = 0.0
     """Paxos: probability that a node has one-round take-overs enabled when it starts."""
 

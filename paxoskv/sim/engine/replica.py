@@ -76,6 +76,7 @@ class Replica:
         )
         self.die_after: int | None = None
         """If set, crash after this many effects of the next engine iteration that writes to the journal."""
+        self.group_crashes = configuration.group_crashes
         self.on_answer: Callable[[Any, Result], None] = lambda reply, result: None
         """Called with an operation's `reply` token and its result."""
         self.on_crash: Callable[[Replica], None] = lambda replica: None
@@ -393,6 +394,8 @@ class Replica:
             self._leading = not self._leading
             if self._leading:
                 self.on_elected()
+        if self.transactions.counters["finishing_groups"] and self._rng.random() < self.group_crashes:
+            self.die_after = self._rng.randrange(100)
         if self.die_after is not None and effects.journal:
             self._crash_during_effects(effects)
         else:

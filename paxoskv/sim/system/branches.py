@@ -21,6 +21,11 @@ TRANSACTION_BRANCHES: Final = (
     "transaction locked_reads",
     "transaction recoveries",
     "transaction evictions",
+    "transaction groups",
+    "group writes a key twice",
+    "commit finds the outcome of a group's member",
+    "crash splits a group",
+    "recovery finishes a group",
     # What clients see.
     "transaction error outcome-unknown",
     "transaction error unavailable",

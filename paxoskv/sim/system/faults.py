@@ -143,15 +143,17 @@ class Nemesis:
     # Coordinators of transactions.
 
     async def _pick_coordinator(self, rng: random.Random) -> Server:
-        """Wait for a node to run a transaction, and return at a random point of its rounds."""
+        """Return a node at a random point of a transaction's rounds, or just after the commit of a group."""
+        is_busy = rng.choice((_is_coordinating, _is_finishing_group))
 
         def coordinators() -> list[Server]:
-            return [each for each in self._cluster.servers if each.node and _is_coordinating(each.node)]
+            return [each for each in self._cluster.servers if each.node and is_busy(each.node)]
 
         await self._world.wait_until(coordinators, math.inf, _COORDINATOR_POLL_S)
         server, scenario = rng.choice(coordinators()), self._world.scenario
         round_s = 2 * scenario.latency_s + scenario.disk_s + 2 * scenario.batch_s
-        await asyncio.sleep(_ROUNDS * round_s * rng.random())
+        if is_busy is _is_coordinating:
+            await asyncio.sleep(_ROUNDS * round_s * rng.random())
         self._world.log("nemesis", f"picks {server.host.name}")
         return server
 
@@ -313,6 +315,10 @@ class Nemesis:
             self._world.trusts_clocks = False
         if rng.random() < 0.5:
             await self._separate([server.host.address], [rng.choice(self._cluster.servers).host.address], seconds)
+
+
+def _is_finishing_group(node: Node) -> bool:
+    return node.driver.transactions.counters["finishing_groups"] > 0
 
 
 def _is_coordinating(node: Node) -> bool:

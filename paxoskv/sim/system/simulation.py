@@ -68,14 +68,14 @@ class _Simulation:
         world, scheduler = self._world, self._world.scheduler
         world.log("director", repr(world.scenario))
         world.marks.update(dict.fromkeys(RARE_BRANCHES[world.scenario.mode], 0))
-        probes_before = probe_counts(world.scenario.mode)
+        probes_before = probe_counts(world.scenario.mode) | probe_counts("transactions")
         try:
             world.start_process(world.add_host("director"), self._direct)
             scheduler.run()
             seconds = scheduler.now
         finally:
             world.shut_down()
-        probes = probe_counts(world.scenario.mode)
+        probes = probe_counts(world.scenario.mode) | probe_counts("transactions")
         world.marks.update({name: count - probes_before[name] for name, count in probes.items()})
         failure, undecided = world.failure, 0
         if failure is None:

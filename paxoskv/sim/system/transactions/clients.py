@@ -36,6 +36,8 @@ class TransactionClient:
         self._kv = kv
         self._workload = workload
         self._rng = world.new_rng(f"{name} calls")
+        self._writes_mostly = self._rng.random() < 0.4
+        """Its bursts then form groups."""
         self._plain = RecordedClient(world, name, kv, workload.saw)
 
     async def run(self, count: int) -> None:
@@ -56,7 +58,7 @@ class TransactionClient:
 
     def _draw_call(self, timeout: float) -> Awaitable[object]:
         rng, workload, share = self._rng, self._workload, self._rng.random()
-        if share < 0.35:
+        if share < 0.35 or (self._writes_mostly and rng.random() < 0.7):
             return self.atomic(workload.draw_actions(rng, True), timeout)
         if share < 0.5:
             return self.snapshot(workload.draw_keys(rng), timeout)
