@@ -63,6 +63,12 @@ for _tasks in (1, 16, 256):
             f"cpu-{_tasks}": Question(_load, _NODE_CPU, f"node µs/write, {_tasks}"),
         }
     )
+# Transactions on two keys, as in the scenario "transfer".
+for _name, _tasks, _keys in (("many", 64, 10_000), ("ten", 16, 10)):
+    for _op in ("put", "rmw"):
+        _load = Load(_tasks, keys=_keys, driver="client", transaction=True, fill=True, op=_op, prefix=f"{_op}-{_name}/")
+        QUESTIONS[f"txn-{_op}-{_name}"] = Question(_load, "ops_per_s", f"{_op}/s, {_keys:,} keys")
+        QUESTIONS[f"txn-{_op}-{_name}-tail"] = Question(_load, "p99_ms", f"{_op} p99 ms, {_keys:,} keys")
 Figures = dict[str, dict[str, list[float]]]
 """One value per round, by question and then by system."""
 

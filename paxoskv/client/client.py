@@ -404,14 +404,14 @@ class Client(KeyOperations):
         key that it read has changed. Because it may run several times, it must have no other effects. If it raises an
         exception, its writes are discarded and the exception propagates.
 
-        The function sees `keys` as one snapshot. Reads of other keys take one request each, and may disagree with each
-        other. The result or exception of such a run is dropped and the function runs again, but it must not loop
-        forever on inconsistent values.
+        The function sees `keys` as one snapshot, if their values fit into one answer. Other reads take one request
+        each, and may disagree with each other. The result or exception of such a run is dropped and the function runs
+        again, but it must not loop forever on inconsistent values.
 
         Args:
             function: An async function, which awaits `tx.get` and may read any key, or a plain function, which calls
                 `tx.get` without `await` and can read only `keys` and its own writes.
-            keys: The keys to read as one snapshot before each run.
+            keys: The keys to read in advance. After a conflict, those that the last run has read are added.
             lock: A lock, semaphore or election that must be held until the commit, as in `Atomic.check_lock()`.
             lease: A lease and one of its keys, which it must hold until the commit, as in `Atomic.check_lease()`.
             timeout: Seconds after which no further run starts, or `None` for the client's default. Each request is also

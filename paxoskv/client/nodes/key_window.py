@@ -8,7 +8,7 @@ from paxoskv.core.errors import Unavailable
 
 WRITES_MAX: Final = 256
 TRANSACTIONS_MAX: Final = 8
-"""Transactions on one anchor run one at a time, and have larger results. They have their own window, so that a queue
+"""Transactions on one anchor wait for each other, and have larger results. They have their own window, so that a queue
 of them does not delay plain writes."""
 FENCED_MAX: Final = 4
 """Transactions that check one lock or lease. Its renewal waits at the node for all that were sent before it."""

@@ -36,6 +36,7 @@ SCALARS: Final = (
     ("transaction_commits_total", "transactions.commits", "Transactions committed, with or without writes."),
     ("transaction_groups_total", "transactions.groups", "Commits that a group of transactions has shared."),
     ("transaction_grouped_total", "transactions.grouped", "Transactions that committed in such a group."),
+    ("transaction_finishing_groups", "transactions.finishing_groups", "Committed groups that still have locks."),
     ("transaction_aborts_total", "transactions.aborts", "Attempts that ended without a commit."),
     ("transaction_snapshots_total", "transactions.snapshots", "Read-only transactions that needed no locks."),
     ("transaction_holds_total", "transactions.holds", "Times that keys were kept locked for a client's function."),
