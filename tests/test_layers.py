@@ -27,7 +27,7 @@ ALLOWED = {
     "core.watch": {"core", "core.records"},
     "paxos": CORE,
     "raft": CORE,
-    "transactions": {"core"},
+    "transactions": {"core", "core.cluster"},
     "check": set(),
     "wire": {"core", "core.cluster", "wire.security"},
     "wire.peer": {"core", "transactions", "wire"},

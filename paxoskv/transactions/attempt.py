@@ -69,8 +69,6 @@ class Attempt:
         self.refused: set[bytes] = set()
         """The keys that `try_lock_all` has asked for in vain."""
         self.read_bytes = 0
-        self.locked_at = 0.0
-        """When the anchor was locked."""
         self.has_sent_commit = False
         self.has_met_conflict = False
         self._services = services
@@ -193,8 +191,6 @@ class Attempt:
 
     def _record_lock(self, key: bytes, result: Result) -> None:
         name, value = guard.granted(result)
-        if key == self._anchor:
-            self.locked_at = self._services.scheduler.now
         self.states[key] = KeyState(value, result.version, result.expires_at, name)
         self.read_bytes += len(value or b"")
         self._services.probes.work[key, name] = self._task

@@ -11,7 +11,7 @@ from paxoskv.transactions.attempt import Attempt, round_keys_max
 from paxoskv.transactions.committer import Committer, Verdict
 from paxoskv.transactions.group import GroupCommit
 from paxoskv.transactions.members import Group, Member
-from paxoskv.transactions.queue import Queues
+from paxoskv.transactions.queue import Queue
 from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, definite, is_error, is_in_doubt, result_of
 from paxoskv.transactions.scheduler import Routine, Task
@@ -34,7 +34,7 @@ class Coordinator:
     def __init__(self, services: Services, reads: Reads, capacity: Capacity) -> None:
         self.in_flight = 0
         keys_max = round_keys_max(services.value_bytes_max)
-        self.queue = Queues(services.scheduler, services.claims, keys_max, self._run, self._answer_member)
+        self.queue = Queue(services.scheduler, services.claims, keys_max, self._run, self._answer_member)
         self._services = services
         self._scheduler = services.scheduler
         self._reads = reads
@@ -100,7 +100,7 @@ class Coordinator:
                 verdict = yield from self._evaluate_and_commit(transaction, attempt, committer)
             elif (held := (yield from self._read_held(transaction, attempt))) is None:
                 verdict = Verdict(None)
-            elif (successor := (yield from self._hold(transaction, attempt, held))) is None:
+            elif (successor := (yield from self._hold(transaction, held))) is None:
                 release()
                 yield from attempt.abort()
                 return
@@ -144,7 +144,7 @@ class Coordinator:
             return is_intact
         return result_of((yield from self._services.evaluate(transaction, attempt.states))) if is_intact else None
 
-    def _hold(self, transaction: Transaction, attempt: Attempt, result: Result) -> Routine[Transaction | None]:
+    def _hold(self, transaction: Transaction, result: Result) -> Routine[Transaction | None]:
         """Answer the request that begins a hold, and return the one that takes it over, if that comes in time."""
         self._answer(transaction, result)
         name = (transaction.hold, transaction.keys)
@@ -152,9 +152,7 @@ class Coordinator:
             return None
         self._services.counters["holds"] += 1
         hold = self._holds[name] = _Hold(self._scheduler.current)
-        # The time for which the first lock has waited for the others counts, or holds in a chain would add up.
-        now, longest_s = self._scheduler.now, attempt.locked_at + HOLD_MS_MAX / 1000 - self._scheduler.now
-        until = now + max(min(transaction.hold_s, longest_s), HOLD_MS_MIN / 1000)
+        until = self._scheduler.now + min(max(transaction.hold_s, HOLD_MS_MIN / 1000), HOLD_MS_MAX / 1000)
         if not (yield from self._scheduler.wait(lambda: self._holds.get(name) is not hold, until)):
             del self._holds[name]
         return hold.successor

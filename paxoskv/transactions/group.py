@@ -18,7 +18,7 @@ from paxoskv.core.transaction import READ_BYTES_MAX
 from paxoskv.transactions.attempt import Attempt, GroupNeeds
 from paxoskv.transactions.committer import Committer, Verdict
 from paxoskv.transactions.members import Group, Member
-from paxoskv.transactions.queue import Queues
+from paxoskv.transactions.queue import Queue
 from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, UNANSWERED, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
@@ -40,7 +40,7 @@ class GroupCommit:
     """One attempt of a group."""
 
     def __init__(
-        self, services: Services, queue: Queues, group: Group, answer: Callable[[Member, Result], None]
+        self, services: Services, queue: Queue, group: Group, answer: Callable[[Member, Result], None]
     ) -> None:
         self._services = services
         self._scheduler = services.scheduler

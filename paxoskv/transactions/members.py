@@ -1,5 +1,7 @@
 """A transaction that needs locks, and the group in which it takes them."""
 
+from collections.abc import Hashable
+
 from paxoskv.core.retry import ID_BYTES
 from paxoskv.transactions.scheduler import Task
 from paxoskv.transactions.transaction import Grouping, Transaction
@@ -11,11 +13,13 @@ class Member:
     __slots__ = (
         "attempts",
         "awaited_key",
+        "ignores_other_shards",
         "is_answered",
         "is_contended",
         "may_share",
         "number",
         "overtaken",
+        "shards",
         "timer",
         "transaction",
     )
@@ -32,6 +36,10 @@ class Member:
         """Whether it has found a key in use. Its group then waits for locks, so it must not delay unrelated ones."""
         self.may_share = transaction.grouping is not Grouping.NEVER and not (retry and retry[ID_BYTES])
         """A resend commits alone, so that at most one copy of a transaction is ever in a group (X24)."""
+        self.shards: Hashable = None
+        """Equal for transactions that need the same shards."""
+        self.ignores_other_shards = False
+        """Set once it has waited for a group that was stuck. Many more may be queued for that group's failed shard."""
         self.overtaken = 0
         self.awaited_key = b""
         self.timer: Task | None = None
@@ -41,12 +49,13 @@ class Member:
 class Group:
     """Transactions that start together, in order of evaluation."""
 
-    __slots__ = ("first_number", "formed_at", "keys", "kind", "members", "size", "task", "waits")
+    __slots__ = ("first_number", "formed_at", "keys", "kind", "members", "shards", "size", "task", "waits")
 
     def __init__(self, kind: Grouping, first: Member, now: float) -> None:
         self.formed_at = now
         self.kind = kind
         """That of all members, or NEVER if no other may join."""
+        self.shards = first.shards
         self.waits = first.is_contended
         """Whether it waits for keys that are locked. Otherwise it goes on without the members that need them."""
         self.first_number = first.number

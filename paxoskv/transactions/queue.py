@@ -4,15 +4,13 @@ A transaction waits here while a running group uses one of its keys. When that g
 waited for it and share keys form the next one. Transactions that arrive together on free keys form a group too. A
 transaction that cannot share a commit is a group of one.
 
-Transactions that need different shards have different queues, so that a failed shard delays only those that use it.
-The queues affect only speed. Groups that start on the same key still take turns, through `claims`.
+The members of a group need the same shards, so that a failed shard delays only the transactions that use it. The queue
+affects only speed: groups that it starts on the same key still take turns, through `claims`.
 """
 
 import heapq
-from collections.abc import Callable, Hashable, Iterable
-from functools import partial
+from collections.abc import Callable, Hashable
 from itertools import count
-from operator import attrgetter
 from typing import Final
 
 from paxoskv.core.cluster.placement import Placement
@@ -33,7 +31,7 @@ _OVERTAKEN_MAX: Final = 8
 _HEAD_START_S: Final = 0.025
 
 
-class Queues:
+class Queue:
     """The transactions of one node that need locks."""
 
     def __init__(
@@ -48,55 +46,13 @@ class Queues:
         self.allows_groups = False
         self.placement: Placement | None = None
         """None means that all keys have the same replicas."""
-        self.scheduler = scheduler
-        self.claims = claims
-        self.keys_max = keys_max
+        self._scheduler = scheduler
+        self._claims = claims
+        self._keys_max = keys_max
         """Limit on the keys of a group of several."""
-        self.answer = answer
+        self._answer = answer
         self._run = run
         self._numbers = count(1)
-        self._by_shards: dict[Hashable, _Queue] = {}
-
-    def add(self, member: Member) -> None:
-        """Queue a transaction. One that returns from a group keeps its seniority."""
-        member.number = member.number or next(self._numbers)
-        member.may_share &= self.allows_groups and member.attempts < _GROUP_ATTEMPTS_MAX
-        shards = self._shards_of(member.transaction.keys)
-        if shards not in self._by_shards:
-            self._by_shards[shards] = _Queue(self, shards)
-        self._by_shards[shards].add(member)
-
-    def _shards_of(self, keys: tuple[bytes, ...]) -> Hashable:
-        """The anchor's shard counts separately, because its failure also keeps the other keys locked (X7)."""
-        if self.placement is None or len(self.placement.groups) == 1:
-            return None
-        shards = [self.placement.replicas(key) for key in keys]
-        return shards[0], frozenset(shards)
-
-    def is_in_use(self, keys: tuple[bytes, ...]) -> bool:
-        """Whether a transaction on these keys would have to wait in its queue."""
-        queue = self._by_shards.get(self._shards_of(keys))
-        return queue is not None and queue.is_in_use(keys)
-
-    def task_ahead_of(self, anchor: bytes) -> Task | None:
-        """Return a task that runs, or that holds up, transactions with this smallest key."""
-        return next(filter(None, [queue.task_ahead_of(anchor) for queue in self._by_shards.values()]), None)
-
-    def run(self, queue: "_Queue", group: Group) -> Routine[None]:
-        """Run a group of a queue, and drop that queue if it is then empty."""
-        yield from self._run(group, partial(queue.release, group, group.keys))
-        queue.release(group, group.keys)
-        if queue.is_empty and self._by_shards.get(queue.shards) is queue:
-            del self._by_shards[queue.shards]
-
-
-class _Queue:
-    """The transactions that need one set of shards."""
-
-    def __init__(self, owner: Queues, shards: Hashable) -> None:
-        self.shards = shards
-        self._owner = owner
-        self._scheduler = owner.scheduler
         self._users: dict[bytes, Group] = {}
         """The latest group on each key."""
         self._lines: dict[bytes, list[tuple[int, Member]]] = {}
@@ -108,20 +64,23 @@ class _Queue:
         """Keys that have a line, and no group."""
         self._dispatcher: Task | None = None
         self._forming: dict[Group, None] = {}
-        self._open: dict[Grouping, Group] = {}
-        """By kind: the forming group that takes members whose keys are all free."""
-
-    @property
-    def is_empty(self) -> bool:
-        return not (self._users or self._by_anchor or self._arrived)
+        self._open: dict[tuple[Grouping, Hashable], Group] = {}
+        """By kind and shards: the forming group that takes members whose keys are all free."""
 
     def add(self, member: Member) -> None:
+        """Queue a transaction. One that returns from a group keeps its seniority."""
+        member.number = member.number or next(self._numbers)
+        member.may_share &= self.allows_groups and member.attempts < _GROUP_ATTEMPTS_MAX
+        if self.placement is not None and len(self.placement.groups) > 1:
+            shards = [self.placement.replicas(key) for key in member.transaction.keys]
+            # The anchor's shard counts separately, because its failure also keeps the other keys locked (X7).
+            member.shards = shards[0], frozenset(shards)
         self._arrived.append(member)
         self._wake()
 
-    def release(self, group: Group, keys: Iterable[bytes]) -> None:
-        """Let other transactions start on keys of a group. This may be repeated."""
-        for key in keys:
+    def _release(self, group: Group) -> None:
+        """Let other transactions start on the keys of a group. This may be repeated."""
+        for key in group.keys:
             if self._users.get(key) is group:
                 del self._users[key]
                 if key in self._lines:
@@ -130,9 +89,11 @@ class _Queue:
             self._wake()
 
     def is_in_use(self, keys: tuple[bytes, ...]) -> bool:
+        """Whether a group uses any of the keys."""
         return not self._users.keys().isdisjoint(keys)
 
     def task_ahead_of(self, anchor: bytes) -> Task | None:
+        """Return the task that runs, or that holds up, the transactions with this smallest key."""
         if anchor not in self._users and anchor in self._by_anchor:
             anchor = next(iter(self._by_anchor[anchor])).awaited_key
         return self._users[anchor].task if anchor in self._users else None
@@ -155,7 +116,7 @@ class _Queue:
             while self._arrived or self._freed:
                 self._form_groups()
             for group in self._forming:
-                group.task = scheduler.spawn(self._owner.run(self, group))
+                group.task = scheduler.spawn(self._run_group(group))
             self._forming, self._open = {}, {}
             if not self._by_anchor:
                 break
@@ -163,13 +124,20 @@ class _Queue:
         self._lines.clear()
         self._dispatcher = None
 
+    def _run_group(self, group: Group) -> Routine[None]:
+        yield from self._run(group, lambda: self._release(group))
+        self._release(group)
+
     def _release_unclaimed(self) -> None:
         """A group may wait for a lock that those behind it do not need."""
-        claimed, since = self._owner.claims.by_key, self._scheduler.now - _HEAD_START_S
-        for key in self._lines:
+        claimed, since = self._claims.by_key, self._scheduler.now - _HEAD_START_S
+        for key in list(self._lines):
             group = self._users.get(key)
             if group is not None and group.formed_at <= since and group.task not in claimed.get(key, ()):
-                self.release(group, (key,))
+                del self._users[key]
+                for _, member in self._lines.pop(key):
+                    member.ignores_other_shards = True
+                    self._arrived.append(member)
 
     def _form_groups(self) -> None:
         """Place the new members, and the oldest of those whose key has been freed."""
@@ -181,7 +149,7 @@ class _Queue:
             members += [heapq.heappop(line)[1] for _ in range(min(len(line), wanted))]
             if not line:
                 self._lines.pop(key, None)
-        members.sort(key=attrgetter("number"))
+        members.sort(key=lambda member: member.number)
         for member in members:
             if not member.is_answered:
                 self._place(member)
@@ -191,9 +159,11 @@ class _Queue:
         users, keys = self._users, member.transaction.keys
         kind = member.transaction.grouping if member.may_share else Grouping.NEVER
         met = {users[key]: key for key in keys if key in users}
-        if not met and not member.is_contended and kind in self._open:
-            if self._can_unite([self._open[kind]], member, kind):
-                self._unite([self._open[kind]], member)
+        if member.ignores_other_shards:
+            met = {group: key for group, key in met.items() if group.shards == member.shards}
+        if not met and not member.is_contended and (unrelated := self._open.get((kind, member.shards))):
+            if self._can_unite([unrelated], member, kind):
+                self._unite([unrelated], member)
                 return
         elif met and self._can_unite(list(met), member, kind):
             self._unite(list(met), member)
@@ -206,26 +176,27 @@ class _Queue:
         group = Group(kind, member, self._scheduler.now)
         self._forming[group] = None
         if kind is not Grouping.NEVER and not group.waits:
-            self._open[kind] = group
+            self._open[kind, group.shards] = group
         self._unite([group], member)
 
     def _can_unite(self, groups: list[Group], member: Member, kind: Grouping) -> bool:
         transaction, waits = member.transaction, groups[0].waits or member.is_contended
         members, size, keys = 1, transaction.size, 0
         for group in groups:
-            if kind is Grouping.NEVER or group.task is not None or group.kind != kind or group.waits != waits:
+            is_alike = (group.kind, group.shards, group.waits) == (kind, member.shards, waits)
+            if kind is Grouping.NEVER or group.task is not None or not is_alike:
                 return False
             members, size, keys = members + len(group.members), size + group.size, keys + len(group.keys)
-        keys += sum([key not in self._users for key in transaction.keys])
-        return members <= MEMBERS_MAX and size <= REQUEST_BYTES_MAX and keys <= self._owner.keys_max
+        keys += sum([self._users.get(key) not in groups for key in transaction.keys])
+        return members <= MEMBERS_MAX and size <= REQUEST_BYTES_MAX and keys <= self._keys_max
 
     def _unite(self, groups: list[Group], member: Member) -> None:
         """Move a member, and those of the other groups, into the first group."""
         group, joining = groups[0], [member]
         for other in groups[1:]:
             del self._forming[other]
-            if self._open.get(other.kind) is other:
-                del self._open[other.kind]
+            if self._open.get((other.kind, other.shards)) is other:
+                del self._open[other.kind, other.shards]
             joining = other.members + joining
             group.first_number = min(group.first_number, other.first_number)
         self._stop_waiting(member)
@@ -249,7 +220,7 @@ class _Queue:
         task, deadline = self._scheduler.current, member.transaction.operation.deadline
         if not (yield from self._scheduler.wait(lambda: member.timer is not task, deadline)):
             self._stop_waiting(member)
-            self._owner.answer(member, KEY_BUSY)
+            self._answer(member, KEY_BUSY)
 
     def _stop_waiting(self, member: Member) -> None:
         if member.timer is not None:

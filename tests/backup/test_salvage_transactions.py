@@ -15,7 +15,7 @@ from paxoskv.backup.merge import Merge
 from paxoskv.backup.survivor import Record
 from paxoskv.core import guard
 from paxoskv.core.cluster.map import ClusterMap, Member
-from paxoskv.core.guard_operations import Write
+from paxoskv.core.guard_operations import Change, Receipt, Write
 from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
@@ -136,15 +136,32 @@ def lock(name, decision=None):
     ],
 )
 def test_a_decided_write_replaces_only_earlier_records(stored, is_missing):
-    assert Decided(Record(b"k", 10, b"decided", 10, 0), None).is_missing_from(stored) == is_missing
+    assert Decided(Record(b"k", 10, b"decided", 10, 0), None, 10).is_missing_from(stored) == is_missing
 
 
 @pytest.mark.parametrize(("version", "is_applied"), [(3, False), (8, True)], ids=["aborted", "released"])
 def test_a_superseded_copy_of_a_decision_counts_only_if_its_commit_is_proved(version, is_applied):
-    older = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": (70, Write(b"new"))}))
+    older = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": Change(70, Write(b"new"))}))
     newer, decisions = Record(b"a", 20, b"", version, 0), Decisions()
     decisions.collect({"one": older, "other": newer}, newer)
     assert (decisions.take(b"k") is not None, decisions.highest_version) == (is_applied, 70)
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_the_decision_of_a_group_brings_its_reserved_versions_and_nothing_for_a_receipt(is_released):
+    receipts = (Receipt(bytes(17), False, b""),)
+    decision = {
+        b"a": Change(8, None, receipts),
+        b"k": Change(70, Write(b"new", 0, 72)),
+        b"l": Change(5, None, receipts),
+    }
+    decided, decisions = Record(b"a", 11, b"new", 10, 0, lock(8, decision)), Decisions()
+    newest = Record(b"a", 12, b"new", 10, 0) if is_released else decided
+    decisions.collect({"one": decided, "other": newest}, newest)
+    write = decisions.take(b"k")
+    assert (write.record.version, decisions.highest_version, decisions.first_key()) == (72, 72, None)
+    assert write.is_missing_from(Record(b"k", 72, None, 0, 0, lock(70)))
+    assert not write.is_missing_from(Record(b"k", 73, b"new", 72, 0))
 
 
 class Replica:
@@ -173,6 +190,6 @@ class Replica:
 )
 async def test_a_decision_does_not_revive_a_key_that_was_deleted_and_collected(mode, survivors, saved, others):
     """One Paxos node of three may have missed the key's lock, so its lack of a record proves nothing."""
-    anchor = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": (70, Write(b"new"))}))
+    anchor = Record(b"a", 9, b"new", 8, 0, lock(8, {b"k": Change(70, Write(b"new"))}))
     merge = Merge([Replica(node + 1, mode, [anchor, *others]) for node in range(survivors)], False)
     assert [record.key async for record in merge.records() if record.value is not None] == saved

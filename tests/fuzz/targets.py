@@ -15,7 +15,7 @@ from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import FIELDS
 from paxoskv.core import describe, guard, guard_operations, operations
 from paxoskv.core.errors import ProtocolError, StorageError
-from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Retry, Write
+from paxoskv.core.guard_operations import Acquire, Change, Commit, Evict, Receipt, Release, Reserve, Retry, Write
 from paxoskv.server.redis.parser import Parser, RespError
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import client, framing, paxos, peer, raft
@@ -174,8 +174,13 @@ _FRAMES = [
 ]
 _ACQUIRE = Acquire(b"", 0, 0, True, True)
 _GUARD_STEPS = [
-    [_ACQUIRE, Commit(2, Write(b"2"), guard.encode_decision({b"l": (3, Write(None))}), b""), Release(2, None, True)],
+    [
+        _ACQUIRE,
+        Commit(2, Write(b"2"), guard.encode_decision({b"l": Change(3, Write(None))}), b""),
+        Release(2, None, True),
+    ],
     [_ACQUIRE, _ACQUIRE, Release(2, Write(b"2", 5)), Retry(3, False, operations.INCR, 1), Evict(3)],
+    [_ACQUIRE, Reserve(), Release(2, Write(b"2", 0, 3), False, (Receipt(bytes(17), True, b""),))],
 ]
 _BACKUP = (
     backup.Header("c", "raft", 1, True, ((0, 5),)),

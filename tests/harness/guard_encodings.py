@@ -5,15 +5,15 @@ from hypothesis import strategies as st
 
 from paxoskv.core import guard, guard_operations, operations
 from paxoskv.core.guard import Lock, Place
-from paxoskv.core.guard_operations import Acquire, Commit, Evict, Release, Retry, Write
+from paxoskv.core.guard_operations import Acquire, Change, Commit, Evict, Receipt, Release, Reserve, Retry, Write
 
 _versions = st.integers(0, 2**63 - 1)
 _nodes = st.integers(1, 255)
 _data = st.binary(max_size=6)
-_writes = st.builds(Write, st.none() | _data, _versions)
-_decisions = st.dictionaries(st.binary(min_size=1, max_size=4), st.tuples(_versions, _writes), max_size=2).map(
-    guard.encode_decision
-)
+_writes = st.builds(Write, st.none() | _data, _versions, _versions)
+_receipts = st.lists(st.builds(Receipt, st.just(bytes(17)), st.booleans(), _data), max_size=2).map(tuple)
+_changes = st.builds(Change, _versions, st.none() | _writes, _receipts)
+_decisions = st.dictionaries(st.binary(min_size=1, max_size=4), _changes, max_size=2).map(guard.encode_decision)
 _locks = st.builds(Lock, _versions, _nodes, st.integers(0, 255), _data, _versions, _decisions)
 
 guards = st.builds(
@@ -21,9 +21,10 @@ guards = st.builds(
 )
 """Encoded guards, including the empty one."""
 guard_arguments = st.one_of(
-    st.builds(Acquire, _data, _versions, st.integers(0, 255), st.booleans(), st.booleans()),
+    st.builds(Acquire, _data, _versions, st.integers(0, 255), st.booleans(), st.booleans(), st.tuples(_data)),
     st.builds(Commit, _versions, st.none() | _writes, _decisions, _data),
-    st.builds(Release, _versions, st.none() | _writes, st.booleans()),
+    st.builds(Release, _versions, st.none() | _writes, st.booleans(), _receipts),
+    st.just(Reserve()),
     st.builds(Evict, _versions),
     st.builds(Retry, _versions, st.booleans(), st.just(operations.PUT), _data),
 ).map(guard_operations.encode)
@@ -35,7 +36,8 @@ MALFORMED_ARGUMENTS = {
     "a number": 1,
     "no bytes": b"",
     "truncated": VALID_ARGUMENT[:-1],
-    "an unknown tag": msgpack.packb((5, 1)),
+    "an unknown tag": msgpack.packb((6, 1)),
+    "a receipt without an id": msgpack.packb((2, 7, None, False, [(b"", True, b"")])),
     "deep nesting": b"\x93\x03\x01" + _DEEP,
     "a name above all versions": msgpack.packb((1, 2**63, None, b"", b"")),
     "a negative expiry": msgpack.packb((2, 7, (b"v", -1), False)),

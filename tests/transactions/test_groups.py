@@ -1,5 +1,7 @@
 """Transactions that commit together: rules X23 to X27 of docs/internals/transactions.md."""
 
+from random import Random
+
 import pytest
 from harness.rules import Rules
 from harness.transactions import ROUND_TRIP_S, UNKNOWN, VALUE_BYTES_MAX, World, append, check, get, incr, put
@@ -13,8 +15,7 @@ from paxoskv.core.transaction import Action
 from paxoskv.transactions.queue import MEMBERS_MAX
 
 A, B, C, D = b"a", b"b", b"c", b"d"
-QUEUES = "transactions.queue:Queues."
-QUEUE = "transactions.queue:_Queue."
+QUEUE = "transactions.queue:Queue."
 GROUP = "transactions.group:GroupCommit."
 DRAFT = "transactions.group:_Draft."
 STORE = "core.receipts:store"
@@ -46,7 +47,7 @@ def test_transactions_that_wait_for_a_key_commit_together_in_order():
     assert (world.count("groups"), world.count("grouped"), world.count("commits")) == (1, 19, 20)
 
 
-@catches("X23", "no_gate", QUEUES + "add", "self.allows_groups and ", "")
+@catches("X23", "no_gate", QUEUE + "add", "self.allows_groups and ", "")
 def test_groups_wait_for_their_feature():
     world = World()
     world.nodes[1].layer.use_features(())
@@ -65,23 +66,40 @@ def test_a_locked_key_delays_only_the_member_that_needs_it(held):
     assert all([(call.seconds > 0.4) == (held in keys) for keys, call in calls.items()])
 
 
-@catches("X23", "any_shards", QUEUES + "_shards_of", "self.placement is None or", "True or")
+@catches("X23", "any_shards", QUEUE + "add", "self.placement is not None and", "False and")
+@catches("X23", "waits_for_each", QUEUE + "_place", "if member.ignores_other_shards:", "if False:")
 def test_a_shard_that_hangs_delays_no_transaction_on_another():
     world = World()
     layer = world.nodes[1].layer
     layer.use_map(ClusterMap.of(range(1, 7), replicas=3))
     placement = layer._coordinator.queue.placement
     keys = [b"%d" % number for number in range(10, 40)]
-    other = next(key for key in keys if placement.replicas(key) is not placement.replicas(keys[0]))
-    world.begin(1, incr(keys[0]))
-    world.begin(1, incr(keys[0]), incr(other))
+    other = max([key for key in keys if placement.replicas(key) is not placement.replicas(keys[0])])
+    failed = [key for key in keys if key < other and placement.replicas(key) is placement.replicas(keys[0])]
+    for key in failed:
+        world.begin(1, incr(key), get(other), retry=as_resend(world.new_id()))
+    world.begin(1, incr(failed[0]))
     healthy = world.begin(1, incr(other))
-    world.intercept(1, Acquire, keys[0])
-    world.run(0.01)
-    assert healthy.status == OK
+    while world.now < 0.06:
+        world.run(0)
+        for key in failed:
+            for step in world.pending(1, Acquire, key):
+                step.is_intercepted = True
+        world.run(ROUND_TRIP_S / 4)
+    assert (len(failed) > 4, healthy.status) == (True, OK)
 
 
-@catches("X23", "stall_blocks_queue", QUEUE + "_release_unclaimed", "self.release(group, (key,))", "pass")
+def test_groups_on_hot_keys_stay_large_in_a_sharded_cluster():
+    world, rng = World(), Random(0)
+    world.nodes[1].layer.use_map(ClusterMap.of(range(1, 7), replicas=3))
+    keys = [b"%d" % number for number in range(10)]
+    for _ in range(32):
+        world.repeat(lambda: world.begin(1, *map(incr, rng.sample(keys, 2))), until=0.1)
+    world.settle()
+    assert world.count("commits") > 300
+
+
+@catches("X23", "stall_blocks_queue", QUEUE + "_release_unclaimed", "group.formed_at <= since", "False")
 def test_a_group_that_hangs_gives_way_on_the_keys_that_it_has_not_locked():
     world = World()
     world.begin(1, incr(A), incr(B))

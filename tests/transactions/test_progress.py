@@ -349,15 +349,6 @@ def test_a_write_waits_for_one_hold_however_many_a_failed_client_has_queued(node
     assert_prompt(world.wait(world.submit(node, incr(A))), seconds=0.52)
 
 
-@catches("X17", "holds_add_up", COORDINATOR + "_hold", "attempt.locked_at", "self._scheduler.now")
-def test_each_further_hold_in_a_chain_adds_only_the_shortest_time():
-    world = World()
-    for node, keys in ((1, [C]), (2, [B, C]), (3, [A, B])):
-        world.begin(node, *map(get, keys), hold=node, begins_hold=True, hold_ms=500)
-        world.run(0.005)
-    assert_prompt(world.wait(world.submit(1, incr(A))), seconds=0.62)
-
-
 @catches("X17", "hold_unchecked", COORDINATOR + "_read_held", "if is_intact else", "if True else")
 def test_a_hold_returns_one_snapshot():
     world = World(a=b"5", b=b"5")

@@ -6,7 +6,7 @@ import errno
 import math
 import random
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from paxoskv.server.node import Node
@@ -144,16 +144,17 @@ class Nemesis:
 
     async def _pick_coordinator(self, rng: random.Random) -> Server:
         """Return a node at a random point of a transaction's rounds, or just after the commit of a group."""
-        is_busy = rng.choice((_is_coordinating, _is_finishing_group))
 
-        def coordinators() -> list[Server]:
+        def running(is_busy: Callable[[Node], bool]) -> list[Server]:
             return [each for each in self._cluster.servers if each.node and is_busy(each.node)]
 
-        await self._world.wait_until(coordinators, math.inf, _COORDINATOR_POLL_S)
-        server, scenario = rng.choice(coordinators()), self._world.scenario
+        wait_until, group_s = self._world.wait_until, rng.choice((0, self._world.scenario.duration_s / 4))
+        if await wait_until(lambda: running(_is_finishing_group), group_s, _COORDINATOR_POLL_S / 2):
+            return rng.choice(running(_is_finishing_group))
+        await wait_until(lambda: running(_is_coordinating), math.inf, _COORDINATOR_POLL_S)
+        server, scenario = rng.choice(running(_is_coordinating)), self._world.scenario
         round_s = 2 * scenario.latency_s + scenario.disk_s + 2 * scenario.batch_s
-        if is_busy is _is_coordinating:
-            await asyncio.sleep(_ROUNDS * round_s * rng.random())
+        await asyncio.sleep(_ROUNDS * round_s * rng.random())
         self._world.log("nemesis", f"picks {server.host.name}")
         return server
 

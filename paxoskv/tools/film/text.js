@@ -66,6 +66,7 @@ const KIND_WORDS = {
   commit: (key, argument) => `commit ${key} ${argument}`,
   release: (key, argument, condition, call) => `unlock ${key}${call.argument === null ? "" : ` ${argument}`}`,
   evict: (key) => `remove a node from the queue of ${key}`,
+  reserve: (key) => `reserve a version of ${key}`,
   retry: (key, argument) => `retry on ${key}: ${argument}`,
 };
 
@@ -91,10 +92,11 @@ const STATUS_WORDS = {
   9: "aborted",
   10: "committed",
   11: "committed without a write",
+  12: "granted, but an operation id is not new",
 };
-const COMMIT_STATUSES = [10, 11];
+const GRANTED_STATUSES = [10, 11, 12];
 
-const isRefused = (call) => call.outcome === "failed" || (Boolean(call.status) && !COMMIT_STATUSES.includes(call.status));
+const isRefused = (call) => call.outcome === "failed" || (Boolean(call.status) && !GRANTED_STATUSES.includes(call.status));
 
 function answer(call, most = 18) {
   if (call.outcome === "unknown") return "no answer";

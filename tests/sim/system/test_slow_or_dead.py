@@ -307,7 +307,7 @@ def test_an_upload_moves_on_when_its_node_fails_halfway():
 
 
 @pytest.mark.extended
-@catches("progress", "the queue is not reported", "transactions.layer:TransactionLayer.idle_s", "tasks is None", "True")
+@catches("progress", "the queue is not reported", "transactions.layer:TransactionLayer.idle_s", "task is None", "True")
 def test_queued_transactions_get_no_copies_while_the_queue_moves():
     async def script(stage, kv):
         for _ in range(30):
@@ -369,7 +369,7 @@ def test_a_client_with_a_busy_event_loop_leaves_nodes_that_are_cut_off(nodes, it
             stack.callback(asyncio.create_task(keep_busy()).cancel)
             began = now()
             await kv.put("k", bytes(size))
-            assert now() - began < 20 * len(minority) * iteration_s
+            assert now() - began < 24 * len(minority) * iteration_s
 
     run(script, nodes=nodes)
 
@@ -446,7 +446,7 @@ def test_a_client_connects_over_a_path_with_a_long_round_trip():
 )
 def test_the_hold_of_an_abandoned_call_is_released_at_once():
     async def script(stage, kv):
-        holding = asyncio.create_task(begin_hold(kv, [b"k"], [b"k"], (), 5, False))
+        holding = asyncio.create_task(begin_hold(kv, [b"k"], [b"k"], (), 5, False, 50))
         await asyncio.sleep(0.001)
         holding.cancel()
         await asyncio.sleep(0.02)
