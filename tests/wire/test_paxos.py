@@ -79,7 +79,7 @@ def relayed(draw: st.DrawFn) -> messages.ForwardedOperation:
     return messages.ForwardedOperation(draw(numbers), draw(ballots), kind, *drawn)
 
 
-statuses = st.sampled_from([*range(operations.UNCHANGED + 1), *errors.BY_STATUS])
+statuses = st.sampled_from([*range(operations.ID_USED + 1), *errors.BY_STATUS])
 any_message: st.SearchStrategy[Message] = st.one_of(
     proposals(),
     promises(),
@@ -224,7 +224,7 @@ GAPS: dict[str, tuple[Callable[[object], object], object, list[object]]] = {
         (0, None, 1, 0),
         [
             (99, None, 1, 0),
-            (operations.UNCHANGED + 1, None, 1, 0),
+            (operations.ID_USED + 1, None, 1, 0),
             (0, "v", 1, 0),
             (0, None, -1, 0),
             (0, None, 1, 2**63),

@@ -310,6 +310,8 @@ def test_an_upload_moves_on_when_its_node_fails_halfway():
 @catches("progress", "the queue is not reported", "transactions.layer:TransactionLayer.idle_s", "task is None", "True")
 def test_queued_transactions_get_no_copies_while_the_queue_moves():
     async def script(stage, kv):
+        for server in stage.cluster.servers:
+            server.node.driver.transactions.use_features(())  # A group would be over too soon.
         for _ in range(30):
             await kv.atomic().incr("a").incr("b").commit()
         await asyncio.gather(*[kv.atomic().incr("a").incr("b").commit() for _ in range(8)])
