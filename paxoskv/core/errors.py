@@ -111,7 +111,7 @@ class Overloaded(PaxosKVError):
 
 
 class Unavailable(PaxosKVError):
-    """No quorum answered before the timeout, or the cluster has not enabled transactions yet. Nothing changed."""
+    """No quorum answered in time, transactions kept the key busy, or they are not enabled yet. Nothing changed."""
 
     code, status, retryable = "unavailable", 18, True
 

@@ -4,8 +4,8 @@ A transaction waits here while a running group uses one of its keys. When that g
 waited for it and share keys form the next one. Transactions that arrive together on free keys form a group too. A
 transaction that cannot share a commit is a group of one.
 
-The members of a group need the same shards, so that a failed shard delays only the transactions that use it. The queue
-affects only speed: groups that it starts on the same key still take turns, through `claims`.
+The members of a group need the same shards, so a failed shard delays other transactions by only a head start or two.
+The queue affects only speed: groups that it starts on the same key still take turns, through `claims`.
 """
 
 import heapq
@@ -27,8 +27,12 @@ REQUEST_BYTES_MAX: Final = 64 * 1024
 _GROUP_ATTEMPTS_MAX: Final = 3
 # After so many later transactions have taken one of its keys, a transaction starts although its keys are in use.
 _OVERTAKEN_MAX: Final = 8
-# For this long, a group keeps others from the keys that it has not claimed yet.
+# For its head start, a group keeps others from the keys that it has not claimed yet. That must cover the rounds of the
+# few groups ahead of it.
+_HEAD_START_ROUNDS: Final = 16
 _HEAD_START_S: Final = 0.025
+# It also ends once one result has taken this long, because operations that time out raise the average round.
+_STALL_S: Final = 0.25
 
 
 class Queue:
@@ -130,13 +134,18 @@ class Queue:
 
     def _release_unclaimed(self) -> None:
         """A group may wait for a lock that those behind it do not need."""
-        claimed, since = self._claims.by_key, self._scheduler.now - _HEAD_START_S
+        claimed, now = self._claims.by_key, self._scheduler.now
+        since = now - max(_HEAD_START_S, _HEAD_START_ROUNDS * self._scheduler.latency_s)
         for key in list(self._lines):
             group = self._users.get(key)
-            if group is not None and group.formed_at <= since and group.task not in claimed.get(key, ()):
+            if group is None or group.task is None or group.task in claimed.get(key, ()):
+                continue
+            if group.formed_at <= since or group.task.stalled_since <= now - _STALL_S:
                 del self._users[key]
                 for _, member in self._lines.pop(key):
                     member.ignores_other_shards = True
+                    if member.shards != group.shards:
+                        member.overtaken = _OVERTAKEN_MAX  # Each further stuck group would displace it again.
                     self._arrived.append(member)
 
     def _form_groups(self) -> None:

@@ -67,8 +67,8 @@ def test_a_locked_key_delays_only_the_member_that_needs_it(held):
 
 
 @catches("X23", "any_shards", QUEUE + "add", "self.placement is not None and", "False and")
-@catches("X23", "waits_for_each", QUEUE + "_place", "if member.ignores_other_shards:", "if False:")
-def test_a_shard_that_hangs_delays_no_transaction_on_another():
+@catches("X23", "waits_for_each", QUEUE + "_release_unclaimed", "member.shards != group.shards", "False")
+def test_a_shard_that_hangs_delays_a_transaction_on_another_only_briefly():
     world = World()
     layer = world.nodes[1].layer
     layer.use_map(ClusterMap.of(range(1, 7), replicas=3))
@@ -79,33 +79,40 @@ def test_a_shard_that_hangs_delays_no_transaction_on_another():
     for key in failed:
         world.begin(1, incr(key), get(other), retry=as_resend(world.new_id()))
     world.begin(1, incr(failed[0]))
-    healthy = world.begin(1, incr(other))
+    healthy = [world.begin(1, incr(other), retry=as_resend(world.new_id())) for _ in range(8)]
     while world.now < 0.06:
         world.run(0)
         for key in failed:
             for step in world.pending(1, Acquire, key):
                 step.is_intercepted = True
         world.run(ROUND_TRIP_S / 4)
-    assert (len(failed) > 4, healthy.status) == (True, OK)
+    assert (len(failed) > 4, {call.status for call in healthy}) == (True, {OK})
 
 
-def test_groups_on_hot_keys_stay_large_in_a_sharded_cluster():
+@pytest.mark.parametrize("round_trip_s", [0.001, 0.03])
+def test_groups_on_hot_keys_stay_large_in_a_sharded_cluster(round_trip_s, monkeypatch):
+    monkeypatch.setattr("harness.transactions.ROUND_TRIP_S", round_trip_s)
     world, rng = World(), Random(0)
     world.nodes[1].layer.use_map(ClusterMap.of(range(1, 7), replicas=3))
     keys = [b"%d" % number for number in range(10)]
+    for _ in range(8):
+        world.transact(1, incr(A))  # The node learns how long a round takes.
     for _ in range(32):
-        world.repeat(lambda: world.begin(1, *map(incr, rng.sample(keys, 2))), until=0.1)
+        world.repeat(lambda: world.begin(1, *map(incr, rng.sample(keys, 2))), until=world.now + 100 * round_trip_s)
     world.settle()
     assert world.count("commits") > 300
 
 
-@catches("X23", "stall_blocks_queue", QUEUE + "_release_unclaimed", "group.formed_at <= since", "False")
-def test_a_group_that_hangs_gives_way_on_the_keys_that_it_has_not_locked():
+@catches("X23", "stall_blocks_queue", QUEUE + "_release_unclaimed", "group.formed_at <= since", "False", 0.001, 0.06)
+@catches("X23", "stall_hidden", QUEUE + "_release_unclaimed", "now - _STALL_S", "-1", 1.0, 0.3)
+@pytest.mark.parametrize(("latency_s", "seconds"), [(0.001, 0.06), (1.0, 0.3)])
+def test_a_group_that_hangs_gives_way_on_the_keys_that_it_has_not_locked(latency_s, seconds):
     world = World()
+    world.nodes[1].layer._scheduler.latency_s = latency_s
     world.begin(1, incr(A), incr(B))
     world.intercept(1, Acquire, A)
     waiter = world.begin(1, incr(B), incr(C))
-    world.run(0.06)
+    world.run(seconds)
     assert waiter.status == OK
 
 

@@ -118,7 +118,9 @@ class RetryingRequest:
             self._deadline = now + self._timeout
             if not self._is_read and self._window is not None:
                 if not self._window.try_acquire(key):
-                    await self._window.wait(key, self._timeout)
+                    # A last-moment attempt would turn a definite failure into an unknown outcome.
+                    spare_s = min(_ATTEMPT_S_MIN, self._timeout / 4) if type(self._request) is TransactionRequest else 0
+                    await self._window.wait(key, self._timeout - spare_s)
                     now = loop.time()
                 self._is_in_window = True
         try:

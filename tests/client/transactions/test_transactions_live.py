@@ -53,6 +53,24 @@ async def test_the_guides_examples_work_in_both_clients(endpoints, blocking_kv, 
     assert [entry.value for entry in blocking_kv.snapshot(["users", "bob", "report"])] == [b"1", b"5", b"done"]
 
 
+async def test_the_guides_handler_tells_contention_from_a_failed_check(endpoints):
+    names = {"paxoskv": paxoskv}
+    exec(example(GUIDE, "def status_of"), names)
+    async with paxoskv.connect(endpoints, timeout=60) as kv:
+
+        async def always_overtaken(tx):
+            await tx.get(key := f"busy/{os.urandom(4).hex()}")
+            await kv.incr(key)
+            tx.put(key, "0")
+
+        calls = [
+            kv.atomic().put("open", "yes").commit(),
+            kv.atomic().check("open", value="no").put("open", "").commit(),
+            kv.transact(always_overtaken, timeout=2),
+        ]
+        assert [await names["status_of"](call) for call in calls] == [200, 409, 503]
+
+
 def test_the_guides_command_prints_what_is_shown(endpoints):
     command, shown = example(GUIDE, "$ paxoskv txn").split("\n", 1)
     arguments = [*shlex.split(command)[2:], "--endpoints", endpoints, "--timeout", "60"]

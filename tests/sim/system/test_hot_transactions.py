@@ -160,3 +160,25 @@ def test_a_cancelled_call_does_not_affect_the_others_of_its_group():
         assert len({results[0].version for results in await asyncio.gather(*calls)}) == 4
 
     run(script)
+
+
+def test_calls_that_run_out_of_time_in_a_burst_fail_definitely_and_retryably():
+    async def script(stage, kv):
+        await kv.put("stock", "0")
+        calls = [kv.transact(slow_increment(0.05, []), timeout=1) for _ in range(100)]
+        failures = [each for each in await asyncio.gather(*calls, return_exceptions=True) if each is not None]
+        assert {error.retryable for error in failures} == {True}
+        assert int((await kv.get("stock")).value) == 1000 * (len(calls) - len(failures))
+
+    run(script)
+
+
+def test_a_get_does_not_wait_for_a_hold():
+    async def script(stage, kv):
+        await kv.put("stock", "0")
+        holder = asyncio.ensure_future(kv.transact(slow_increment(0.04, runs := []), keys=["stock", "absent"]))
+        await stage.until(lambda: runs)
+        assert ((await kv.get("stock")).value, holder.done()) == (b"0", False)
+        await holder
+
+    run(script)
