@@ -33,6 +33,8 @@ async def thin_move(trial: Trial) -> None:
         trial.limit_bandwidth([gainer.host], rng.choice((2e6, 4e6, 4e6, 20e6)))
         # A majority of the old replicas sends each value, and all of them may.
         sources = cluster.map.replicas or len(cluster.map.members)
+        # The pages of different replica sets end at different keys, and what follows the first end is sent again.
+        sources += len(Placement(cluster.map).groups) > 1
         with trial.expecting_traffic("the move", gainer.host, (sources + 0.5) * size * count):
             await _run(trial, kv, change)
         _check_copies(trial, gainer, values)
