@@ -10,10 +10,11 @@ import redis
 from harness.backups import run
 from harness.members import exit_code, growable_cluster, member_command, settled, until_logged
 from harness.native import NativeConnection
+from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.clusters import new_cluster, wait_until_connected
-from compat.release import COMMITS, MODES, SECOND, command
+from compat.clusters import client_process, new_cluster, wait_until_connected
+from compat.release import COMMITS, MODES, SECOND, THIRD, command
 from paxoskv.core import errors, features, operations, transaction
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import client as wire
@@ -68,7 +69,7 @@ def test_transactions_turn_on_with_the_last_upgrade_and_without_a_restart(releas
             kv.atomic().put("a", "1").put("b", "2").commit()
             assert [entry.value for entry in kv.snapshot(["a", "b"])] == [b"1", b"2"]
         assert (
-            "features: cluster-map retryable-writes take-over transactions users watch\n"
+            "features: cluster-map retryable-writes take-over transaction-groups transactions users watch\n"
             in run(cluster, "status").stdout
         )
 
@@ -158,3 +159,47 @@ async def test_a_released_client_gets_right_answers_on_keys_that_transactions_lo
         count = sum(task.result() for task in lockers)
         found = await kv.snapshot(["hot/a", "hot/b", "hot/counter"])
         assert [int(entry.value) for entry in found] == [count, count, count + added]
+
+
+async def transfer_at_once(endpoints):
+    """Add 21 to two keys through every node. The slow function would like a longer hold."""
+
+    async def slow(tx):
+        values = [int(await tx.get(key)) for key in "ab"]
+        await asyncio.sleep(0.06)
+        for key, value in zip("ab", values, strict=True):
+            tx.put(key, str(value + 1))
+
+    for endpoint in endpoints:
+        async with paxoskv.connect(endpoint, timeout=60, discover=False) as kv:
+            await kv.atomic().incr("a").incr("b").commit()
+            await asyncio.gather(kv.transact(slow), *[kv.atomic().incr("a").incr("b").commit() for _ in range(5)])
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("commit", [THIRD])
+def test_groups_wait_for_the_last_upgrade_and_then_serve_released_clients(release, mode, tmp_path):
+    def count_grouped():
+        return sum([each["transactions"].get("grouped", 0) for each in wait_until_connected(cluster)])
+
+    with release.running(new_cluster(tmp_path, mode)) as cluster:
+        for node in (1, 2):
+            upgrade_node(cluster, node)
+            wait_until_connected(cluster)
+        asyncio.run(transfer_at_once(cluster.endpoints))
+        assert count_grouped() == 0
+        upgrade_node(cluster, 3)
+        eventually(
+            lambda: all(features.TRANSACTION_GROUPS in each["features"] for each in wait_until_connected(cluster))
+        )
+        asyncio.run(transfer_at_once(cluster.endpoints))
+        assert (before := count_grouped()) > 0
+        with client_process(cluster, release.environment) as old:
+            pool, commit = (
+                "__import__('concurrent.futures').futures.ThreadPoolExecutor(8)",
+                "atomic().incr('a').incr('b').commit()",
+            )
+            values = old(f"sorted({pool}.map(lambda _, kv=kv: kv.{commit}[1].value, range(40)))")
+        assert (values, count_grouped() > before) == (list(range(43, 83)), True)
+        assert not any("malformed" in node.log_path.read_text() for node in cluster.nodes.values())
