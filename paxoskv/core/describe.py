@@ -20,7 +20,8 @@ def operation(kind: int, argument: Argument) -> tuple[str, str | int | None]:
     if isinstance(request, Acquire):
         return "acquire", f"under anchor {text(request.anchor)}" if request.anchor else "as anchor"
     if isinstance(request, Commit):
-        others = [f"{text(key)} {_write(each.write)}" for key, each in guards.decode_decision(request.decision).items()]
+        changes = guards.decode_decision(request.decision).items()
+        others = [f"{text(key)} {_write(each.write)}" for key, each in changes if each.write is not None]
         return "commit", ", ".join([_write(request.write), *others])
     if isinstance(request, Release):
         return "release", None if request.write is None else _write(request.write)

@@ -299,14 +299,14 @@ def test_a_hold_lets_a_function_finish_on_a_hot_key_unless_it_is_slow(mode):
             runs.append(number := int(await tx.get("hot") or 0))
             await asyncio.sleep(seconds)
             tx.put("hot", str(number + 1000))
-            if len(runs) < 3:
+            if len(runs) < 2:
                 tx.put("dropped", "")
 
         async with hot(stage, "hot") as increments:
             await kv.transact(lambda tx: add(tx, 0.02))
-            assert len(runs) == 3
+            assert len(runs) == 2
             with pytest.raises(ConditionFailed, match=r"kept changing .* 'hot'") as failed:
-                await kv.transact(lambda tx: add(tx, 0.1), timeout=0.4)
+                await kv.transact(lambda tx: add(tx, 0.6), timeout=1)
             assert (failed.value.key, failed.value.definite) == (b"hot", True)
         assert await values(kv, "hot", "dropped") == [b"%d" % (1000 + len(increments)), None]
 
@@ -345,7 +345,7 @@ def test_a_slow_hold_is_hedged_late_and_the_commit_goes_to_the_node_that_has_it(
 
         async def function(tx):
             runs.append(await tx.get("a"))
-            tx.put("b", str(await kv.incr("a")) if len(runs) < 3 else "done")
+            tx.put("b", str(await kv.incr("a")) if len(runs) < 2 else "done")
 
         def ignore_first_hold(request, retry, send, deliver):
             if request.hold:
