@@ -210,7 +210,7 @@ def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature
         run(cluster, "put", "before", "value")
         stop_cleanly(cluster)
         upgrade(cluster)
-        eventually(lambda: "transactions users" in run(cluster, "status").stdout)
+        eventually(lambda: "transactions users" in " ".join(run(cluster, "status").stdout.split()))
         assert_refused()
         with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
             kv.atomic().put("a", "1").put("b", "2").delete("before").commit()

@@ -149,7 +149,7 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
         for part in _split_by_width(nodes, console.width):
             console.print(_table(part, running))
         for line in describe_features(nodes):
-            console.print(Text(line), soft_wrap=True)
+            console.print(Text(line))
         print_findings(nodes, health)
         click.echo(health.summary)
     if not any(node["up"] for node in nodes):
