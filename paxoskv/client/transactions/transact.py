@@ -17,7 +17,7 @@ from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
 from paxoskv.client.transactions.execution import Hold, begin_hold, check_counts, execute, read_snapshot, release_hold
 from paxoskv.client.transactions.workspace import Transaction, Workspace
-from paxoskv.core.errors import BadRequest, ConditionFailed, Contended, PaxosKVError, PermissionDenied
+from paxoskv.core.errors import BadRequest, ConditionFailed, Contended, OutOfLimits, PaxosKVError, PermissionDenied
 from paxoskv.core.transaction import CHECK, HOLD_MS_MAX, HOLD_MS_MIN, KEYS_MAX, READ_BYTES_MAX, Action
 from paxoskv.wire.net.machine import current_machine
 
@@ -103,8 +103,8 @@ class Transact:
                 self._hold, snapshot = await begin_hold(
                     self._client, keys, reads, self._fences, self._timeout, not self._conflicts, self._hold_ms
                 )
-            except PermissionDenied:
-                continue  # The last run may have taken a forbidden key from inconsistent reads, or may only write one.
+            except (PermissionDenied, OutOfLimits):
+                continue  # A key is at fault, not the values. The last run may have taken it from inconsistent reads.
             except BadRequest:
                 self._oversized.append(reads)
                 continue

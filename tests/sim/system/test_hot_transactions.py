@@ -182,3 +182,22 @@ def test_a_get_does_not_wait_for_a_hold():
         await holder
 
     run(script)
+
+
+def test_keys_remain_one_snapshot_after_a_stale_run_has_written_an_invalid_key():
+    async def script(stage, kv):
+        await kv.put_many({"a": "0", "b": "0"})
+        snapshots = []
+
+        async def function(tx):
+            stale, _ = await tx.get("a"), await tx.get("b")
+            snapshots.append(tx._workspace.has_read_one_state)
+            if stale == b"0":
+                await kv.incr("a")
+                await tx.get("undeclared")
+                tx.put("k" * 5000, "")
+
+        await kv.transact(function, keys=["a", "b"])
+        assert snapshots == [True, True]
+
+    run(script)
