@@ -131,9 +131,10 @@ test-release:
 	$(MAKE) --no-print-directory test
 	$(MAKE) --no-print-directory --jobs 1 test-long test-compiled
 
-# These tests mostly wait for slow links and timeouts, so two run at a time.
+# These tests mostly wait for slow links and timeouts, so two run at a time. The one that bounds latency runs alone.
 test-hosts: bytecode
-	$(BIN)/python -m pytest --numprocesses 2 tests/hosts
+	$(BIN)/python -m pytest --numprocesses 2 tests/hosts -k "not without_a_stall"
+	$(BIN)/python -m pytest tests/hosts -k without_a_stall --capture no
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)

@@ -46,7 +46,8 @@ _MODULES = {
     **dict.fromkeys(_DATA_COMMANDS, "data.keys"),
     **dict.fromkeys(_BACKUP_COMMANDS, "cluster.backup"),
     **{name: f"data.{name}" for name in ("txn", "watch", "lock")},
-    **{name: f"cluster.{name}" for name in ("cluster", "serve", "status", "health", "member", "raft", "certs", "user")},
+    **{name: f"cluster.{name}" for name in ("cluster", "config", "serve", "status", "health", "member", "raft")},
+    **{name: f"cluster.{name}" for name in ("certs", "user")},
     **{name: f"lab.{name}" for name in ("demo", "bench", "compare", "verify", "simulate", "explore", "film")},
     "check": "check",
 }
@@ -54,6 +55,7 @@ _MODULES = {
 _SECTIONS = {
     "Run a cluster": {
         "cluster": "Run a whole cluster on this machine.",
+        "config": "Write a cluster.toml for a list of hosts, or edit its hosts.",
         "serve": "Run one node of a cluster.",
         "status": "Show the state of each node.",
         "health": "Check that all keys have a quorum, and list problems.",
@@ -102,7 +104,7 @@ _SECTIONS = {
 _COMMANDS = {name: f"paxoskv.cli.{_MODULES[name]}" for names in _SECTIONS.values() for name in names}
 # Interrupting these commands cannot leave a write in doubt.
 _READ_ONLY = {"get", "ttl", "scan", "status", "health", "watch", "backup", "compact"}
-_OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs", "compare"}
+_OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs", "config", "compare"}
 
 
 class _Group(click.Group):

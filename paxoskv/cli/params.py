@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -56,3 +56,13 @@ class UserPath(click.Path):
         if warning:
             warn(warning)
         return super().convert(path, param, ctx)
+
+
+config_option: Final = click.option(
+    "--config",
+    "config_path",
+    required=True,
+    envvar="PAXOSKV_CONFIG",
+    type=UserPath(dir_okay=False),
+    help="Path of the cluster's cluster.toml.",
+)

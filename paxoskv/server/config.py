@@ -12,10 +12,13 @@ from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity, Limits
 from paxoskv.core.units import parse_size
 from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, convert_table, parse_toml
 from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
+from paxoskv.wire.members import ApplyFile
 
 if TYPE_CHECKING:
     from paxoskv.server.redis.atomic.process import Worker
 
+CACHE_BYTES_DEFAULT = 256 * 1024 * 1024
+_CACHE_BYTES_CEILING = 1 << 50
 KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.
 VALUE_LIMIT_MIN = 20
@@ -53,6 +56,8 @@ class NodeConfig:
     data_setting: DataSetting
     zone: str = ""
     tls_setting: DataSetting | None = None
+    listen_http: Address | None = None
+    cache_bytes: int | None = None
 
     @property
     def tls_dir(self) -> Path | None:
@@ -93,12 +98,17 @@ class ClusterConfig:
             raise ConfigurationError(f"{self.path} has no node {number}; it has {known}")
         return self.nodes[number]
 
+    def as_change(self) -> ApplyFile:
+        """Return the part of the file that a move can apply."""
+        members = tuple([node.as_member() for _, node in sorted(self.nodes.items())])
+        return ApplyFile(self.cluster, self.epoch, self.replicas, members)
+
 
 @dataclass(slots=True)
 class Options:
     """The options of one node process."""
 
-    cache_bytes: int = 256 * 1024 * 1024
+    cache_bytes: int = CACHE_BYTES_DEFAULT
     journal_bytes: int = 32 * 1024 * 1024
     operations_max: int = 65_536
     log_level: str = "info"
@@ -124,8 +134,15 @@ class Options:
     """The limits that no public option sets. The simulator and the soak shrink them."""
     runs_scripts: bool = True
     """Whether Redis clients may run Lua scripts."""
+    is_cache_given: bool = False
+    """Whether `cache_bytes` takes precedence over cluster.toml."""
     script_worker: "Worker | None" = None
     """Evaluates Redis scripts and transactions in place of a child process. The simulator sets it."""
+
+    def with_entry(self, node: NodeConfig) -> "Options":
+        """Fill in the options that were not given from the node's entry in cluster.toml."""
+        cache_bytes = self.cache_bytes if self.is_cache_given else node.cache_bytes or self.cache_bytes
+        return replace(self, cache_bytes=cache_bytes, listen_http=self.listen_http or node.listen_http)
 
     @property
     def capacity(self) -> Capacity:
@@ -139,7 +156,7 @@ def load(path: Path) -> ClusterConfig:
         return from_document(parse_toml(path.read_bytes()), path)
     except FileNotFoundError:
         raise ConfigurationError(
-            f"{path} does not exist; `paxoskv cluster --dir DIR` writes one for a new cluster; for an existing "
+            f"{path} does not exist; `paxoskv config create` writes one for a new cluster; for an existing "
             "cluster, copy the file of its other nodes"
         ) from None
     except OSError as error:
@@ -164,8 +181,8 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
         raise ValueError(RAFT_IS_NOT_SHARDED)
     sizes = convert_table(table.limits, LimitsTable, "[limits]")
     limits = Limits(
-        _limit("key_bytes_max", sizes.key_bytes_max, 1, KEY_BYTES_CEILING),
-        _limit("value_bytes_max", sizes.value_bytes_max, VALUE_LIMIT_MIN, VALUE_BYTES_CEILING),
+        _size("'key_bytes_max' in [limits]", sizes.key_bytes_max, 1, KEY_BYTES_CEILING),
+        _size("'value_bytes_max' in [limits]", sizes.value_bytes_max, VALUE_LIMIT_MIN, VALUE_BYTES_CEILING),
     )
     nodes = [
         _node(convert_table(entry, NodeTable, f"[[nodes]] table {position}"), path)
@@ -176,13 +193,13 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
     return ClusterConfig(table.cluster, mode, table.epoch, limits, by_id, path, table.replicas or 0, document)
 
 
-def _limit(name: str, value: int | str, minimum: int, maximum: int) -> int:
+def _size(name: str, value: int | str, minimum: int, maximum: int) -> int:
     try:
         size = parse_size(value) if isinstance(value, str) else value
     except ValueError as error:
-        raise ValueError(f"{name!r} in [limits]: {error}") from None
+        raise ValueError(f"{name}: {error}") from None
     if not minimum <= size <= maximum:
-        raise ValueError(f"{name!r} in [limits] is {value!r}; it must be {minimum} to {maximum} bytes")
+        raise ValueError(f"{name} is {value!r}; it must be {minimum} to {maximum} bytes")
     return size
 
 
@@ -191,6 +208,7 @@ def _node(table: NodeTable, path: Path) -> NodeConfig:
         return _address(text, f"{path}: {name} of node {table.id}")
 
     client, peer = address("client", table.client), address("peer", table.peer)
+    cache = table.cache_bytes
     return NodeConfig(
         table.id,
         client,
@@ -200,6 +218,8 @@ def _node(table: NodeTable, path: Path) -> NodeConfig:
         DataSetting(table.data or f"node-{table.id}", path.parent, f"{path}: 'data' of node {table.id}"),
         table.zone,
         DataSetting(table.tls_dir, path.parent, f"{path}: 'tls_dir' of node {table.id}") if table.tls_dir else None,
+        None if table.listen_http is None else address("listen_http", table.listen_http),
+        None if cache is None else _size(f"'cache_bytes' of node {table.id}", cache, 1, _CACHE_BYTES_CEILING),
     )
 
 

@@ -47,6 +47,8 @@ class NodeTable(Struct, forbid_unknown_fields=True):
     zone: Zone = ""
     listen_client: str | None = None
     listen_peer: str | None = None
+    listen_http: str | None = None
+    cache_bytes: int | str | None = None
     tls_dir: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
     data: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
 
@@ -66,6 +68,8 @@ _EXPECTED = {
     "peer": 'an address, such as peer = "10.0.0.1:7501"',
     "listen_client": 'an address, such as listen_client = "0.0.0.0:7401"',
     "listen_peer": 'an address, such as listen_peer = "0.0.0.0:7501"',
+    "listen_http": 'an address, such as listen_http = "127.0.0.1:7601"',
+    "cache_bytes": 'a size, such as "512m" or "1.5Gi"',
     "tls_dir": 'a directory, such as tls_dir = "/etc/paxoskv/tls"',
     "data": 'a directory, such as data = "/var/lib/paxoskv"',
 }

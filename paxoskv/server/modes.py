@@ -35,6 +35,10 @@ class Mode:
         """
         return cache_bytes * 7 // 4 + _FILTER_BYTES_PER_KEY * keys + self.own_bytes
 
+    def cache_within(self, memory_bytes: int) -> int:
+        """Return the largest cache with which a node without keys needs no more than this. May be negative."""
+        return (memory_bytes - self.own_bytes) * 4 // 7
+
 
 def _seeded_rng() -> random.Random:
     return random.Random(current_machine().rng.getrandbits(128))

@@ -1,11 +1,12 @@
 """The requests and replies of the membership calls. All are idempotent, so callers repeat them after a failure."""
 
+import re
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
 from paxoskv.core import features
-from paxoskv.core.cluster.map import NODE_ID_MAX
+from paxoskv.core.cluster.map import NODE_ID_MAX, Member
 from paxoskv.wire.handshake import Capabilities
 
 LIST: Final = "member.list"
@@ -17,11 +18,21 @@ REJOIN: Final = "member.rejoin"
 ROUTING_IS_OFF: Final = (
     f"the routing cannot be set until the feature {features.TAKE_OVER} is on; upgrade all nodes, and start them all"
 )
+APPLY_IS_OFF: Final = (
+    f"a file cannot be applied until the feature {features.TAKE_OVER} is on; upgrade all nodes and start them all, or "
+    "restart one member with the file"
+)
 
-Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
+_ZONE: Final = r"\A[\w.:/-]{0,64}\Z"
+Zone = Annotated[str, Meta(pattern=_ZONE)]
 MemberState = Literal["active", "joining", "leaving", "syncing", "purging"]
 _Number = Annotated[int, Meta(ge=0, le=NODE_ID_MAX)]
 _Address = Annotated[str, Meta(max_length=300)]
+
+
+def is_zone(text: str) -> bool:
+    """Whether the text is a valid name for a zone."""
+    return re.match(_ZONE, text) is not None
 
 
 class MemberInfo(Struct, frozen=True):
@@ -79,13 +90,24 @@ class SetRouting(Struct, frozen=True, tag="set-routing"):
     routing: Literal["preferred", "spread"]
 
 
+class ApplyFile(Struct, frozen=True, tag="apply-file"):
+    """Make the move that an edited cluster.toml asks for, as a member that restarts with that file would."""
+
+    cluster: str
+    epoch: int
+    """The file epoch."""
+    replicas: _Number
+    """0 keeps the present number."""
+    nodes: Annotated[tuple[Member, ...], Meta(min_length=1, max_length=NODE_ID_MAX)]
+
+
 class Abort(Struct, frozen=True, tag="abort"):
     """Cancel the move of this map epoch."""
 
     epoch: int
 
 
-MapChange = Remove | Replace | SetReplicas | SetRouting
+MapChange = Remove | Replace | SetReplicas | SetRouting | ApplyFile
 """The changes that begin a move."""
 Change = MapChange | Abort
 

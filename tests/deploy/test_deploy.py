@@ -31,12 +31,19 @@ _, BUILD_STAGE, FINAL_STAGE = re.split("^FROM ", DOCKERFILE, flags=re.MULTILINE)
 
 
 @pytest.mark.extended
-def test_systemd_accepts_the_unit(hosts, tmp_path):
-    unit = tmp_path / "paxoskv.service"
-    unit.write_text(hosts.localize(0, UNIT))
-    command = [require_program("systemd-analyze", "systemd"), "verify", unit]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert unit.name not in done.stderr
+def test_systemd_accepts_the_units(hosts, tmp_path):
+    for name in ("paxoskv.service", "paxoskv@.service", "paxoskv.target"):
+        (tmp_path / name).write_text(hosts.localize(0, (DEPLOY / name).read_text()))
+    units = [tmp_path / name for name in ("paxoskv.service", "paxoskv@7401.service", "paxoskv.target")]
+    command = [require_program("systemd-analyze", "systemd"), "verify", *units]
+    assert "paxoskv" not in subprocess.run(command, capture_output=True, text=True, check=True).stderr
+
+
+def test_the_template_restarts_and_confines_a_node_as_the_unit_does():
+    def policy(unit):
+        return unit[unit.index("\nRestart=") : unit.index("\n[Install]")]
+
+    assert policy((DEPLOY / "paxoskv@.service").read_text()) == policy(UNIT)
 
 
 def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_behind():

@@ -109,8 +109,7 @@ def hosts(hosts):
     hosts.shell["PAXOSKV_BASE_PORT"] = str(hosts.base)
     (hosts.folder / "deploy").mkdir()
     shutil.copy(DEPLOY / "paxoskv.service", hosts.folder / "deploy")
-    for name in ("cluster.toml", "deploy/cluster.toml"):
-        hosts.write(0, str(hosts.folder / name), (DEPLOY / "cluster.toml").read_text())
+    hosts.write(0, str(hosts.folder / "cluster.toml"), (DEPLOY / "cluster.toml").read_text())
     return hosts
 
 
@@ -129,6 +128,7 @@ def install(hosts, lines, *machines):
 
 
 @follows(
+    configure=("deploy", r"^paxoskv config "),
     install=INSTALL,
     put_aside=("replace-a-node", r"^(systemctl stop|mv) "),
     replace=("replace-a-node", r"^printf "),
@@ -140,6 +140,10 @@ def install(hosts, lines, *machines):
     remove=("scale", r"^paxoskv member remove 4"),
 )
 def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
+    file = hosts.folder / "cluster.toml"
+    file.unlink()
+    hosts.run(*steps.configure, variables={})
+    hosts.write(0, str(file), file.read_text())
     install(hosts, steps.install, 0, 1, 2, 3)
     assert hosts.exit_code(3) == 2
     settle(hosts, 1, 2, 3)

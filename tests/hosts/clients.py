@@ -1,11 +1,14 @@
 """Programs that run on the clients' host: `python clients.py FUNCTION [INTEGER ...]`. An exception fails the test."""
 
+import asyncio
+import json
 import os
 import random
 import sys
 import time
 
 import paxoskv.sync
+from paxoskv.client.admin import members
 
 VALUE_BYTES = 1_000_000
 
@@ -63,6 +66,49 @@ def get_large_values(count):
     with connect(timeout=30) as kv:
         for number in range(count):
             assert kv.get(f"large{number}").value == large_value(number)
+
+
+async def fetch_map():
+    async with paxoskv.connect(os.environ["PAXOSKV_ENDPOINTS"]) as kv:
+        return await members.fetch_map(kv)
+
+
+def print_map():
+    print(asyncio.run(fetch_map()).encode().hex())
+
+
+def count_until_end_of_input():
+    """Answer each line of input, three seconds later, with the slowest call since the previous answer."""
+    durations, pending = [], {}
+
+    async def timed(call):
+        pending[call] = time.monotonic()
+        result = await call
+        durations.append(time.monotonic() - pending.pop(call))
+        return result
+
+    async def count(kv, key):
+        expected = 0
+        while True:
+            expected += 1
+            assert (await timed(kv.incr(key))).value == expected
+            assert (await timed(kv.get(key))).value == b"%d" % expected
+            await asyncio.sleep(0.05)
+
+    async def main():
+        async with paxoskv.connect(os.environ["PAXOSKV_ENDPOINTS"]) as kv, asyncio.TaskGroup() as group:
+            tasks = [group.create_task(count(kv, f"counter/{number}")) for number in range(24)]
+            lines = asyncio.StreamReader()
+            await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+            while await lines.readline():
+                await asyncio.sleep(3)
+                unfinished = [time.monotonic() - began for began in pending.values()]
+                print(json.dumps({"slowest_s": max(durations + unfinished)}), flush=True)
+                durations.clear()
+            for task in tasks:
+                task.cancel()
+
+    asyncio.run(main())
 
 
 if __name__ == "__main__":

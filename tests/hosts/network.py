@@ -102,7 +102,7 @@ class Network(contextlib.ExitStack):
 
     def add_host(self, name):
         """Connect a new host, which the others can reach by name."""
-        host = self.hosts[name] = Host(name, self._directory / name, self)
+        host = self.hosts[name] = Host(name, self._directory / f"{name}-{self._addresses_issued}", self)
         self._switch.check("ip", "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", host.pid)
         self._switch.check("ip", "link", "set", name, "master", "switch", "up")
         # Without segmentation offload, the switch sees packets of the size that a wire would carry.
@@ -112,6 +112,10 @@ class Network(contextlib.ExitStack):
             host.check("mount", "--bind", host.directory / file, f"/etc/{file}")
         self.assign_new_address(host)
         return host
+
+    def unplug(self, host):
+        """Disconnect a host for good, so that not even a reset leaves it. A new host may take its name."""
+        self._switch.check("ip", "link", "delete", host.name)
 
     def assign_new_address(self, host):
         """Replace the host's address, and point its name at the new one."""

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from paxoskv.cli import json_option
-from paxoskv.cli.params import UserPath
+from paxoskv.cli.params import UserPath, config_option
 from paxoskv.cli.streams import say, warn
 from paxoskv.core.address import Address
 from paxoskv.server import config
@@ -22,14 +22,7 @@ def _parse_addresses(context: click.Context, parameter: click.Parameter, texts: 
 
 
 @click.command(short_help="Create a CA and TLS certificates for nodes.")
-@click.option(
-    "--config",
-    "config_path",
-    required=True,
-    envvar="PAXOSKV_CONFIG",
-    type=UserPath(dir_okay=False),
-    help="Path of the cluster's cluster.toml.",
-)
+@config_option
 @click.option(
     "--dir",
     "directory",

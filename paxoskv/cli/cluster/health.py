@@ -2,19 +2,18 @@
 
 import asyncio
 import json
-from collections.abc import Sequence
 
 import click
 import msgspec
 
 from paxoskv.cli import ABSENT_OR_CONFLICT, DEFINITE_ERROR, json_option
+from paxoskv.cli.cluster.selection import select_members
 from paxoskv.cli.cluster.status import print_findings, survey
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
+from paxoskv.core.cluster.map import Member
 from paxoskv.core.errors import AuthenticationFailed
-from paxoskv.server.monitoring.findings import name_nodes
 from paxoskv.server.monitoring.health import check_stop, judge
-from paxoskv.server.monitoring.survey import view_of
-from paxoskv.server.monitoring.view import Report
+from paxoskv.server.monitoring.survey import member_zones, view_of
 
 
 @click.command(short_help="Check that all keys have a quorum, and list problems.")
@@ -25,8 +24,8 @@ from paxoskv.server.monitoring.view import Report
     "--without",
     metavar="NODE",
     multiple=True,
-    help="Also fail unless it is safe to stop this node now. Give its id, host name or client address. May be "
-    "repeated.",
+    help="Also fail unless it is safe to stop these nodes now. Give a node's id or client address, or a host name or "
+    "zone for all its nodes. May be repeated.",
 )
 @json_option("Print the verdict, the members and the findings as one JSON object.")
 def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...], as_json: bool) -> None:
@@ -47,6 +46,7 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         paxoskv health
         paxoskv health --strict           # for monitoring
         paxoskv health --without 3        # before you stop node 3
+        paxoskv health --without host-b   # before you stop a host or zone
         paxoskv health --json | jq '.findings[].message'
     """
     extra: dict[str, object] = {}
@@ -56,10 +56,11 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         given, discovered = [{"up": False, "error": f"{error.code}: {error}", "cause": "login"}], []
         extra = {"error": error.code, "definite": error.definite, "message": str(error)}  # As for any command.
     view = view_of(given + discovered)
-    verdict = judge(view)
+    verdict, zones = judge(view), member_zones(given + discovered)
     stop = None
     if without and view.reports:
-        stop = check_stop(view, {_find_member(view.reports, name) for name in without})
+        members = [Member(each.node, each.address or "", zone=zones.get(each.node, "")) for each in view.reports]
+        stop = check_stop(view, select_members(members, without, "--without"))
     if as_json:
         print_findings(given + discovered, verdict, errors_only=True)
         if without:
@@ -68,7 +69,8 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
     else:
         for member in verdict.members:
             problems = [each for each in (member.problem, member.clock_problem) if each]
-            click.echo(f"node {member.node}: {', '.join(problems) or 'ok'}")
+            zone = f" ({zones[member.node]})" if zones.get(member.node) else ""
+            click.echo(f"node {member.node}{zone}: {', '.join(problems) or 'ok'}")
         print_findings(given + discovered, verdict)
         click.echo(verdict.summary)
         if stop:
@@ -77,20 +79,3 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         raise SystemExit(DEFINITE_ERROR)
     if (strict and verdict.findings) or (stop and not stop.safe):
         raise SystemExit(ABSENT_OR_CONFLICT)
-
-
-def _find_member(reports: Sequence[Report], name: str) -> int:
-    """A replacement keeps its predecessor's host name but not its id, so scripts need the name."""
-
-    def names_of(report: Report) -> tuple[str, ...]:
-        address = (report.address or "").lower()
-        host = address.rpartition(":")[0].strip("[]")
-        first_label = () if host.replace(".", "").isdigit() else (host.partition(".")[0],)
-        return str(report.node), address, host, *first_label
-
-    matches = [each.node for each in reports if name and name.lower() in names_of(each)]
-    if len(matches) != 1:
-        found = f"matches {name_nodes(matches)}" if matches else "is not a member"
-        members = ", ".join(f"{each.node} ({each.address})" if each.address else str(each.node) for each in reports)
-        raise click.BadParameter(f"{name!r} {found}; the members are {members}", param_hint="--without")
-    return matches[0]

@@ -4,24 +4,26 @@ import contextlib
 import json
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, TypeVar, cast
 
 import click
 import msgspec
 
 from paxoskv.cli import F, json_option
+from paxoskv.cli.cluster.selection import endpoints_or_listed, is_number, select_members
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
 from paxoskv.cli.ending import run_until_sigterm
-from paxoskv.cli.params import Keyword
+from paxoskv.cli.params import Keyword, config_option
 from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.admin import members
 from paxoskv.client.client import Client, connect
 from paxoskv.core.cluster.map import NODE_ID_MAX, PREFERRED, SPREAD
 from paxoskv.core.cluster.quorum import majority
-from paxoskv.core.errors import Unavailable
+from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.core.slots import SLOTS
-from paxoskv.wire.members import ChangeReply, MapChange, MemberList, Remove, Replace, SetReplicas, SetRouting
+from paxoskv.wire.members import ApplyFile, ChangeReply, MapChange, MemberList, Remove, Replace, SetReplicas, SetRouting
 
 T = TypeVar("T")
 
@@ -32,7 +34,9 @@ _yes_option: Final = click.option("-y", "--yes", is_flag=True, help="Do not ask 
 
 @click.group(short_help="List and change members, the replica count or the routing.")
 def member() -> None:
-    """List and change the members of a running cluster. To add one, use `paxoskv serve --join`.
+    """List and change the members of a running cluster.
+
+    To add one node, use `paxoskv serve --join`. For a whole host, use `paxoskv config` and `member apply`.
 
     \b
     Examples:
@@ -69,13 +73,16 @@ def list_members(endpoints: str, timeout: float, as_json: bool) -> None:
 
 
 @member.command(short_help="Move nodes' keys to the other members.")
-@click.argument("nodes", metavar="ID...", nargs=-1, required=True, type=_NODE_ID)
+@click.argument("nodes", metavar="NODE...", nargs=-1, required=True)
 @endpoints_option
 @timeout_option
 @_yes_option
 @_change_options
-def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
+def remove(nodes: tuple[str, ...], endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Remove live or dead members. A live one exits once the others have its keys.
+
+    NODE is an id, or a host name or zone for all its nodes, which leave in one move. Removal by name is refused if it
+    would put two replicas of a key into one zone.
 
     Removing a node that was lost while joining aborts its move. If the cluster would tolerate fewer failures
     afterwards, the command asks first on a terminal. In a script, or with --json, it warns instead.
@@ -84,8 +91,48 @@ def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, yes: bool, dr
     Examples:
         paxoskv member remove 4
         paxoskv member remove 7 8 9 --dry-run
+        paxoskv member remove host-d
     """
-    _change_with_consent(endpoints, timeout, Remove(nodes), yes, dry_run, as_json)
+    ids = [int(_NODE_ID(cast(Any, text))) for text in nodes if is_number(text)]
+    if names := [text for text in nodes if not is_number(text)]:
+        ids = _run(endpoints, timeout, lambda kv: _select_removable(kv, ids, names))
+    _change_with_consent(endpoints, timeout, Remove(tuple(ids)), yes, dry_run, as_json)
+
+
+async def _select_removable(kv: Client, ids: list[int], names: list[str]) -> list[int]:
+    current = await members.fetch_map(kv)
+    leaving = select_members(current.members, names, "NODE").union(ids)
+    final = current.finish_move() if current.move else current
+    staying = [each for each in final.members if each.id not in leaving]
+    if staying and (shared := {*final.begin_move(staying, final.replicas).shared_zones()} - {*final.shared_zones()}):
+        raise BadRequest(
+            f"the remaining zones would hold several replicas of a key ({', '.join(sorted(shared))}), so one host "
+            "could take its quorum; add or replace a host instead, or give the nodes' ids to remove them anyway"
+        )
+    return sorted(leaving)
+
+
+@member.command(short_help="Add or replace the nodes of an edited cluster.toml.")
+@config_option
+@endpoints_option
+@timeout_option
+@_yes_option
+@_change_options
+def apply(config_path: Path, endpoints: str, timeout: float, yes: bool, dry_run: bool, as_json: bool) -> None:
+    """Bring the members, zones and replica count in line with a cluster.toml, in one move and without a restart.
+
+    The file needs a raised `epoch`, which `paxoskv config add-host` and `replace-host` give it. The command waits until
+    all new nodes run with that file. Without --endpoints, it connects to the nodes in the file.
+
+    \b
+    Examples:
+        paxoskv member apply --config cluster.toml --dry-run
+        paxoskv member apply --config cluster.toml
+    """
+    from paxoskv.server.config import load
+
+    file = load(config_path)
+    _change_with_consent(endpoints_or_listed(endpoints, file), timeout, file.as_change(), yes, dry_run, as_json)
 
 
 @member.command(short_help="Give a member's keys to a new node.")
@@ -212,7 +259,7 @@ class _Reduction(NamedTuple):
     def needs_consent(self, change: MapChange) -> bool:
         """Whoever removes a node expects to lose its copies, but not to tolerate fewer failures."""
         before, after = self._tolerated_failures()
-        return isinstance(change, SetReplicas) or after < before
+        return not isinstance(change, Remove) or after < before
 
     def __str__(self) -> str:
         tolerated = self._tolerated_failures()
@@ -228,13 +275,15 @@ def _reduction_of(plan: ChangeReply) -> _Reduction | None:
     return _Reduction(before, after) if after < before else None
 
 
-async def _predict_reduction(kv: Client, change: Remove | SetReplicas) -> _Reduction | None:
+async def _predict_reduction(kv: Client, change: Remove | SetReplicas | ApplyFile) -> _Reduction | None:
     """Work from the map, because a cluster that is moving refuses dry runs but queues the change itself."""
     current = await members.fetch_map(kv)
     staying = set(current.ids).difference(current.move.leaving if current.move else ())
     replicas = (current.move or current).replicas
     if isinstance(change, Remove):
         staying.difference_update(change.nodes)
+    elif isinstance(change, ApplyFile):
+        staying, replicas = {node.id for node in change.nodes}, change.replicas or replicas
     else:
         replicas = change.replicas
     before = min(len(current.ranges[0].old), len(current.ranges[0].new))
@@ -243,7 +292,7 @@ async def _predict_reduction(kv: Client, change: Remove | SetReplicas) -> _Reduc
 
 
 def _change_with_consent(
-    endpoints: str, timeout: float, change: Remove | SetReplicas, yes: bool, dry_run: bool, as_json: bool
+    endpoints: str, timeout: float, change: Remove | SetReplicas | ApplyFile, yes: bool, dry_run: bool, as_json: bool
 ) -> None:
     async def preview(kv: Client) -> _Reduction | None:
         reduction = await _predict_reduction(kv, change)

@@ -8,7 +8,6 @@ from types import FrameType
 from typing import NoReturn
 
 import click
-import msgspec
 
 from paxoskv.cli import check_asserts, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
@@ -25,10 +24,9 @@ from paxoskv.wire.net import loops
 
 
 def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -> str:
-    try:
-        return str(msgspec.convert(text.strip(), members.Zone))
-    except (msgspec.ValidationError, UnicodeError):
-        raise click.BadParameter("use up to 64 letters, digits and . : / _ -") from None
+    if not members.is_zone(text.strip()):
+        raise click.BadParameter("use up to 64 letters, digits and . : / _ -")
+    return text.strip()
 
 
 @click.command(short_help="Run one node of a cluster.")
@@ -43,7 +41,7 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     "--node",
     metavar="ID",
     envvar="PAXOSKV_NODE",
-    help="This node's id in cluster.toml, or its host name, such as paxoskv-0.",
+    help="This node's id in cluster.toml, its host name, such as paxoskv-0, or its host name and client port.",
 )
 @click.option(
     "--join",
@@ -57,7 +55,8 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     default="",
     envvar="PAXOSKV_ZONE",
     callback=_check_zone,
-    help="With --join: the node's failure domain. A key's replicas are in different zones.",
+    help="With --join: the node's failure domain. A key's replicas are in different zones.  [default: that of the "
+    "other nodes on its host]",
 )
 @click.option(
     "--replace",
@@ -95,7 +94,8 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     "--listen-http",
     envvar="PAXOSKV_LISTEN_HTTP",
     metavar="HOST:PORT",
-    help="Serve metrics, probes and the dashboard on this address, without authentication.",
+    help="Serve metrics, probes and the dashboard on this address, without authentication.  [default: from "
+    "cluster.toml, or off]",
 )
 @click.option(
     "--http-tls",
@@ -132,10 +132,8 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
 @click.option(
     "--cache-bytes",
     type=Size(),
-    default="256m",
-    show_default=True,
     envvar="PAXOSKV_CACHE_BYTES",
-    help="Size of the record cache, such as 512m or 1.5Gi.",
+    help="Size of the record cache, such as 512m or 1.5Gi.  [default: from cluster.toml, or 256m]",
 )
 @click.option(
     "--journal-bytes",
@@ -227,7 +225,7 @@ def serve(
     advertise_peer: str | None,
     tls_dir: Path | None,
     no_tls: bool,
-    cache_bytes: int,
+    cache_bytes: int | None,
     journal_bytes: int,
     operations_max: int,
     log_level: str,
@@ -244,7 +242,7 @@ def serve(
 ) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
-    The first nodes read the same cluster.toml; `paxoskv cluster` generates one that you can adapt. Later nodes use
+    The first nodes read the same cluster.toml; `paxoskv config create` writes one. Later nodes use
     --join, with or without that file. A restart needs only --data to find its cluster. Other options, such as
     --no-scripts, are not stored.
 
@@ -280,8 +278,6 @@ def serve(
         raise click.UsageError("--rejoin needs --config or --join to find the cluster")
     if no_tls and tls_dir:
         raise click.UsageError("give either --tls-dir or --no-tls")
-    if http_tls and not listen_http:
-        raise click.UsageError("--http-tls needs --listen-http")
     file = config.load(config_path) if config_path else None
     host = ""
     try:
@@ -302,8 +298,10 @@ def serve(
     overrides = {name: value for name, value in given.items() if value is not None}
     endpoints = [str(address) for address in parse_endpoints(join)] if join else []
     startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin, host=host, no_tls=no_tls)
+    if http_tls and not (listen_http or (startup.entry and startup.entry.listen_http)):
+        raise click.UsageError("--http-tls needs --listen-http")
     options = config.Options(
-        cache_bytes,
+        cache_bytes or config.CACHE_BYTES_DEFAULT,
         journal_bytes,
         operations_max,
         log_level,
@@ -319,6 +317,7 @@ def serve(
         base_capacity=Capacity(log_bytes=raft_log_bytes),
         peer_routes=dict(peer_route),
         runs_scripts=not no_scripts,
+        is_cache_given=cache_bytes is not None,
     )
     must_join = startup.must_join()
     # An admitted node that cannot start would cost the cluster a vote.

@@ -20,9 +20,10 @@ from paxoskv.core.cluster.map import SPREAD
 from paxoskv.core.cluster.membership import named
 from paxoskv.server.monitoring.findings import printable
 from paxoskv.server.monitoring.health import Health
-from paxoskv.server.monitoring.survey import STATE_BY_CAUSE, Status, ask_cluster, assess
+from paxoskv.server.monitoring.survey import STATE_BY_CAUSE, Status, ask_cluster, assess, member_zones
 
 _ID_CHARACTERS = 12
+_PEERS_LISTED_MAX = 4
 _REMEDY_WIDTH = 78
 
 
@@ -62,8 +63,16 @@ def _routing(status: Status) -> object:
     return status["membership"]["routing"]
 
 
+def _zone(status: Status) -> object:
+    return member_zones([status]).get(status["node"]) or None
+
+
 def _peers(status: Status) -> object:
-    return " ".join(f"{number}:{peer.get('state')}" for number, peer in status.get("peers", {}).items())
+    links = [f"{number}:{peer.get('state')}" for number, peer in status.get("peers", {}).items()]
+    if len(links) <= _PEERS_LISTED_MAX:
+        return " ".join(links)
+    broken = [link for link in links if not link.endswith(":up")]
+    return "\n".join([f"{len(links) - len(broken)} up", *broken])
 
 
 _ROWS: list[tuple[str, Callable[[Status], object]]] = [
@@ -125,9 +134,9 @@ _NAME_WIDTH = max(len(name) for name, _ in [*_ROWS, *_RAFT_ROWS])
 def status(endpoints: str, timeout: float, as_json: bool) -> None:
     """Show each node's state, peers, key count, disk latency and counters.
 
-    One endpoint is enough to find all members. In Raft mode, also show each node's role, term, leader and log
-    positions. The findings of `paxoskv health` follow, and the last line says how many more failures the cluster
-    tolerates.
+    One endpoint is enough to find all members, which are grouped by zone. In Raft mode, also show each node's role,
+    term, leader and log positions. The findings of `paxoskv health` follow, and the last line says how many more
+    failures the cluster tolerates.
 
     Exits with 3 only if no node answers. To test for a quorum, use `paxoskv health`.
 
@@ -146,8 +155,9 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
         )
     else:
         console, running = make_console(), _running_addresses(health)
-        for part in _split_by_width(nodes, console.width):
-            console.print(_table(part, running))
+        for title, group in _group_by_zone(nodes, health):
+            for part in _split_by_width(group, console.width):
+                console.print(_table(part, running, title))
         for line in describe_features(nodes):
             console.print(Text(line))
         print_findings(nodes, health)
@@ -204,21 +214,34 @@ def _is_down(node: Status) -> bool:
     return node.get("cause") not in STATE_BY_CAUSE
 
 
+def _group_by_zone(nodes: Sequence[Status], health: Health) -> list[tuple[str, list[Status]]]:
+    """Return a title and the nodes for each zone, or one group if no zone has several nodes."""
+    zones, ids = member_zones(nodes), {each.address: each.node for each in health.members}
+    groups: dict[str, list[Status]] = {}
+    for node in sorted(nodes, key=lambda node: node.get("node") or ids.get(node["address"], 0)):
+        groups.setdefault(zones.get(node.get("node") or ids.get(node["address"], 0), ""), []).append(node)
+    if all([len(group) == 1 for zone, group in groups.items() if zone]):
+        return [("", list(nodes))]
+    return [(f"zone {zone}" if zone else "no zone", groups[zone]) for zone in sorted(groups)]
+
+
 def _split_by_width(nodes: Sequence[Status], width: int) -> list[Sequence[Status]]:
     """Split the nodes into groups whose tables fit the terminal's width."""
-    cells = [[str(node["address"]), str(_peers(node)), str(_match(node) or "")] for node in nodes]
+    cells = [[str(node["address"]), *str(_peers(node)).split("\n"), str(_match(node) or "")] for node in nodes]
     column = max(max(map(len, texts)) for texts in cells) + len("│  ")
     count = max(1, (width - _NAME_WIDTH - len("│  │")) // column)
     return [nodes[start : start + count] for start in range(0, len(nodes), count)]
 
 
-def _table(nodes: Sequence[Status], running: set[str]) -> Table:
-    table = Table("")
+def _table(nodes: Sequence[Status], running: set[str], title: str) -> Table:
+    table = Table()
+    table.add_column(Text(title))
     for node in nodes:
         table.add_column(Text(str(node["address"])), justify="right")
     table.add_row("up", *[Text("via peers", "yellow") if node["address"] in running else _up(node) for node in nodes])
     raft = any("raft" in node for node in nodes)
-    for name, lookup in [_ROWS[0], *(_RAFT_ROWS if raft else ()), *_ROWS[1:]]:
+    zone = [("zone", _zone)] if not title and any([_zone(node) for node in nodes if node["up"]]) else []
+    for name, lookup in [_ROWS[0], *zone, *(_RAFT_ROWS if raft else ()), *_ROWS[1:]]:
         table.add_row(name, *[Text(_show(lookup(node)) if node["up"] else "") for node in nodes])
     return table
 

@@ -94,7 +94,9 @@ async def begin_change(
 ) -> wire.ChangeReply:
     """Begin a change, after any move in progress. Raises BadRequest or Unavailable if the cluster refuses it."""
     if isinstance(change, wire.SetRouting):
-        await _require_routing(kv)
+        await _require_upgrade(kv, wire.ROUTING_IS_OFF)
+    elif isinstance(change, wire.ApplyFile):
+        await _require_upgrade(kv, wire.APPLY_IS_OFF)
     request = wire.ChangeRequest(change, dry_run)
     # Replacing a lost joiner first aborts its move. A repeat would find the joiner gone, and report success.
     repeats_unknown = not isinstance(change, wire.Replace)
@@ -121,11 +123,11 @@ async def begin_change(
         await asyncio.sleep(_POLL_S)
 
 
-async def _require_routing(kv: Client) -> None:
-    """Raise Unavailable unless the cluster has the routing setting. An older node would call the request malformed."""
+async def _require_upgrade(kv: Client, refusal: str) -> None:
+    """Raise Unavailable unless all nodes are newer than 0.2.0, which would call the request malformed."""
     await list_members(kv)  # Waits for a connection.
     if not kv._router.has_feature(features.TAKE_OVER):
-        raise Unavailable(wire.ROUTING_IS_OFF)
+        raise Unavailable(refusal)
 
 
 async def wait_for_move(
@@ -244,6 +246,10 @@ def is_applied(change: wire.MapChange, plan: wire.ChangeReply, members: wire.Mem
         return members.replicas == change.replicas
     if isinstance(change, wire.SetRouting):
         return members.routing == change.routing
+    if isinstance(change, wire.ApplyFile):
+        zones = {member.id: member.zone for member in members.members}
+        wanted = {node.id: node.zone or zones.get(node.id) for node in change.nodes}
+        return zones == wanted and change.replicas in (0, members.replicas)
     if isinstance(change, wire.Remove):
         return ids.isdisjoint(change.nodes)
     # If the replaced node was itself joining, it is gone even after an abort.

@@ -231,10 +231,21 @@ def _zones(members: Iterable[Member]) -> dict[int, str]:
 
 
 def _match_successors(before: dict[int, str], after: dict[int, str]) -> dict[int, int] | None:
-    """Map each node to itself or its replacement in the same zone. Return None if the change is more than that."""
+    """Map each node to itself or its replacement. Return None if the change is more than replacements.
+
+    A replacement is in the same zone, or in a new zone that takes the place of a whole one.
+    """
     gone = sorted([(zone, node) for node, zone in before.items() - after.items()])
     added = sorted([(zone, node) for node, zone in after.items() - before.items()])
-    if [zone for zone, _ in gone] != [zone for zone, _ in added]:
+    old_zones, new_zones = [zone for zone, _ in gone], [zone for zone, _ in added]
+    replaces_zone = (
+        len(gone) == len(added)
+        and len({*old_zones}) == len({*new_zones}) == 1
+        and all([old_zones[0], new_zones[0]])
+        and old_zones[0] not in after.values()
+        and new_zones[0] not in before.values()
+    )
+    if old_zones != new_zones and not replaces_zone:
         return None
     return {node: node for node in before} | {old: new for (_, old), (_, new) in zip(gone, added, strict=True)}
 

@@ -22,7 +22,8 @@ def preferred_nodes(cluster_map: ClusterMap) -> dict[Nodes, int]:
     """Return the preferred node of each replica set. During a move these are the old sets, which have the data.
 
     Each set in turn takes the node, and then the zone, that the fewest sets have taken. Disjoint sets choose first, and
-    ties go to the first zone by name. Adding or replacing a node therefore leaves the other rows' choices alone.
+    ties go to the first zone by name. Adding or replacing a node therefore leaves the other rows' choices alone, unless
+    they must change to rotate evenly over the zones.
     """
     sets = sorted({each.old for each in cluster_map.ranges})
     if len(sets) == 1:
@@ -32,15 +33,40 @@ def preferred_nodes(cluster_map: ClusterMap) -> dict[Nodes, int]:
         if all([set(nodes).isdisjoint(row) for row in rows]):
             rows.append(nodes)
     zones = {member.id: member.zone for member in cluster_map.members}
-    by_node: Counter[int] = Counter()
-    by_zone: Counter[str] = Counter()
     chosen: dict[Nodes, int] = {}
-    for nodes in dict.fromkeys(rows + sets):
+    _choose_least_used(rows, zones, chosen)
+    while _relieve_a_zone(chosen, zones):
+        pass
+    _choose_least_used([nodes for nodes in sets if nodes not in chosen], zones, chosen)
+    return chosen
+
+
+def _choose_least_used(sets: list[Nodes], zones: dict[int, str], chosen: dict[Nodes, int]) -> None:
+    by_node = Counter(chosen.values())
+    by_zone = Counter([zones[node] for node in chosen.values()])
+    for nodes in sets:
         _, _, zone, best = min([(by_node[node], by_zone[zones[node]], zones[node], node) for node in nodes])
         chosen[nodes] = best
         by_node[best] += 1
         by_zone[zone] += 1
-    return chosen
+
+
+def _relieve_a_zone(chosen: dict[Nodes, int], zones: dict[int, str]) -> bool:
+    """Shift one choice to a zone that has at least two fewer, along an augmenting path. Return False if none can be."""
+    load = Counter([zones[node] for node in chosen.values()])
+    for busy in sorted(load):
+        shifts: dict[str, dict[Nodes, int]] = {busy: {}}
+        queue = [busy]
+        for zone in queue:
+            if load[zone] < load[busy] - 1:
+                chosen.update(shifts[zone])
+                return True
+            for row in [row for row, node in chosen.items() if zones[node] == zone]:
+                for node in row:
+                    if zones[node] not in shifts:
+                        shifts[zones[node]] = shifts[zone] | {row: node}
+                        queue.append(zones[node])
+    return False
 
 
 class Placement:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from paxoskv.core import features
-from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access, CallTable
@@ -128,6 +128,8 @@ class MemberCalls:
                 raise (move_plan.Busy if self._cluster.awaits(features.TAKE_OVER) else Unavailable)(wire.ROUTING_IS_OFF)
             planner = partial(move_plan.with_routing, routing=change.routing)
             await self._confirm_if_unchanged(planner)
+        elif isinstance(change, wire.ApplyFile):
+            planner = await self._plan_file(change)
         elif (replaced := move_plan.find_staying(self._context.cluster_map, change.node)) is None:
             await self._check_replaced(change)
             return self._context.cluster_map
@@ -144,6 +146,30 @@ class MemberCalls:
         if dry_run:
             return self._members.preview(planner) or self._context.cluster_map
         return await self._members.begin(planner)
+
+    async def _plan_file(self, file: wire.ApplyFile) -> Planner:
+        """An admin who applies a file may replace any member, unlike a node that happens to start with it."""
+        config = self._context.config
+        if file.cluster != config.cluster:
+            raise BadRequest(
+                f"the file is for cluster {framing.shown(file.cluster)}, but node {self._context.id} belongs to "
+                f"{config.cluster!r}; check --config and --endpoints"
+            )
+        if config.mode == "raft" and file.replicas:
+            raise BadRequest(RAFT_IS_NOT_SHARDED)
+        for node in file.nodes:
+            standby.parse_address(node.client)
+            if not wire.is_zone(node.zone):
+                raise BadRequest(f"the zone of node {node.id} is invalid")
+        plan = await self._members.plan_file(file, range(NODE_ID_MAX + 1))
+
+        def planner(current: ClusterMap) -> move_plan.Target | None:
+            move_plan.check_not_outdated(current, file)
+            return plan(current)
+
+        if self._context.cluster_map.move is None:
+            await self._confirm_if_unchanged(planner)
+        return planner
 
     async def _confirm_if_unchanged(self, planner: Planner) -> None:
         """Unlike a removal, a setting may have been changed again since this node's map. Raises Unavailable."""

@@ -17,13 +17,15 @@ from paxoskv.server.lifecycle.node_files import SavedSettings
 def find_node(file: ClusterConfig, name: str, addresses: Mapping[str, Address] | None = None) -> int:
     """Return the node that a host name stands for: by its peer address, or else by a StatefulSet ordinal. 0 if none.
 
+    A name may end in a client port, which tells a host's nodes apart.
+
     The ordinal is a guess, so it selects no entry that differs from the machine's "client" or "peer" in `addresses`.
     """
     matches = [node.id for node in file.nodes.values() if _is_named(node, name)]
     if len(matches) == 1:
         return matches[0]
     # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
-    pod = re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
+    pod = ":" not in name and re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
     hosts = [node.peer.host.lower() for node in file.nodes.values()]
     if not pod or int(pod[2]) >= len(hosts) or any(host.startswith(pod[1]) for host in hosts):
         return 0
@@ -36,6 +38,12 @@ def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
     """Say that an id or a host name selects no entry."""
     if isinstance(node, int):
         return f"{file.path} has no node {node}; it has {named(file.nodes)}"
+    if ":" in node:
+        clients = ", ".join([str(each.client) for each in file.nodes.values()])
+        return f"{node!r} is not the host name and client port of one node of {file.path}, which has {clients}"
+    if len(ids := [each.id for each in file.nodes.values() if _is_named(each, node)]) > 1:
+        example = f"{node}:{file.nodes[ids[0]].client.port}"
+        return f"{node!r} has the nodes {named(ids)} in {file.path}; give an id, or add a client port, as in {example}"
     return (
         f"{node!r} does not identify one node of {file.path}; give its id, the host name in its peer address, or a "
         f"name that ends in its position, from -0 to -{len(file.nodes) - 1}"
@@ -43,7 +51,10 @@ def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
 
 
 def _is_named(node: NodeConfig, name: str) -> bool:
-    return f"{node.peer.host.lower()}.".startswith(f"{name.lower()}.")
+    hosts = [node.peer.host]
+    if name.endswith(port := f":{node.client.port}"):
+        name, hosts = name.removesuffix(port).strip("[]"), [node.peer.host, node.client.host]
+    return any([f"{host.lower()}.".startswith(f"{name.lower()}.") for host in hosts])
 
 
 def selects_joined_node(selected: NodeConfig | int | str, saved: SavedSettings, own: NodeConfig) -> bool:

@@ -41,7 +41,7 @@ class _RealProcess:
 
     def __init__(self, options: Options) -> None:
         self.stop_wanted = asyncio.Event()
-        self._options = options
+        self._log_level = options.log_level
         self._loop = asyncio.get_running_loop()
         for number in shutdown_signals():
             self._loop.add_signal_handler(number, self.stop_wanted.set)
@@ -54,13 +54,13 @@ class _RealProcess:
             self.stop_wanted.set()
 
     def open_log(self, node: int) -> Log:
-        return NodeLog(node, self._options.log_level)
+        return NodeLog(node, self._log_level)
 
     def exit(self, code: int) -> NoReturn:
         os._exit(code)
 
     async def attach(self, node: Node, storage: Storage) -> None:
-        context, engine, options = node.context, node.driver.engine, self._options
+        context, engine, options = node.context, node.driver.engine, node.context.options
         report_installation(context)
         if options.listen_http is not None:
             from paxoskv.server.monitoring.http import start_http

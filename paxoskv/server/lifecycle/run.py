@@ -161,7 +161,7 @@ async def _serve_from(
 ) -> tuple[int, Exit | None]:
     """Serve until shutdown. Return the number of unfinished operations, and the cause if the node stopped itself."""
     own = config.node(number)
-    mode = MODES[config.mode]
+    mode, options = MODES[config.mode], options.with_entry(own)
     await enable_founding_features(storage)
     engine = mode.build(config, number, options, storage)
     make = Node if options.trace is None else TracedNode

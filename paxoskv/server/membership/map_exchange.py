@@ -7,7 +7,7 @@ members, so every handshake carries the sender's map, which is installed before 
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -42,7 +42,8 @@ class MapExchange:
         self._on_pinned = on_pinned
         self._is_pinning = False
         self._lists = NodeLists(context.id, storage.membership.nodes)
-        self._applicants: dict[int, tuple[str, float]] = {}
+        self._applicants: dict[int, tuple[str, int, float]] = {}
+        """By node id: the disk, the file epoch, and when the node last connected."""
 
     def pin(self) -> None:
         """Start storing the first map (N2), unless this node is about to restart with another."""
@@ -55,10 +56,14 @@ class MapExchange:
         await self._storage.remember(lambda membership: membership.pin(self.first_map.encode()))
         self._on_pinned()
 
-    def applicants(self) -> dict[int, str]:
-        """Return the disks of the running nodes that an edited cluster.toml adds."""
+    def applicants(self, file_epoch: int) -> dict[int, str]:
+        """Return the disks of the new nodes that run with the cluster.toml of this file epoch."""
         oldest = self._context.now() - _APPLICANT_S_MAX
-        return {node: disk for node, (disk, seen_at) in self._applicants.items() if seen_at > oldest}
+        return {
+            node: disk
+            for node, (disk, epoch, seen_at) in self._applicants.items()
+            if epoch == file_epoch and seen_at > oldest
+        }
 
     def record_hello(self, hello: peer.PeerHello) -> None:
         """Learn from a handshake with this cluster's name. Raises ProtocolError if the two cannot be peers yet."""
@@ -70,11 +75,11 @@ class MapExchange:
         if hello.map_epoch > context.cluster_map.epoch:
             self._learn(hello, _decode(hello.cluster_map))
         if hello.joining and not self._storage.membership.joining and hello.node > context.cluster_map.last_id:
-            if hello.node in context.config.nodes and hello.epoch == context.config.epoch:
-                self._applicants[hello.node] = (hello.storage_uuid, context.now())
+            if hello.node <= NODE_ID_MAX:
+                self._applicants[hello.node] = (hello.storage_uuid, hello.epoch, context.now())
             raise ProtocolError(
-                f"node {hello.node} is not a member yet; it is added once a member runs with the same cluster.toml, "
-                "with a raised epoch, and all new nodes in that file are running"
+                f"node {hello.node} is not a member yet; start all new nodes of its cluster.toml, which needs a raised "
+                "epoch, and run `paxoskv member apply` with that file"
             )
 
     def record_heartbeat(self, heartbeat: peer.Heartbeat) -> None:

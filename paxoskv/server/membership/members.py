@@ -21,14 +21,14 @@ from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.server.membership import move_plan
+from paxoskv.server.membership import move_plan, standby
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.move_plan import Busy, Target
 from paxoskv.server.monitoring.health import judge
 from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
-from paxoskv.wire.members import MemberInfo, MemberList, MemberState
+from paxoskv.wire.members import ApplyFile, MemberInfo, MemberList, MemberState
 
 _POLL_S: Final = 0.01
 _REPEAT_S: Final = 0.1
@@ -149,7 +149,7 @@ class Members:
         return replace(
             joint,
             version_floor=max(current.version_floor, target.version_floor),
-            config_epoch=max(current.config_epoch, config_epoch),
+            config_epoch=max(current.config_epoch, config_epoch, target.config_epoch),
             routing=target.routing or current.routing,
         )
 
@@ -171,6 +171,17 @@ class Members:
                 raise Busy(f"node {node} has not stored the current cluster map")
             if progress.purging:
                 raise Busy(f"node {node} is still deleting the keys that it gave away")
+
+    async def plan_file(self, file: ApplyFile, listed: Collection[int]) -> Planner:
+        """Return the planner for an edited cluster.toml, after probing the new nodes that have connected.
+
+        Raises Unavailable if one cannot be reached at its address, and BadRequest if its certificate is wrong.
+        """
+        disks = self._peers.maps.applicants(file.epoch)
+        for node in file.nodes:
+            if node.id in disks and node.id not in self._context.cluster_map.ids:
+                await standby.probe(self._context, standby.parse_address(node.peer), node.id)
+        return lambda current: move_plan.from_file(current, file, disks, listed)
 
     def lacks_quorum(self, planner: Planner) -> bool:
         """Whether a change needs a member that is unreachable. Raises BadRequest and Busy."""

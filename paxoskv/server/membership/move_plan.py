@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from paxoskv.core.address import Address
 from paxoskv.core.cluster.layout import Nodes
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.cluster.membership import named
@@ -16,8 +17,7 @@ from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
-from paxoskv.server.config import ClusterConfig
-from paxoskv.wire.members import Candidate, Transfer
+from paxoskv.wire.members import ApplyFile, Candidate, Transfer, is_zone
 
 
 class Busy(Unavailable):
@@ -37,6 +37,8 @@ class Target:
     version_floor: int = 0
     routing: str | None = None
     """None keeps the present setting."""
+    config_epoch: int = 0
+    """The file epoch that the move applies, if any."""
 
 
 def staying(current: ClusterMap) -> list[Member]:
@@ -94,9 +96,18 @@ def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> 
                 f"node {member.id} has the address {min(shared)}; if its data is lost, run "
                 f"`paxoskv member replace {member.id}`"
             )
-    zone = candidate.zone or (replaced.zone if replaced else "")
+    zone = candidate.zone or _zone_of_host(current, candidate.peer) or (replaced.zone if replaced else "")
     new = Member(candidate.id or current.last_id + 1, candidate.client, candidate.peer, zone, candidate.disk)
     return Target([*others, new], current.replicas)
+
+
+def _zone_of_host(current: ClusterMap, peer: str) -> str:
+    """Return the zone that keeps a new node apart from the others on its host, or "" if the members suggest none."""
+    hosts = {(Address.parse(member.peer).host, member.zone) for member in current.members if member.peer}
+    own = Address.parse(peer).host
+    if zones := {zone for host, zone in hosts if host == own}:
+        return zones.pop() if len(zones) == 1 else ""
+    return own if hosts and all([host == zone for host, zone in hosts]) and is_zone(own) else ""
 
 
 def in_place_of_joiner(current: ClusterMap, candidate: Candidate, joiner: int, joint: ClusterMap) -> Target | None:
@@ -105,7 +116,7 @@ def in_place_of_joiner(current: ClusterMap, candidate: Candidate, joiner: int, j
     if joiner in current.ids:
         return with_candidate(current, candidate, joiner)
     predecessors = dict(zip(joint.move.joining, joint.move.leaving, strict=False))
-    zone = candidate.zone or _zone_of(joint, joiner)
+    zone = candidate.zone or _zone_of_host(current, candidate.peer) or _zone_of(joint, joiner)
     return with_candidate(current, replace(candidate, zone=zone), predecessors.get(joiner, 0))
 
 
@@ -149,32 +160,45 @@ def with_addresses(current: ClusterMap, own: Member) -> Target | None:
     return None if tuple(members) == current.members else Target(members, current.replicas)
 
 
-def from_file(
-    current: ClusterMap, config: ClusterConfig, disks: Mapping[int, str], listed: Collection[int]
-) -> Target | None:
+def from_file(current: ClusterMap, file: ApplyFile, disks: Mapping[int, str], listed: Collection[int]) -> Target | None:
     """Return the target of a cluster.toml with a raised file epoch. May raise Busy.
 
-    `disks` has the new nodes that are running. The file may replace only members that an earlier file `listed`.
+    `disks` has the new nodes that are running. The file may replace only the members in `listed`.
     """
-    if config.epoch <= current.config_epoch:
+    if file.epoch <= current.config_epoch:
         return None
-    known = {member.id: member for member in current.members}
-    new = sorted(config.nodes.keys() - known.keys())
+    known, nodes = {member.id: member for member in current.members}, {node.id: node for node in file.nodes}
+    new = sorted(nodes.keys() - known.keys())
     if new and new[0] <= current.last_id:
         raise BadRequest(f"node {new[0]} has left, and ids are never reused; give it an id above {current.last_id}")
-    omitted = [member.id for member in staying(current) if member.id not in config.nodes]
+    omitted = [member.id for member in staying(current) if member.id not in nodes]
     if len(omitted) > len(new) or any(node not in listed for node in omitted):
         raise BadRequest(f"the file omits the members {named(omitted)}; list them, or use `paxoskv member remove`")
-    if absent := [node for node in new if node not in disks]:
-        raise Busy(f"the new node {absent[0]} is not running yet")
+    if absent := [nodes[node] for node in new if node not in disks]:
+        raise Busy(f"the new node {absent[0].id} is not running yet with this file, at {absent[0].peer}")
     members = [
         replace(known[number], zone=node.zone or known[number].zone)
         if number in known
-        else node.as_member(disks[number])
-        for number, node in sorted(config.nodes.items())
+        else replace(node, disk=disks[number])
+        for number, node in sorted(nodes.items())
     ]
-    replicas = config.replicas or current.replicas
-    return None if (tuple(members), replicas) == (current.members, current.replicas) else Target(members, replicas)
+    replicas = file.replicas or current.replicas
+    if (tuple(members), replicas) == (current.members, current.replicas):
+        return None
+    return Target(members, replicas, config_epoch=file.epoch)
+
+
+def check_not_outdated(current: ClusterMap, file: ApplyFile) -> None:
+    """Raise BadRequest if the cluster would ignore a file that differs from it."""
+    zones = {member.id: member.zone for member in staying(current)}
+    wanted = {node.id: node.zone or zones.get(node.id) for node in file.nodes}
+    differs = wanted != zones or file.replicas not in (0, (current.move or current).replicas)
+    if differs and file.epoch <= current.config_epoch:
+        raise BadRequest(
+            f"the file differs from the cluster, but its epoch {file.epoch} is not above {current.config_epoch}, so it "
+            "is outdated or its move was aborted; compare it with `paxoskv member list`, and raise `epoch` or repeat "
+            "the `paxoskv config` command"
+        )
 
 
 def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:

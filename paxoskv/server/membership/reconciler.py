@@ -12,7 +12,7 @@ from typing import Final
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.lifecycle.exits import Removed
-from paxoskv.server.membership import move_plan, standby
+from paxoskv.server.membership import move_plan
 from paxoskv.server.membership.members import Members, placement
 from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
@@ -95,13 +95,8 @@ class Reconciler:
 
     async def _apply_file(self) -> bool:
         """Begin the move that cluster.toml asks for, if any. Return False if it has to be tried again."""
-        config, maps = self._context.config, self._peers.maps
         try:
-            for node in maps.applicants().keys() - self._context.cluster_map.ids:
-                await standby.probe(self._context, config.node(node).peer)
-            await self._members.begin(
-                lambda current: move_plan.from_file(current, config, maps.applicants(), self._listed)
-            )
+            await self._members.begin(await self._members.plan_file(self._context.config.as_change(), self._listed))
         except PaxosKVError as error:
             self._warn("cluster.toml not applied", str(error))
             return False

@@ -54,15 +54,18 @@ def parse_address(text: str) -> Address:
         raise BadRequest(f"{text!r} is not an address; {error}") from None
 
 
-async def probe(context: NodeContext, address: Address) -> Candidate | None:
+async def probe(context: NodeContext, address: Address, node: int = 0) -> Candidate | None:
     """Return the node that waits at this address, or None if something else listens.
 
-    Raises Unavailable if nothing does, and BadRequest if its certificate would be refused.
+    Raises Unavailable if nothing does, and BadRequest if its certificate would be refused. `node` is the id that
+    a new node has in cluster.toml.
     """
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(*address, ssl=context.tls.dial_context)
             with contextlib.closing(writer):
+                if node:
+                    context.tls.check_peer(writer.transport, context.config.cluster, node, str(address))
                 writer.write(_PROBE)
                 if candidate := await _read_candidate(reader):
                     context.tls.check_peer(writer.transport, context.config.cluster, candidate.id, candidate.peer)

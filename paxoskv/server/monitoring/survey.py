@@ -104,6 +104,13 @@ def member_addresses(statuses: Sequence[Status]) -> dict[int, str | None]:
     return dict.fromkeys(sorted([newest["node"], *map(int, newest["peers"])]))
 
 
+def member_zones(statuses: Sequence[Status]) -> dict[int, str]:
+    """Return the members' zones, as far as the nodes that answered know them."""
+    answers = [status for status in statuses if status["up"]]
+    members = _newest(answers).get("membership", {}).get("members", ()) if answers else ()
+    return {member["id"]: member["zone"] for member in members}
+
+
 def _newest(statuses: Sequence[Status]) -> Status:
     return max(statuses, key=lambda each: (not each.get("refusal"), each.get("membership", {}).get("epoch", -1)))
 

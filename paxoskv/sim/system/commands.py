@@ -17,7 +17,7 @@ from paxoskv.sim.system.faults import can_spare_a_member
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.world import new_client
-from paxoskv.wire.members import MapChange, Remove, Replace, SetReplicas, SetRouting
+from paxoskv.wire.members import ApplyFile, MapChange, Remove, Replace, SetReplicas, SetRouting
 
 _INTERRUPTED_SHARE: Final = 0.5
 # A command sends its request after about 15 batches of its event loop.
@@ -155,7 +155,7 @@ class Operator:
         self._run_or_interrupt(rng, "abort", members.abort_move)
 
     async def edit_file(self, rng: random.Random, seconds: float) -> None:
-        """Add a node to cluster.toml, in place of a lost member if there is one, and restart the others."""
+        """Add a node to cluster.toml, in place of a lost member if there is one. Restart the others, or apply it."""
         cluster = self._cluster
         if not (self._has_spare_machine() and cluster.has_formed()):
             return
@@ -167,7 +167,10 @@ class Operator:
         cluster.file = cluster.write_file({**listed, number: new}, cluster.file.epoch + 1)
         self._world.log("operator", f"lists the nodes {[*cluster.file.nodes]} in cluster.toml")
         new.start()
-        for group in rng.choice(([restarting], [[server] for server in restarting])):
+        groups = rng.choice(([restarting], [[server] for server in restarting], []))
+        if not groups:
+            self._change(rng, cluster.file.as_change())
+        for group in groups:
             for server in group:
                 server.request_stop()
             await self._world.wait_until(lambda: not any([each.is_running for each in group]), 30)  # noqa: B023
@@ -196,6 +199,8 @@ def _has_end_state(cluster_map: ClusterMap, change: MapChange) -> bool:
         return cluster_map.replicas == change.replicas
     if isinstance(change, SetRouting):
         return cluster_map.routing == change.routing
+    if isinstance(change, ApplyFile):
+        return cluster_map.move is None and cluster_map.ids == tuple([node.id for node in change.nodes])
     if isinstance(change, Remove):
         return set(cluster_map.ids).isdisjoint(change.nodes)
     joining = cluster_map.move.joining if cluster_map.move else ()

@@ -264,8 +264,8 @@ async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
     await cluster.start(2, "cluster-map")
     await eventually_async(one.peers.has_quorum)
     joint = one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
-    assert move_plan.from_file(one.context.cluster_map, cluster.config, {4: "disk"}, (1, 2, 3))
-    assert move_plan.from_file(joint.finish_move(), cluster.config, {4: "disk"}, (1, 2, 3)) is None
+    assert move_plan.from_file(one.context.cluster_map, cluster.config.as_change(), {4: "disk"}, (1, 2, 3))
+    assert move_plan.from_file(joint.finish_move(), cluster.config.as_change(), {4: "disk"}, (1, 2, 3)) is None
 
 
 @pytest.mark.extended

@@ -43,33 +43,38 @@ def test_fully_replicated_data_is_sharded_only_by_a_move(epoch):
     file = file_of(1, 2, 3, 4, replicas=3, epoch=epoch)
     found = first_map(file, NEW_DISK.joined(True))
     assert [each.old for each in found.ranges] == [(1, 2, 3, 4)]
-    assert (move_plan.from_file(found, file, {}, SHARDED.ids) is not None) == (epoch == 2)
+    assert (move_plan.from_file(found, file.as_change(), {}, SHARDED.ids) is not None) == (epoch == 2)
 
 
 def test_an_unpinned_voter_keeps_its_members_and_plans_a_move_to_the_file():
     file = file_of(1, 2, 3, 5, epoch=2)
     found = first_map(file, NEW_DISK.joined(True).with_file(Identity("c", 1, "paxos", (1, 2, 3, 5), file_epoch=2)))
     assert found.ids == (1, 2, 3, 4)
-    assert [member.id for member in move_plan.from_file(found, file, {5: "disk"}, found.ids).members] == [1, 2, 3, 5]
+    assert [member.id for member in move_plan.from_file(found, file.as_change(), {5: "disk"}, found.ids).members] == [
+        1,
+        2,
+        3,
+        5,
+    ]
 
 
 def test_a_raised_file_epoch_with_new_addresses_needs_no_move():
-    assert move_plan.from_file(SHARDED, file_of(1, 2, 3, 4, epoch=2, port=7), {}, SHARDED.ids) is None
+    assert move_plan.from_file(SHARDED, file_of(1, 2, 3, 4, epoch=2, port=7).as_change(), {}, SHARDED.ids) is None
 
 
 def test_a_stale_file_cannot_remove_members_or_revive_an_id():
     with pytest.raises(BadRequest, match="omits the members 4"):
-        move_plan.from_file(SHARDED, file_of(1, 2, 3, epoch=2), {}, SHARDED.ids)
+        move_plan.from_file(SHARDED, file_of(1, 2, 3, epoch=2).as_change(), {}, SHARDED.ids)
     smaller = SHARDED.begin_move(SHARDED.members[:3], 3).finish_move()
     with pytest.raises(BadRequest, match="never reused"):
-        move_plan.from_file(smaller, file_of(1, 2, 3, 4, epoch=2), {4: "disk"}, SHARDED.ids)
+        move_plan.from_file(smaller, file_of(1, 2, 3, 4, epoch=2).as_change(), {4: "disk"}, SHARDED.ids)
 
 
 def test_a_file_replaces_only_members_that_an_earlier_file_listed():
     file = file_of(1, 2, 3, 5, epoch=2)
-    assert move_plan.from_file(SHARDED, file, {5: "disk"}, listed=(1, 2, 3, 4))
+    assert move_plan.from_file(SHARDED, file.as_change(), {5: "disk"}, listed=(1, 2, 3, 4))
     with pytest.raises(BadRequest, match="omits the members 4"):
-        move_plan.from_file(SHARDED, file, {5: "disk"}, listed=(1, 2, 3))
+        move_plan.from_file(SHARDED, file.as_change(), {5: "disk"}, listed=(1, 2, 3))
 
 
 def test_a_replacement_takes_the_zone_and_exactly_the_slots_of_its_predecessor():

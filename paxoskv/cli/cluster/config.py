@@ -1,0 +1,301 @@
+"""`paxoskv config`: write a cluster.toml for a list of hosts, and add or replace hosts in it."""
+
+import contextlib
+import json
+import os
+import shutil
+import tomllib
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+import tomlkit
+from tomlkit.items import AoT
+
+from paxoskv.cli import F, json_option
+from paxoskv.cli.cluster.selection import endpoints_or_listed
+from paxoskv.cli.data.keys import endpoints_option, timeout_option
+from paxoskv.cli.ending import run_until_sigterm
+from paxoskv.cli.params import Keyword, Size, UserPath, config_option
+from paxoskv.cli.streams import say, warn
+from paxoskv.client.admin import members
+from paxoskv.client.client import connect
+from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
+from paxoskv.core.cluster.membership import named
+from paxoskv.core.engine import MODE_NAMES
+from paxoskv.core.errors import ConfigurationError, Unavailable
+from paxoskv.server.config import ClusterConfig, from_document, load
+from paxoskv.storage.directory import datafile
+from paxoskv.tools import host_layout
+from paxoskv.tools.host_layout import HostPlan, Table
+
+_REPLICAS_DEFAULT: Final = 3
+
+
+@click.group(short_help="Write a cluster.toml for a list of hosts, or edit its hosts.")
+def config() -> None:
+    """Write a cluster.toml for a list of hosts, and add or replace hosts in it.
+
+    These commands change only the file. `paxoskv member apply` applies an edit to the running cluster.
+
+    \b
+    Examples:
+        paxoskv config create host-a host-b host-c
+        paxoskv config add-host --config cluster.toml host-d
+    """
+
+
+@config.command(short_help="Write the file for a new cluster.")
+@click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
+@click.option(
+    "--nodes-per-host",
+    type=click.IntRange(1, host_layout.NODES_PER_HOST_MAX),
+    metavar="N",
+    default=1,
+    show_default=True,
+    help="Nodes on each host. A node uses one core.",
+)
+@click.option(
+    "--memory",
+    type=Size(),
+    help="Memory that each host's nodes may use together, such as 8g.  [default: a cache of 256m for each node]",
+)
+@click.option(
+    "--name", default="paxoskv", show_default=True, help="The cluster's name. Nodes refuse peers with another."
+)
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="The consensus engine.")
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, NODE_ID_MAX),
+    metavar="N",
+    help="Paxos only: nodes that store each key.  [default: all with one node per host, or else 3]",
+)
+@click.option(
+    "--base-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    default=7400,
+    show_default=True,
+    envvar="PAXOSKV_BASE_PORT",
+    help="A host's node i listens for clients on PORT+i, for peers on PORT+100+i, and for HTTP on "
+    "127.0.0.1:PORT+200+i.",
+)
+@click.option(
+    "--data",
+    metavar="DIR",
+    default="/var/lib/paxoskv",
+    show_default=True,
+    help="Parent of the data directories on each host.",
+)
+@click.option("--tls", is_flag=True, help="Let each node use the certificate that `paxoskv certs` issues for it.")
+@click.option(
+    "--out",
+    type=UserPath(dir_okay=False),
+    default="cluster.toml",
+    show_default=True,
+    help="The file, which must not exist.",
+)
+@json_option("Print the path, the epoch and the nodes as JSON.")
+def create(
+    hosts: tuple[str, ...],
+    nodes_per_host: int,
+    memory: int | None,
+    name: str,
+    mode: str,
+    replicas: int | None,
+    base_port: int,
+    data: str,
+    tls: bool,
+    out: Path,
+    as_json: bool,
+) -> None:
+    """Write the ids, ports, zones, data directories and cache sizes of a new cluster's nodes.
+
+    HOST is a name or IP address at which clients and other hosts reach a machine. Each host is its own zone, so it
+    holds at most one replica of a key. Several nodes per host shard the keys, and need Paxos mode.
+
+    \b
+    Examples:
+        paxoskv config create host-a host-b host-c
+        paxoskv config create host-a host-b host-c --nodes-per-host 3 \\
+            --memory 8g --tls --out large.toml
+    """
+    with _explained():
+        names = host_layout.parse_hosts(hosts)
+        if nodes_per_host > 1 and mode == "raft":
+            raise ValueError(
+                "Raft mode has one log, so more nodes add no capacity; run one per host, or use Paxos mode"
+            )
+        replicas = replicas or (_REPLICAS_DEFAULT if nodes_per_host > 1 else None)
+        if replicas and replicas > len(names):
+            raise ValueError(
+                f"{replicas} replicas need {replicas} hosts; list more, or use `paxoskv cluster` to try one machine"
+            )
+        if not data:
+            raise ValueError("--data is empty; name a directory, or leave the option out")
+        cache_mib = memory and host_layout.divide_memory(memory, nodes_per_host, mode)
+        tables = host_layout.lay_out(names, HostPlan(nodes_per_host, base_port, data, cache_mib, tls))
+        document = tomlkit.document()
+        document.add(tomlkit.comment("Every node reads this file. See docs/reference/configuration.md."))
+        document.update({"cluster": name, "mode": mode, "epoch": 1} | ({"replicas": replicas} if replicas else {}))
+        document["nodes"] = tables
+        if os.path.lexists(out):
+            raise ValueError(f"{out} exists; give another --out, or change it with `paxoskv config add-host`")
+        written = _save(document, out)
+    if (copies := replicas or len(names)) < _REPLICAS_DEFAULT:
+        warn(f"with {copies} of 3 recommended copies of each key, one failed host makes keys unavailable")
+    _report(written, list(written.nodes), as_json)
+    if tls and not as_json:
+        say(f"next, issue the certificates: paxoskv certs --config {out}")
+
+
+def _edit_options(command: F) -> F:
+    zone = click.option(
+        "--zone", metavar="NAME", default="", help="Zone of the new nodes, if zones are not host names."
+    )
+    as_json = json_option("Print the path, the epoch and the new nodes as JSON.")
+    return config_option(zone(endpoints_option(timeout_option(as_json(command)))))
+
+
+@config.command("add-host", short_help="List the nodes of more hosts.")
+@click.argument("hosts", metavar="HOST...", nargs=-1, required=True)
+@_edit_options
+def add_host(
+    hosts: tuple[str, ...], config_path: Path, zone: str, endpoints: str, timeout: float, as_json: bool
+) -> None:
+    """Add hosts with the same nodes as the first host, and raise the file's epoch.
+
+    The command asks the cluster for its members and unused ids: through --endpoints, or else through the nodes in the
+    file. It drops entries that are not members, including those of an edit that has not been applied.
+
+    \b
+    Examples:
+        paxoskv config add-host --config cluster.toml host-d host-e
+    """
+    with _explained():
+        names = host_layout.parse_hosts(hosts)
+    _edit(config_path, endpoints, timeout, as_json, lambda nodes, last: host_layout.add_hosts(nodes, names, zone, last))
+
+
+@config.command("replace-host", short_help="List new nodes in place of a host's.")
+@click.argument("host")
+@click.option("--with", "successor", metavar="HOST", help="The new host.  [default: the same name]")
+@_edit_options
+def replace_host(
+    host: str, successor: str | None, config_path: Path, zone: str, endpoints: str, timeout: float, as_json: bool
+) -> None:
+    """Replace a live or lost host's nodes with ones that have new ids, and raise the file's epoch.
+
+    The new nodes need empty data directories. Like add-host, the command starts from the cluster's present members.
+
+    \b
+    Examples:
+        paxoskv config replace-host --config cluster.toml host-c
+        paxoskv config replace-host --config cluster.toml host-c --with host-d
+    """
+    with _explained():
+        old, new = (host_layout.parse_hosts([text]) for text in (host, host if successor is None else successor))
+        if len(old + new) > 2:
+            raise ValueError("replace one host at a time")
+
+    def change(nodes: Sequence[Table], last_id: int) -> list[Table]:
+        return host_layout.replace_host(nodes, old[0], new[0], zone, last_id)
+
+    _edit(config_path, endpoints, timeout, as_json, change)
+
+
+@contextlib.contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except ValueError as error:
+        raise ConfigurationError(str(error)) from None
+
+
+async def _fetch_stable_map(endpoints: str, timeout: float, file: ClusterConfig) -> ClusterMap:
+    """Return the newest map that the members report. One that has been cut off or is starting may have an old one."""
+    async with connect(endpoints, timeout=timeout) as kv:
+        await members.list_members(kv)  # Waits for a member.
+        answers = [status for status in await kv.status() if status["up"] and status["cluster_id"]]
+    if others := {status["cluster"] for status in answers} - {file.cluster}:
+        raise ConfigurationError(f"{file.path} is for cluster {file.cluster!r}, but {min(others)!r} answers")
+    if not answers:
+        raise Unavailable("no member has answered; start the cluster, or check --endpoints")
+    newest = max(answers, key=lambda status: status["membership"]["epoch"])
+    async with connect(newest["address"], timeout=timeout, discover=False) as kv:
+        current = await members.fetch_map(kv)
+    if current.move is not None:
+        raise Unavailable("a move is in progress; wait for it, or cancel it with `paxoskv member abort`")
+    return current
+
+
+def _edit(
+    path: Path, endpoints: str, timeout: float, as_json: bool, change: Callable[[Sequence[Table], int], list[Table]]
+) -> None:
+    file = load(path)
+    current = run_until_sigterm(_fetch_stable_map(endpoints_or_listed(endpoints, file), timeout, file))
+    with _explained():
+        before: list[Table] = file.document["nodes"]
+        tables = change(host_layout.follow_members(before, current, file.epoch > current.config_epoch), current.last_id)
+        document = tomlkit.parse(path.read_text(encoding="utf-8-sig"))
+        # Repeating the command must not raise the epoch again, because the new nodes may already run with it.
+        if tables != before or file.epoch <= current.config_epoch or file.replicas != current.replicas:
+            document["epoch"] = max(file.epoch, current.config_epoch) + 1
+            if current.replicas:
+                document["replicas"] = current.replicas
+            else:
+                document.pop("replicas", None)
+            _set_nodes(document, tables)
+        written = _save(document, path)
+    peers = {node.peer for node in written.nodes.values()}
+    if dropped := [node.id for node in file.nodes.values() if node.id > current.last_id and node.peer not in peers]:
+        warn(f"dropped the nodes {named(dropped)} of an earlier edit, which was never applied")
+    _report(written, [node for node in written.nodes if node > current.last_id], as_json)
+    if not as_json:
+        certificates = f"run `paxoskv certs --config {path}`, " if "tls_dir" in tables[-1] else ""
+        say(f"next, {certificates}start these nodes with the file, and run `paxoskv member apply --config {path}`")
+
+
+def _set_nodes(document: tomlkit.TOMLDocument, tables: list[Table]) -> None:
+    """Replace the node tables. Those that have not changed keep their comments."""
+    old = document["nodes"]
+    if not isinstance(old, AoT):
+        document["nodes"] = tables
+        return
+    kept = [next((each for each in old if each.unwrap() == table), table) for table in tables]
+    for index in reversed(range(len(old))):
+        del old[index]
+    for table in kept:
+        old.append(table)
+
+
+def _save(document: tomlkit.TOMLDocument, path: Path) -> ClusterConfig:
+    """Validate the document, and replace the file with it atomically. Raises ValueError and ConfigurationError."""
+    text = tomlkit.dumps(document)
+    parsed = from_document(tomllib.loads(text), path)
+    target = path.resolve()
+    partial = target.with_name(f".{target.name}.{os.getpid()}")
+    try:
+        partial.write_text(text, encoding="utf-8")
+        if target.exists():
+            shutil.copymode(target, partial)
+        datafile.sync(partial)
+        partial.replace(target)
+    except OSError as error:
+        raise ConfigurationError(f"cannot write {path}: {error.strerror}") from None
+    finally:
+        with contextlib.suppress(OSError):
+            partial.unlink()
+    return parsed
+
+
+def _report(file: ClusterConfig, new: list[int], as_json: bool) -> None:
+    tables = [table for table in file.document["nodes"] if table["id"] in new]
+    if as_json:
+        say(json.dumps({"path": str(file.path), "epoch": file.epoch, "replicas": file.replicas, "nodes": tables}))
+        return
+    say(f"wrote {file.path}: epoch {file.epoch}, nodes: {len(file.nodes)}, replicas: {file.replicas or 'all'}")
+    for table in tables:
+        cache = f", cache {table['cache_bytes']}" if "cache_bytes" in table else ""
+        say(f"node {table['id']}: {table['client']}{cache}")

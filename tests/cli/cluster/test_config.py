@@ -1,0 +1,126 @@
+"""`paxoskv config`, and the commands that take a host or zone."""
+
+import json
+import shutil
+import socket
+
+import click
+import pytest
+from click.testing import CliRunner
+from harness.deployment import Hosts
+from harness.monitoring import fetch
+from harness.waiting import eventually
+
+from paxoskv.cli import main
+from paxoskv.cli.cluster.selection import select_members
+from paxoskv.core.cluster.map import Member
+from paxoskv.server import config
+
+
+@pytest.fixture
+def create(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return lambda *arguments: CliRunner().invoke(main, ["config", "create", *arguments])
+
+
+def test_the_default_is_one_node_per_host_with_every_key(create, tmp_path):
+    result = create("A,b", "[fd00::1]", "--name", 'say "hi"', "--json")
+    file = config.load(tmp_path / "cluster.toml")
+    assert json.loads(result.stdout)["nodes"] == file.document["nodes"]
+    assert (file.cluster, file.replicas) == ('say "hi"', 0)
+    assert [(str(node.client), node.zone) for node in file.nodes.values()] == [
+        ("a:7401", "a"),
+        ("b:7401", "b"),
+        ("[fd00::1]:7401", "fd00::1"),
+    ]
+    assert "exists" in create("x", "y", "z").stderr
+    assert config.load(tmp_path / "cluster.toml") == file
+
+
+def test_flags_take_precedence_over_the_file(create, tmp_path):
+    create("a", "b", "c", "--memory", "1g")
+    node = config.load(tmp_path / "cluster.toml").node(1)
+    assert config.Options().with_entry(node).cache_bytes == node.cache_bytes == 457 << 20
+    given = config.Options(1 << 20, is_cache_given=True, listen_http=node.peer)
+    assert given.with_entry(node) == given
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ("a b a", "a is listed twice"),
+        ("a:7401 b c", "without a port"),
+        ("0.0.0.0 b c", "is not a host"),
+        (",", "at least one host"),
+        ("a b --nodes-per-host 2", "3 replicas need 3 hosts"),
+        ("a b c --nodes-per-host 2 --mode raft", "Raft mode has one log"),
+        ("a b c --replicas 3 --mode raft", "cannot shard"),
+        ("a b c --nodes-per-host 4 --memory 500m", "give at least 567m"),
+        ("a b c d --nodes-per-host 64", "only 255"),
+        ("a b c --name=", "give the cluster a name"),
+        ("a b c --out missing/cluster.toml", "cannot write"),
+    ],
+)
+def test_bad_input_is_refused_and_writes_nothing(create, tmp_path, arguments, error):
+    result = create(*arguments.split())
+    assert (result.exit_code, error in result.stderr) == (2, True), result.stderr
+    assert not list(tmp_path.iterdir())
+
+
+def test_names_select_nodes_hosts_and_zones(capsys):
+    members = [Member(1, "a.x:1", zone="east"), Member(2, "a.x:2", zone="east"), Member(3, "a.y:1", zone="1")]
+    expected = {"2": {2}, "a.x:1": {1}, "A.x": {1, 2}, "East": {1, 2}, "zone=1": {3}}
+    assert {name: select_members(members, [name], "") for name in expected} == expected
+    assert not capsys.readouterr().err
+    assert select_members(members, ["1"], "") == {1}
+    assert "zone=1" in capsys.readouterr().err
+    for name, error in (("a", "different hosts"), ("west", "the zones are 1, east"), ("zone=", "not a member")):
+        with pytest.raises(click.BadParameter, match=error):
+            select_members(members, [name], "")
+
+
+@pytest.mark.extended
+def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
+    def start(host):
+        for node in (1, 2):
+            # The file gives every host the same loopback ports for HTTP.
+            http = f"--listen-http 127.0.0.{host}:$((BASE + 200 + {node}))" if host != 1 else ""
+            line = f"paxoskv serve --config {host}/cluster.toml --node 127.0.0.{host}:$((BASE + {node})) {http}"
+            (tmp_path / str(host)).mkdir(exist_ok=True)
+            shutil.copy(file, tmp_path / str(host))
+            shutil.copytree(tmp_path / "certs", tmp_path / f"{host}/certs", dirs_exist_ok=True)
+            hosts.start(10 * host + node, line.replace("BASE", str(hosts.base)))
+
+    try:
+        socket.create_server(("127.0.0.2", 0)).close()
+    except OSError:
+        pytest.skip("needs several loopback addresses")
+    file = tmp_path / "cluster.toml"
+    with Hosts(tmp_path) as hosts:
+        hosts.shell = {"PAXOSKV_TLS_CA": str(tmp_path / "certs/ca.crt"), "PAXOSKV_TIMEOUT": "30"}
+        hosts.run(
+            f"paxoskv config create 127.0.0.{{1,2,3}} --nodes-per-host 2 --tls --data d --memory 1g --base-port {hosts.base}"
+        )
+        hosts.run("paxoskv certs --config cluster.toml")
+        file.write_text(file.read_text().replace("id = 2\n", "id = 2  # Keep this.\n"))
+        for host in (1, 2, 3):
+            start(host)
+        endpoint = f"--endpoints 127.0.0.1:{hosts.base + 1}"
+        eventually(lambda: fetch(f"127.0.0.1:{hosts.base + 202}", "/readyz")[0] == 200)
+        eventually(lambda: hosts.spawn(0, f"paxoskv health --without zone=127.0.0.3 {endpoint}").wait() == 0)
+        hosts.run(f"paxoskv put key value {endpoint}")
+        hosts.stop(31, 32)
+        assert "not safe to stop nodes 3, 4" in hosts.run(f"paxoskv health --without 127.0.0.2 {endpoint}", code=1)
+        tables = hosts.run(f"paxoskv status {endpoint}").split("zone 127.0.0.")[1:4]
+        assert [(each[0], each.count(" NO ")) for each in tables] == [("1", 0), ("2", 0), ("3", 2)]
+
+        edit = "paxoskv config replace-host --config cluster.toml 127.0.0.3 --with 127.0.0.4 --json"
+        assert hosts.run(edit) == hosts.run(edit)
+        assert "id = 2  # Keep this.\n" in file.read_text()
+        hosts.run("paxoskv certs --config cluster.toml")
+        start(4)
+        found = json.loads(hosts.run("paxoskv member apply --config cluster.toml --json"))
+        assert (found["epoch"], [each["id"] for each in found["members"]]) == (2, [1, 2, 3, 4, 7, 8])
+        hosts.run(f"paxoskv member remove 127.0.0.4 {endpoint}", code=2)
+        hosts.stop(21, 22)
+        assert hosts.run(f"paxoskv get key {endpoint}") == "value\n"

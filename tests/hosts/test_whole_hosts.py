@@ -1,0 +1,156 @@
+"""Follows docs/guides/hosts.md on three hosts with three nodes each, under load."""
+
+import contextlib
+import json
+import shlex
+import shutil
+import subprocess
+import sys
+
+import pytest
+from harness.examples import commands, is_shown, transcript
+from harness.manual import example
+from harness.waiting import eventually
+from hosts import clients
+from hosts.cluster import PAXOSKV
+from hosts.network import COMMAND_S_MAX
+from hosts.systemd import Systemd
+
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import preferred_nodes
+
+pytestmark = pytest.mark.extended
+GUIDE = "docs/guides/hosts.md"
+NAMES = ("host-a", "host-b", "host-c")
+# The largest bound in tests/sim/system/test_no_stall.py for a single key.
+NO_STALL_S = 0.25
+
+
+class Site:
+    """The hosts, and the operator's machine, which also runs the load."""
+
+    def __init__(self, network):
+        self.network, self.app = network, network.add_host("app")
+        self.machines = {}
+        self.expect(example(GUIDE, "config create"))
+        for name in NAMES:
+            self.add_machine(name)
+            self.install(name)
+        export, status = commands(example(GUIDE, "paxoskv status"))
+        self.app.environment.update([export.removeprefix("export ").split("=")])
+        self.wait_until_safe("host-a")
+        assert all(f"zone {name}" in self.check(status) for name in NAMES)
+
+    def add_machine(self, name):
+        self.machines[name] = Systemd(self.network.add_host(name))
+
+    def install(self, name):
+        shutil.copy(self.app.directory / "cluster.toml", self.machines[name].host.directory)
+        self.on(name, example(GUIDE, "systemctl enable"))
+
+    def on(self, name, block):
+        for line in commands(block):
+            self.machines[name].run(line)
+
+    def check(self, line):
+        return self.app.check(*PAXOSKV, *shlex.split(line)[1:])
+
+    def expect(self, block):
+        [(line, shown)] = transcript(block)
+        assert is_shown(shown, output := self.check(line)), output
+
+    def is_safe_to_stop(self, name):
+        return self.app.run(*PAXOSKV, "health", "--without", name).returncode == 0
+
+    def wait_until_safe(self, name):
+        eventually(lambda: self.is_safe_to_stop(name), timeout_s=COMMAND_S_MAX, interval_s=1)
+
+    def change(self, line):
+        """Run a command that must make exactly one move. Return the members' ids."""
+        before = self.map()
+        self.check(line)
+        after = self.map()
+        assert after.epoch == before.epoch + 2
+        hosts = {member.id: member.peer.partition(":")[0] for member in after.members}
+        assert all(len({hosts[node] for node in row}) == 3 for row in after.replica_sets())
+        assert sorted(hosts[node] for node in preferred_nodes(after).values()) == sorted(set(hosts.values()))
+        return list(hosts)
+
+    def map(self):
+        return ClusterMap.decode(bytes.fromhex(self.app.check(sys.executable, "-P", clients.__file__, "print_map")))
+
+    @contextlib.contextmanager
+    def load(self):
+        """Increment counters meanwhile. Any error or wrong count fails. Yields a function that ends a measurement."""
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        process = self.app.start(sys.executable, "-P", clients.__file__, "count_until_end_of_input", **pipes)
+
+        def slowest_call_s():
+            print(file=process.stdin, flush=True)
+            line = process.stdout.readline()
+            assert line.startswith("{"), line + process.stdout.read()
+            return json.loads(line)["slowest_s"]
+
+        slowest_call_s()
+        yield slowest_call_s
+        output = process.communicate("", COMMAND_S_MAX)[0]
+        assert process.returncode == 0, output
+
+
+@pytest.fixture
+def site(network):
+    return Site(network)
+
+
+def test_a_host_is_lost_without_a_stall_and_is_replaced(site):
+    lost = site.machines["host-c"]
+    with site.load() as slowest_call_s:
+        site.network.unplug(lost.host)
+        for process in lost.processes.values():
+            process.kill()
+        # Nine seconds cover the time until peers and clients give up their connections.
+        during_fault_s = max(slowest_call_s() for _ in range(3))
+        print(f"slowest call while the host failed: {during_fault_s * 1000:.0f} ms")
+        assert during_fault_s < NO_STALL_S
+        assert not site.is_safe_to_stop("host-a")
+
+        site.expect(example(GUIDE, "config replace-host"))
+        site.add_machine("host-c")
+        site.install("host-c")
+        assert site.change(*commands(example(GUIDE, "member apply --config cluster.toml\n"))) == [
+            *range(1, 7),
+            10,
+            11,
+            12,
+        ]
+
+        # The counts must now come from the new host too.
+        site.wait_until_safe("host-a")
+        site.on("host-a", example(GUIDE, "systemctl stop paxoskv.target\n"))
+        slowest_call_s()
+
+
+def test_hosts_are_restarted_added_reused_and_removed(site):
+    [apply] = commands(example(GUIDE, "member apply --config cluster.toml\n"))
+    with site.load():
+        eventually(lambda: site.expect(example(GUIDE, "health --without")) or True, interval_s=1)
+        site.on("host-a", example(GUIDE, "systemctl stop paxoskv.target\n"))
+        assert not site.is_safe_to_stop("host-b")
+        site.on("host-a", example(GUIDE, "systemctl start"))
+        site.wait_until_safe("host-b")
+
+        site.check(*commands(example(GUIDE, "config add-host")))
+        site.add_machine("host-d")
+        site.install("host-d")
+        assert site.change(apply) == [*range(1, 13)]
+
+        site.check(*commands(example(GUIDE, "config replace-host")))
+        site.on("host-c", example(GUIDE, "paxoskv.old"))
+        site.install("host-c")
+        assert site.change(apply) == [*range(1, 7), *range(10, 16)]
+
+        [remove] = commands(example(GUIDE, "member remove host-d"))
+        assert site.change(remove) == [*range(1, 7), 13, 14, 15]
+        assert site.machines["host-d"].exit_codes() == [0, 0, 0]
+        refused = site.app.run(*PAXOSKV, "member", "remove", "host-c")
+        assert (refused.returncode, "several replicas of a key" in refused.stdout) == (2, True), refused.stdout

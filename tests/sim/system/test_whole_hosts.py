@@ -1,0 +1,136 @@
+"""Losing, replacing and adding all nodes of a zone at once: docs/guides/hosts.md."""
+
+import asyncio
+import contextlib
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+from msgspec import structs
+
+from paxoskv.client.admin import members
+from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.server import config
+from paxoskv.server.lifecycle.startup import Startup
+from sim.system.changes import KEPT, apply, read_kept, settled, write_kept
+from sim.system.scripted import run
+
+pytestmark = pytest.mark.extended
+FOUNDERS = dict(enumerate("aaabbbccc", 1))
+
+
+def file_of(stage, zones, epoch):
+    """Return a file for the servers at these positions, which are their ids. Running servers keep their files."""
+    tables = [
+        {"id": node, "zone": zone, "client": each.client_address, "peer": each.peer_address, "data": "data"}
+        for node, zone in zones.items()
+        for each in [stage.server(node)]
+    ]
+    file = config.from_document(
+        stage.cluster.file.document | {"epoch": epoch, "nodes": tables}, stage.cluster.file.path
+    )
+    for node in zones:
+        if not stage.server(node).is_running:
+            stage.server(node).startup = Startup(file, node)
+    return file
+
+
+@contextlib.asynccontextmanager
+async def three_zones(stage):
+    """Start nine nodes, and yield a client that was given one address in each zone."""
+    file_of(stage, FOUNDERS, 1)
+    await stage.start(*FOUNDERS)
+    stage.cluster.first_endpoints = [stage.server(node).client_address for node in (1, 4, 7)]
+    async with stage.connect() as kv:
+        await settled(kv, *FOUNDERS)
+        await asyncio.sleep(2)
+        await write_kept(kv)
+        yield kv
+
+
+@contextlib.asynccontextmanager
+async def counting(stage, kv):
+    """Increment counters in every row meanwhile. Yields the calls' durations."""
+    counts, durations, done = Counter(), [], asyncio.Event()
+
+    async def count(key):
+        while not done.is_set():
+            counts[key] += 1
+            began = stage.now
+            assert (await kv.incr(key)).value == counts[key]
+            durations.append(stage.now - began)
+            await asyncio.sleep(0.1)
+
+    async with asyncio.TaskGroup() as group:
+        for number in range(12):
+            group.create_task(count(f"counter/{number}"))
+        await asyncio.sleep(2)
+        durations.clear()
+        yield durations
+        done.set()
+
+
+@pytest.mark.parametrize(("lost", "zone"), [((7, 8, 9), "c"), ((1, 2, 3), "d")])
+def test_a_zone_is_lost_without_a_stall_and_is_replaced_in_one_move(lost, zone):
+    async def script(stage, _):
+        async with three_zones(stage) as kv, counting(stage, kv) as durations:
+            assert len(kv._router.topology.by_node) == 9
+            for node in lost:
+                stage.cluster.lose(stage.server(node), cuts_power=True)
+            await asyncio.sleep(4)
+            assert max(durations) < 0.15
+            for node in lost:
+                stage.cluster.add_server(stage.host(node) if zone == "c" else None)
+            zones = {node: FOUNDERS[node] for node in FOUNDERS if node not in lost} | dict.fromkeys((10, 11, 12), zone)
+            change = file_of(stage, zones, 2).as_change()
+            stage.server(10).start()
+            with pytest.raises(Unavailable, match="node 11 is not running"):
+                await members.begin_change(kv, change, dry_run=True)
+            stage.server(11).start()
+            stage.server(12).start()
+            plan = await members.begin_change(kv, change)
+            assert [each.node for each in plan.transfers if each.gains] == [10, 11, 12]
+            assert (await members.finish_change(kv, change, plan)).epoch == 2
+            assert (await apply(kv, change)).epoch == 2
+            await settled(kv, *zones)
+            with stage.killed(4, 5, 6):
+                assert await read_kept(kv) == KEPT
+
+    run(script, nodes=9, replicas=3, is_formed=False)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_file_is_applied_without_a_restart_and_an_outdated_one_is_refused(mode):
+    async def script(stage, kv):
+        await write_kept(kv)
+        stage.cluster.add_server()
+        stage.cluster.add_server()
+        file = file_of(stage, dict.fromkeys(range(1, 6), ""), 2)
+        change = file.as_change()
+        with pytest.raises(BadRequest, match="for cluster 'other'"):
+            await apply(kv, structs.replace(change, cluster="other"))
+        with pytest.raises(BadRequest, match="epoch 1 is not above 1"):
+            await apply(kv, structs.replace(change, epoch=1))
+
+        # A node that runs with another edit may have other addresses.
+        stage.server(5).startup = Startup(replace(file, epoch=3), 5)
+        stage.server(4).start()
+        stage.server(5).start()
+        with pytest.raises(Unavailable, match="node 5 is not running yet with this file"):
+            await members.begin_change(kv, change, dry_run=True)
+        await stage.stop(5)
+        stage.cluster.lose(stage.server(5), cuts_power=False)
+        stage.cluster.add_server(stage.host(5)).startup = Startup(file, 5)
+        stage.server(6).start()
+
+        await apply(kv, change)
+        await settled(kv, 1, 2, 3, 4, 5)
+        assert stage.cluster.map.config_epoch == 2
+        assert all(stage.log(node).count("event=ready") == 1 for node in (1, 2, 3))
+        with pytest.raises(BadRequest, match="outdated"):
+            await apply(kv, stage.cluster.file.as_change())
+        await stage.restart(1)
+        with stage.killed(2, 3):
+            assert await read_kept(kv) == KEPT
+
+    run(script, mode)
