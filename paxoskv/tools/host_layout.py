@@ -108,8 +108,9 @@ def follow_members(tables: Sequence[Table], current: ClusterMap, is_edited: bool
     unused = [table for peer, table in by_peer.items() if peer not in peers]
 
     def entry_of(member: Member) -> Table:
-        peer = Address.parse(member.peer)
-        if table := by_peer.get(peer) or (None if is_edited else by_id.get(member.id)):
+        peer, own = Address.parse(member.peer), by_id.get(member.id)
+        is_own = own is not None and (not is_edited or str(Address.parse(own["client"])) == member.client)
+        if table := by_peer.get(peer) or (own if is_own else None):
             # A node that joined in the place of another uses its predecessor's directory.
             return {"data": f"node-{table['id']}"} | table | {"id": 0} if table["id"] < member.id else table
         for table in unused:  # Undo a replacement that was aborted, or never applied.
@@ -137,6 +138,9 @@ def add_hosts(tables: Sequence[Table], hosts: Sequence[str], zone: str, last_id:
 def replace_host(tables: Sequence[Table], host: str, successor: str, zone: str, last_id: int) -> list[Table]:
     """Return the nodes with new ones on `successor`, which may be the same host, in place of those on `host`."""
     old = _nodes_on(tables, host)
+    if len(old) == len(tables):
+        # With no member left in the file, the new nodes would found an empty cluster.
+        raise ValueError(f"all members run on {host}; replace them one by one with `paxoskv serve --join --replace`")
     if successor != host:
         _check_unused(tables, successor)
 
@@ -151,8 +155,12 @@ def _nodes_on(tables: Sequence[Table], host: str) -> list[Table]:
     found = [table for table in tables if host_of(table) == host]
     if not found:
         raise ValueError(f"no member runs on {host}; the hosts are {', '.join(dict.fromkeys(map(host_of, tables)))}")
-    if len(found) == len(tables) > 1:
-        raise ValueError(f"all members run on {host}; use `paxoskv serve --join` to add or replace a single node")
+    for name in ("data", "tls_dir"):
+        if any([name in table for table in tables]) and (bare := [each for each in found if name not in each]):
+            raise ValueError(
+                f"the file gives no {name!r} for node {bare[0]['id']} at {bare[0]['peer']}, whose settings the new "
+                "nodes would copy; list the node with that setting first"
+            )
     return found
 
 

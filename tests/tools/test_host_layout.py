@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import preferred_nodes
+from paxoskv.core.errors import BadRequest
 from paxoskv.server import config
 from paxoskv.server.lifecycle.file_entry import find_node
 from paxoskv.server.membership import move_plan
@@ -124,6 +125,21 @@ def test_members_that_joined_by_themselves_are_listed_with_their_predecessors_di
     ]
 
 
+def test_a_member_that_advertises_another_peer_address_keeps_its_settings():
+    tables = tables_of()
+    current = map_of([tables[0] | {"peer": "nat:1"}, *tables[1:]])
+    assert follow_members(add_hosts(tables, "d", "", 9), current, True) == tables
+
+
+def test_a_node_that_joined_after_an_edit_is_not_taken_for_a_new_node_of_the_file():
+    first = map_of(tables := tables_of())
+    target = move_plan.with_candidate(first, Candidate("a:1", "a:2", "", "disk"), 0)
+    current, edited = first.begin_move(target.members, 3).finish_move(), add_hosts(tables, "d", "", 9)
+    with pytest.raises(BadRequest, match="node 10 is at a:2, but the file lists it at d:7501"):
+        move_plan.check_not_outdated(current, replace(file_of(edited).as_change(), epoch=2))
+    assert follow_members(edited, current, True) == [*tables, {"id": 10, "client": "a:1", "peer": "a:2", "zone": "a"}]
+
+
 def test_edits_that_cannot_work_are_refused():
     tables = tables_of()
     with pytest.raises(ValueError, match="already runs members"):
@@ -132,6 +148,10 @@ def test_edits_that_cannot_work_are_refused():
         replace_host(tables, "a", "b", "", 9)
     with pytest.raises(ValueError, match="the hosts are a, b, c"):
         replace_host(tables, "x", "x", "", 9)
+    with pytest.raises(ValueError, match="all members run on a"):
+        replace_host(tables_of("a", 1), "a", "b", "", 1)
+    with pytest.raises(ValueError, match="no 'data' for node 10"):
+        add_hosts([*tables, {"id": 10, "client": "a:1", "peer": "a:2", "zone": "a"}], "d", "", 10)
     with pytest.raises(ValueError, match="ids up to 256"):
         add_hosts(tables, "d", "", 253)
     with pytest.raises(ValueError, match="second address, public:1"):

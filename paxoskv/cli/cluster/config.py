@@ -11,7 +11,6 @@ from typing import Final
 
 import click
 import tomlkit
-from tomlkit.items import AoT
 
 from paxoskv.cli import F, json_option
 from paxoskv.cli.cluster.selection import endpoints_or_listed
@@ -236,9 +235,9 @@ def _edit(
     file = load(path)
     current = run_until_sigterm(_fetch_stable_map(endpoints_or_listed(endpoints, file), timeout, file))
     with _explained():
-        before: list[Table] = file.document["nodes"]
+        before: list[Table] = sorted(file.document["nodes"], key=lambda table: table["id"])
         tables = change(host_layout.follow_members(before, current, file.epoch > current.config_epoch), current.last_id)
-        document = tomlkit.parse(path.read_text(encoding="utf-8-sig"))
+        document = tomlkit.parse(path.read_text(encoding="utf-8-sig").rstrip() + "\n")
         # Repeating the command must not raise the epoch again, because the new nodes may already run with it.
         if tables != before or file.epoch <= current.config_epoch or file.replicas != current.replicas:
             document["epoch"] = max(file.epoch, current.config_epoch) + 1
@@ -251,6 +250,10 @@ def _edit(
     peers = {node.peer for node in written.nodes.values()}
     if dropped := [node.id for node in file.nodes.values() if node.id > current.last_id and node.peer not in peers]:
         warn(f"dropped the nodes {named(dropped)} of an earlier edit, which was never applied")
+    listed = {node.peer: node.tls_setting for node in file.nodes.values()}
+    for node in [written.node(number) for number in current.ids if number in written.nodes]:
+        if node.tls_setting and (old := listed.get(node.peer)) and old.text != node.tls_setting.text:
+            warn(f"node {node.id} now uses {node.tls_setting.text}; copy that to its host together with the file")
     _report(written, [node for node in written.nodes if node > current.last_id], as_json)
     if not as_json:
         certificates = f"run `paxoskv certs --config {path}`, " if "tls_dir" in tables[-1] else ""
@@ -258,15 +261,21 @@ def _edit(
 
 
 def _set_nodes(document: tomlkit.TOMLDocument, tables: list[Table]) -> None:
-    """Replace the node tables. Those that have not changed keep their comments."""
+    """Rewrite the node tables in place. This keeps the comments, and the positions by which ordinals select nodes."""
     old = document["nodes"]
-    if not isinstance(old, AoT):
-        document["nodes"] = tables
-        return
-    kept = [next((each for each in old if each.unwrap() == table), table) for table in tables]
-    for index in reversed(range(len(old))):
-        del old[index]
-    for table in kept:
+    assert isinstance(old, list)
+    by_peer = {table["peer"]: table for table in tables}
+    same = [by_peer.pop(each["peer"], None) for each in old]
+    others = list(by_peer.values())
+    successors = [table or (others.pop(0) if others else None) for table in same]
+    for index, table in reversed(list(enumerate(successors))):
+        if table is None:
+            del old[index]
+            continue
+        for name in [name for name in old[index] if name not in table]:
+            del old[index][name]
+        old[index].update({name: value for name, value in table.items() if old[index].get(name) != value})
+    for table in others:
         old.append(table)
 
 
@@ -280,6 +289,8 @@ def _save(document: tomlkit.TOMLDocument, path: Path) -> ClusterConfig:
         partial.write_text(text, encoding="utf-8")
         if target.exists():
             shutil.copymode(target, partial)
+            with contextlib.suppress(PermissionError):
+                os.chown(partial, target.stat().st_uid, target.stat().st_gid)
         datafile.sync(partial)
         partial.replace(target)
     except OSError as error:

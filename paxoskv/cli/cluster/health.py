@@ -69,8 +69,8 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
     else:
         for member in verdict.members:
             problems = [each for each in (member.problem, member.clock_problem) if each]
-            zone = f" ({zones[member.node]})" if zones.get(member.node) else ""
-            click.echo(f"node {member.node}{zone}: {', '.join(problems) or 'ok'}")
+            zone = f" (zone {zones[member.node]})" if zones.get(member.node) else ""
+            click.echo(f"node {member.node}: {', '.join(problems) or 'ok'}{zone}")
         print_findings(given + discovered, verdict)
         click.echo(verdict.summary)
         if stop:

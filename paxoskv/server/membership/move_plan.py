@@ -189,7 +189,15 @@ def from_file(current: ClusterMap, file: ApplyFile, disks: Mapping[int, str], li
 
 
 def check_not_outdated(current: ClusterMap, file: ApplyFile) -> None:
-    """Raise BadRequest if the cluster would ignore a file that differs from it."""
+    """Raise BadRequest if the cluster would ignore a file that differs from it, or mistake one of its nodes."""
+    known = {member.id: member for member in current.members}
+    for node in file.nodes:
+        # A node that joined by itself after the edit may have got the id of one of the file's new nodes.
+        if (member := known.get(node.id)) and member.peer != node.peer and member.client != node.client:
+            raise BadRequest(
+                f"node {node.id} is at {member.peer}, but the file lists it at {node.peer}; correct the file, or "
+                "repeat the `paxoskv config` command"
+            )
     zones = {member.id: member.zone for member in staying(current)}
     wanted = {node.id: node.zone or zones.get(node.id) for node in file.nodes}
     differs = wanted != zones or file.replicas not in (0, (current.move or current).replicas)

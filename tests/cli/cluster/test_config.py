@@ -1,6 +1,7 @@
 """`paxoskv config`, and the commands that take a host or zone."""
 
 import json
+import re
 import shutil
 import socket
 
@@ -13,7 +14,7 @@ from harness.waiting import eventually
 
 from paxoskv.cli import main
 from paxoskv.cli.cluster.selection import select_members
-from paxoskv.core.cluster.map import Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.server import config
 
 
@@ -67,6 +68,49 @@ def test_bad_input_is_refused_and_writes_nothing(create, tmp_path, arguments, er
     assert not list(tmp_path.iterdir())
 
 
+TABLES = """cluster = "c"
+# first
+[[nodes]]
+id = 1
+client = "a:1"
+peer = "a:2"
+# second
+[[nodes]]
+id = 2  # inside
+client = "b:1"
+peer = "b:2"
+# sizes
+[limits]
+key_bytes_max = 9"""
+INLINE = """cluster = "c"
+nodes = [
+    {id = 1, client = "a:1", peer = "a:2"},  # first
+    {id = 2, client = "b:1", peer = "b:2"},  # second
+]"""
+
+
+@pytest.mark.parametrize("text", [TABLES, INLINE], ids=["tables", "inline"])
+@pytest.mark.parametrize(
+    ("edit", "nodes"), [("replace-host a --with c", {3: "c", 2: "b"}), ("add-host c", {1: "a", 2: "b", 3: "c"})]
+)
+def test_an_edit_keeps_the_order_the_comments_and_other_settings(tmp_path, monkeypatch, text, edit, nodes):
+    path = tmp_path / "cluster.toml"
+    path.write_text(text)
+    before = config.load(path)
+
+    async def fetch_map(*_):
+        return ClusterMap.initial(before.as_change().nodes, config_epoch=1)
+
+    monkeypatch.setattr("paxoskv.cli.cluster.config._fetch_stable_map", fetch_map)
+    for _ in range(2):
+        result = CliRunner().invoke(main, ["config", *edit.split(), "--config", str(path)])
+        assert result.exit_code == 0, result.output
+        after = config.load(path)
+        assert [(node.id, node.peer.host) for node in after.nodes.values()] == list(nodes.items())
+        assert (after.epoch, after.limits) == (2, before.limits)
+        assert re.findall("#.*", path.read_text()) == re.findall("#.*", text)
+
+
 def test_names_select_nodes_hosts_and_zones(capsys):
     members = [Member(1, "a.x:1", zone="east"), Member(2, "a.x:2", zone="east"), Member(3, "a.y:1", zone="1")]
     expected = {"2": {2}, "a.x:1": {1}, "A.x": {1, 2}, "East": {1, 2}, "zone=1": {3}}
@@ -98,9 +142,7 @@ def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
     file = tmp_path / "cluster.toml"
     with Hosts(tmp_path) as hosts:
         hosts.shell = {"PAXOSKV_TLS_CA": str(tmp_path / "certs/ca.crt"), "PAXOSKV_TIMEOUT": "30"}
-        hosts.run(
-            f"paxoskv config create 127.0.0.{{1,2,3}} --nodes-per-host 2 --tls --data d --memory 1g --base-port {hosts.base}"
-        )
+        hosts.run(f"paxoskv config create 127.0.0.{{1,2,3}} --nodes-per-host 2 --tls --data d --base-port {hosts.base}")
         hosts.run("paxoskv certs --config cluster.toml")
         file.write_text(file.read_text().replace("id = 2\n", "id = 2  # Keep this.\n"))
         for host in (1, 2, 3):
@@ -110,7 +152,7 @@ def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
         eventually(lambda: hosts.spawn(0, f"paxoskv health --without zone=127.0.0.3 {endpoint}").wait() == 0)
         hosts.run(f"paxoskv put key value {endpoint}")
         hosts.stop(31, 32)
-        assert "not safe to stop nodes 3, 4" in hosts.run(f"paxoskv health --without 127.0.0.2 {endpoint}", code=1)
+        assert "not safe to stop nodes 3 and 4" in hosts.run(f"paxoskv health --without 127.0.0.2 {endpoint}", code=1)
         tables = hosts.run(f"paxoskv status {endpoint}").split("zone 127.0.0.")[1:4]
         assert [(each[0], each.count(" NO ")) for each in tables] == [("1", 0), ("2", 0), ("3", 2)]
 
@@ -123,4 +165,4 @@ def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
         assert (found["epoch"], [each["id"] for each in found["members"]]) == (2, [1, 2, 3, 4, 7, 8])
         hosts.run(f"paxoskv member remove 127.0.0.4 {endpoint}", code=2)
         hosts.stop(21, 22)
-        assert hosts.run(f"paxoskv get key {endpoint}") == "value\n"
+        assert hosts.run(f"paxoskv get key {endpoint}") == "value"

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 from msgspec import structs
@@ -12,7 +11,7 @@ from paxoskv.client.admin import members
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.server import config
 from paxoskv.server.lifecycle.startup import Startup
-from sim.system.changes import KEPT, apply, read_kept, settled, write_kept
+from sim.system.changes import KEPT, apply, edit_settings, read_kept, settled, write_kept
 from sim.system.scripted import run
 
 pytestmark = pytest.mark.extended
@@ -74,7 +73,7 @@ async def counting(stage, kv):
 def test_a_zone_is_lost_without_a_stall_and_is_replaced_in_one_move(lost, zone):
     async def script(stage, _):
         async with three_zones(stage) as kv, counting(stage, kv) as durations:
-            assert len(kv._router.topology.by_node) == 9
+            assert all(kv._router.link_to(node).connection for node in FOUNDERS)
             for node in lost:
                 stage.cluster.lose(stage.server(node), cuts_power=True)
             await asyncio.sleep(4)
@@ -113,7 +112,7 @@ def test_a_file_is_applied_without_a_restart_and_an_outdated_one_is_refused(mode
             await apply(kv, structs.replace(change, epoch=1))
 
         # A node that runs with another edit may have other addresses.
-        stage.server(5).startup = Startup(replace(file, epoch=3), 5)
+        edit_settings(stage.server(5), epoch=3)
         stage.server(4).start()
         stage.server(5).start()
         with pytest.raises(Unavailable, match="node 5 is not running yet with this file"):
