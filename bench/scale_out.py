@@ -1,7 +1,7 @@
 """Capacity and disk use of sharded clusters, on real processes with 128 clients per node. Linux only.
 
-Capacity comes from the `more-nodes` scenario of `paxoskv compare`: writes per CPU second of the busiest node.
-Wall-clock throughput scales only with a core for each node.
+It shows what sharding costs on three nodes, and how much each of nine nodes stores. The load generator loads all rows
+at once, so on few cores it understates nine nodes. For scale-out, use `paxoskv compare --scenario more-nodes`.
 """
 
 import statistics
@@ -9,12 +9,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from bench.clusters import running, scenario_runner, write_load, write_rates
+from bench.clusters import measure_writes, running, write_load
 from bench.measuring import Figures, command, interleave, median_ratio, show
 from paxoskv.storage.directory import datafile
-from paxoskv.tools.compare.modes import Leaderless, Raft
-from paxoskv.tools.compare.scenario import Pace
-from paxoskv.tools.compare.scenarios.more_nodes import MoreNodes
+from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
 from paxoskv.tools.local.launcher import STOP_S_MAX
 
 
@@ -38,6 +36,11 @@ _RATIOS: Final = (
 )
 
 
+def _write_rates(kind: type[Mode], nodes: int, keys: int, seconds: float) -> dict[str, float]:
+    with running(kind(), nodes) as system:
+        return measure_writes(system, keys, seconds)
+
+
 def _database_bytes(nodes: int, keys: int) -> int:
     """Return the largest database. A small journal limit makes checkpoints write nearly everything to it."""
     with running(_Sharded("--journal-bytes", "64k"), nodes) as system:
@@ -52,12 +55,8 @@ def _database_bytes(nodes: int, keys: int) -> int:
 def measure(quick: bool) -> Figures:
     """Measure the clusters alternately."""
     keys, seconds, rounds = (2000, 0.5, 1) if quick else (10_000, 3.0, 3)
-    with scenario_runner() as run:
-        trials = {
-            name: partial(run, MoreNodes((nodes,)), kind(), Pace(seconds, quick), write_load(nodes, keys, seconds))
-            for name, (nodes, kind) in _CLUSTERS.items()
-        }
-        runs = {name: [write_rates(sample) for [sample] in found] for name, found in interleave(trials, rounds).items()}
+    trials = {name: partial(_write_rates, kind, nodes, keys, seconds) for name, (nodes, kind) in _CLUSTERS.items()}
+    runs = interleave(trials, rounds)
     series = {name: {unit: [run[unit] for run in found] for unit in found[0]} for name, found in runs.items()}
     figures = {name: {unit: {"value": statistics.median(row[unit])} for unit in row} for name, row in series.items()}
     for top, bottom in _RATIOS:

@@ -54,7 +54,7 @@ ALLOWED = {
     "tools": set(),
     "backup": {*ENGINES, "client", "wire", "storage", "server"},
     "tools.load": {"core", "core.cluster", "client", "wire.net"},
-    "tools.compare": {"core", "tools.load", "tools.local", "raft", "server"},
+    "tools.compare": {"core", "core.cluster", "tools.load", "tools.local", "raft", "server"},
     "tools.verify": {*WIRE, "core", "tools.local", "client", "check", "server", "sim.history", "sim.workload", ""},
     "tools.film": {"core", "core.cluster", "check", "sim", "sim.workload", "wire.trace"},
     "tools.local": {

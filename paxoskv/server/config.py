@@ -262,7 +262,12 @@ def override(node: NodeConfig, overrides: dict[str, str]) -> NodeConfig:
 
 
 def render(
-    cluster: str, mode: str, nodes: list[tuple[int, str, str, str]], replicas: int | None = None, secure: bool = False
+    cluster: str,
+    mode: str,
+    nodes: list[tuple[int, str, str, str]],
+    replicas: int | None = None,
+    secure: bool = False,
+    zones: dict[int, str] | None = None,
 ) -> str:
     """Return the text of a cluster.toml. Each node is (id, client address, peer address, data directory)."""
     lines = [
@@ -275,6 +280,8 @@ def render(
         lines.append(f"replicas = {replicas}")
     for number, client, peer, data in nodes:
         lines += ["", "[[nodes]]", f"id = {number}", f'client = "{client}"', f'peer = "{peer}"', f'data = "{data}"']
+        if zones:
+            lines.append(f'zone = "{zones[number]}"')
         if secure:
             lines.append(f'tls_dir = "certs/node-{number}"')
     return "\n".join(lines) + "\n"

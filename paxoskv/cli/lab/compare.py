@@ -113,7 +113,8 @@ def _report(results: Results, html: Path | None, as_json: bool) -> None:
     try:
         if as_json:
             findings = [each._asdict() for each in verdict.findings(sections)]
-            click.echo(json.dumps(results.to_json() | {"verdict": findings}))
+            notes = {each.scenario.name: each.notes for each in sections}
+            click.echo(json.dumps(results.to_json() | {"verdict": findings, "notes": notes}))
         elif sections:
             terminal.render(make_console(), results, sections)
     finally:

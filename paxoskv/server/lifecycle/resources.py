@@ -61,6 +61,17 @@ def memory_limit(root: Path = Path("/")) -> int | None:
     return min([limit for limit in limits if limit is not None], default=None)
 
 
+def cpu_limit(root: Path = Path("/")) -> float | None:
+    """Return the lowest CPU quota of this process's control group and its ancestors, in cores, if any."""
+    limits = []
+    for group in _control_groups(root, "cpu"):
+        for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):
+            with contextlib.suppress(OSError, ValueError):  # No limit is "max" in cgroup v2, and -1 in v1.
+                quota, period = map(int, " ".join([(group / name).read_text() for name in names]).split())
+                limits.append(quota / period)
+    return min([limit for limit in limits if limit > 0], default=None)
+
+
 def _control_groups(root: Path, controller: str) -> Iterator[Path]:
     """Yield the possible directories of this process's control group and its ancestors, for cgroup v1 and v2."""
     with contextlib.suppress(OSError):

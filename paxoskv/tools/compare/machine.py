@@ -1,6 +1,7 @@
 """Describes the machine that a run is measured on."""
 
 import contextlib
+import math
 import os
 import platform
 import re
@@ -11,6 +12,8 @@ import timeit
 from pathlib import Path
 from typing import Any, Final
 
+from paxoskv.server.lifecycle.resources import cpu_limit
+
 _SYNC_SAMPLES: Final = 60
 _LOOP_STEPS: Final = 100_000
 
@@ -18,7 +21,7 @@ _LOOP_STEPS: Final = 100_000
 def describe(folder: Path) -> dict[str, Any]:
     """Return the hardware, the software, and the speeds of Python and of the disk under `folder`."""
     return {
-        "processors": len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count(),
+        "processors": _processors(),
         "model": _processor_model(),
         "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1),
         "kernel": platform.release(),
@@ -27,6 +30,15 @@ def describe(folder: Path) -> dict[str, Any]:
         "load_before": round(os.getloadavg()[0], 2),
         "fdatasync_ms": round(sync_ms(folder), 3),
     }
+
+
+def usable_cores() -> float:
+    """Return the cores that this process and its children may use, given their affinity and any CPU quota."""
+    return min(_processors(), cpu_limit() or math.inf)
+
+
+def _processors() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _processor_model() -> str:

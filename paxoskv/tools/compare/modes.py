@@ -1,17 +1,20 @@
 """paxoskv's two modes as systems to compare."""
 
 import contextlib
+import itertools
 import json
 import subprocess
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 
 from paxoskv.core.build import BUILD
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.slots import key_slot
 from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
-from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.compare.system import KeyRow, Layout, System
 from paxoskv.tools.local.launcher import free_ports, own_python
 
 _ROUTING_ATTEMPTS: Final = 10
@@ -52,7 +55,18 @@ class Mode(System):
             for index, folder in enumerate(layout.folders)
         ]
         replicas = self.replicas(count)
-        self._config.write_text(config.render(f"compare-{self.name}", self.mode, nodes, replicas), encoding="utf-8")
+        zones = {index + 1: f"host-{index * layout.zones // count + 1}" for index in range(count)}
+        self._zones = zones if replicas and layout.zones else {}
+        text = config.render(f"compare-{self.name}", self.mode, nodes, replicas, zones=self._zones)
+        self._config.write_text(text, encoding="utf-8")
+
+    def rows(self) -> list[KeyRow]:
+        members = [Member(number, zone=self._zones.get(number, "")) for number in self.numbers()]
+        cluster_map = ClusterMap.initial(members, self.replicas(len(members)) or 0)
+        sets = cluster_map.replica_sets()
+        if len(sets) == 1 or sum(map(len, sets)) > len(members):
+            return []
+        return [KeyRow(nodes, _hash_tag_on(cluster_map, nodes)) for nodes in sets]
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         command = [*self.program, "serve", "--config", str(self._config), "--node", str(number), *self._options]
@@ -81,6 +95,11 @@ class Mode(System):
     def _run(self, *arguments: str) -> str:
         command = [*self.program, *arguments, "--endpoints", self.endpoints(self.numbers())]
         return subprocess.run(command, capture_output=True, text=True, env=processes.environment(), check=False).stdout
+
+
+def _hash_tag_on(cluster_map: ClusterMap, nodes: tuple[int, ...]) -> str:
+    tags = (f"{{{number}}}" for number in itertools.count())
+    return next(tag for tag in tags if cluster_map.range_of(key_slot(tag.encode())).old == nodes)
 
 
 class Leaderless(Mode):

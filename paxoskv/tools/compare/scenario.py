@@ -100,13 +100,17 @@ class Trial:
     def sample(self, point: Point, load: Load, numbers: Sequence[int] = ()) -> dict[str, Any]:
         """Measure the load for the length of one sample, and record the result."""
         self.show(" ".join(f"{name}={value}" for name, value in point.items()))
+        found = self.measure(load, numbers)
+        self.record(point, found)
+        return found
+
+    def measure(self, load: Load, numbers: Sequence[int] = ()) -> dict[str, Any]:
+        """Measure the load for the length of one sample, without recording it."""
         inserts = load.fill and (load.op == "scan" or load.distribution == "latest")
         if inserts or not self.workload.fill:
             # Otherwise its first writes would overwrite those of the previous sample.
             load = replace(load, prefix=f"{load.prefix}{secrets.token_hex(2)}/")
-        found = self.system.drive(replace(load, seconds=self.pace.seconds, fill=inserts), numbers)
-        self.record(point, found)
-        return found
+        return self.system.drive(replace(load, seconds=self.pace.seconds, fill=inserts), numbers)
 
 
 class Scenario(ABC):

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.links import Links
@@ -31,6 +31,16 @@ class Layout:
     """The longest round trip, for systems whose timeouts must be set to match."""
     cache_bytes: str = ""
     """paxoskv's `--cache-bytes`, or empty for its default. Other systems ignore it."""
+    zones: int = 0
+    """The number of zones over which a sharded cluster's nodes are divided in order, as over hosts. 0 means none."""
+
+
+class KeyRow(NamedTuple):
+    """Nodes that store the same keys, and no others."""
+
+    nodes: tuple[int, ...]
+    prefix: str
+    """Keys that start with this belong to the row."""
 
 
 def node_folders(parent: Path, count: int) -> list[Path]:
@@ -94,6 +104,10 @@ class System(ABC):
     @abstractmethod
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         """Return the command that runs a load through these nodes."""
+
+    def rows(self) -> list[KeyRow]:
+        """Return the rows, or nothing unless the running cluster divides its keys among several disjoint ones."""
+        return []
 
     def leader(self) -> int | None:
         """Return the current leader, if any."""

@@ -1,45 +1,195 @@
-"""Capacity by cluster size."""
+"""Capacity by cluster size: measured if the machine has a core for every process, and otherwise estimated.
 
+On too few cores, loading all rows at once mostly measures the sharing of those cores. Rows exchange no writes, so each
+can be loaded alone, with as many busy processes as a cluster of three has. Even those may share cores, so the estimate
+does not add wall-clock rates. It adds each row's operations per CPU second of its busiest node.
+"""
+
+import statistics
+from collections import Counter
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
+from paxoskv.tools.compare import machine
+from paxoskv.tools.compare.load import Load, Measurement
+from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
-from paxoskv.tools.compare.system import Layout
-from paxoskv.tools.compare.tables import Column, Table
+from paxoskv.tools.compare.system import KeyRow, Layout
+from paxoskv.tools.compare.tables import Cell, Column, Table
 
 CLIENTS_PER_NODE: Final = 128
+_ZONES: Final = 3
+_PER_CPU: Final = "ops_per_busiest_cpu_s"
+_MEASURED: Final = "measured_ops_per_s"
+_ESTIMATED: Final = "estimated_ops_per_s"
+# A node that uses less of its core than this is waiting for something else.
+_BUSY_SHARE_MIN: Final = 0.8
+_ASSUMPTIONS: Final = (
+    "each node has one core, and no more, although etcd could use several",
+    "that core is the limit, and not the disk, the network or the clients",
+    "the load is spread evenly over the rows, and no operation crosses rows",
+    "a row costs the same while the others are busy",
+    "batches stay as large as here, although a client that uses all rows splits its batches among them",
+)
 
 
 class MoreNodes(Scenario):
     name = "more-nodes"
     title = "Cluster size"
     method = (
-        f"The load generator runs {CLIENTS_PER_NODE} clients per node. Paxos mode keeps three replicas of each key; a "
-        "single log goes to every node. All nodes share this machine, so wall-clock throughput cannot scale unless it "
-        "has a core for each. Operations per CPU second of the busiest node (Linux only) estimate the capacity with a "
-        "core per node."
+        f"The load has {CLIENTS_PER_NODE} clients per node. Paxos mode keeps each key on one row of three nodes. A "
+        "single log goes to every node, so its whole cluster is one row. Figures per CPU second need Linux."
     )
-    samples, other_s = (3, 3), (15.0, 11.0)
+    samples, other_s = (6, 6), (20.0, 14.0)
     needs_replicas = True
 
     def __init__(self, sizes: tuple[int, ...] = (3, 6, 9)) -> None:
         self._sizes = sizes
 
     def run(self, trial: Trial) -> None:
+        # The largest cluster decides for all, because the report divides one size's figure by another's.
+        largest, cores = max(self._sizes), machine.usable_cores()
+        needed = largest + max(largest, trial.workload.processes)
         for count in self._sizes:
             trial.show(f"starting {count} nodes")
-            trial.start(Layout(trial.folders(count)))
-            load = replace(trial.workload, clients=CLIENTS_PER_NODE * count)
-            trial.warm_up(load, trial.pace.pick(None, 0.1))
-            trial.sample({"nodes": count}, load)
+            trial.start(Layout(trial.folders(count), zones=_ZONES))
+            found = _measure_capacity(trial) if cores >= needed else _estimate_capacity(trial)
+            trial.record({"nodes": count}, found | {"cores": cores, "cores_needed": needed})
 
     def tables(self, results: Results) -> list[Table]:
         def columns(figure: str) -> list[Column]:
             return [Column(f"{count} nodes", figure, {"nodes": count}) for count in results.points(self.name, "nodes")]
 
-        mix = results.workload.mix.capitalize()
-        return [
-            Table(f"{mix} per CPU second of the busiest node", columns("ops_per_busiest_cpu_s"), "bars", "higher"),
-            Table(f"{mix} per second on this machine", columns("ops_per_s"), None, "higher"),
+        mix = results.workload.mix
+        found = [
+            Table(f"Measured {mix} per second with a core for every process", columns(_MEASURED), "bars", "higher"),
+            Table(f"Estimated {mix} per second with a core per node", columns(_ESTIMATED), "bars", "higher"),
+            Table(
+                f"{mix.capitalize()} per CPU second of the busiest node, all rows loaded",
+                columns(_PER_CPU),
+                "bars",
+                "higher",
+            ),
         ]
+        if not self._having(results, _MEASURED):
+            title = f"{mix.capitalize()} per second on this machine, all rows loaded"
+            found.append(Table(title, columns("ops_per_s"), None, "higher"))
+        return found
+
+    def notes(self, results: Results) -> list[str]:
+        if not (samples := self._having(results, "cores")):
+            return [
+                "This run used the load generator, with all rows loaded and the same keys at each size. Its processes "
+                "shared the machine's cores, which lowers both figures for larger clusters."
+            ]
+        driver = "the load generator" if results.workload.route == "any" else "the public client"
+        notes = [f"Calls go through {driver}, and each row has the workload's number of keys."]
+        if measured := self._having(results, _MEASURED):
+            notes.append("The machine has a core for every node and load process, so all rows are loaded at once.")
+            if any(each[_PER_CPU] and each[_MEASURED] < _BUSY_SHARE_MIN * each[_PER_CPU] for each in measured):
+                notes.append(
+                    f"In some samples no node used {_BUSY_SHARE_MIN:.0%} of a core, so the clients or the disk may "
+                    "have been the limit."
+                )
+            return notes + self._ratios(results, _MEASURED, "Measured")
+        notes.append(
+            f"A core for every node and load process takes {samples[0]['cores_needed']}, and this run had "
+            f"{samples[0]['cores']:g}, so it cannot measure scale-out."
+        )
+        if estimated := self._having(results, _ESTIMATED):
+            notes.append(
+                "The estimate loads one row at a time, and adds up the rows' operations per CPU second of the busiest "
+                f"node. It assumes that: {'; '.join(estimated[0]['estimate_assumes'])}."
+            )
+        if not _divides_by_row(results.workload):
+            notes.append("This workload cannot be divided by row, so the whole cluster counts as one.")
+        return notes + self._ratios(results, _ESTIMATED, "Estimated")
+
+    def _having(self, results: Results, figure: str) -> list[dict[str, Any]]:
+        return [each["data"] for each in results.select(self.name) if each["data"].get(figure) is not None]
+
+    def _ratios(self, results: Results, figure: str, kind: str) -> list[str]:
+        """Compare the largest cluster with the smallest, and with Raft mode's best, within each round."""
+
+        def by_round(system: str, nodes: int) -> dict[int, float]:
+            records = results.select(self.name, system, nodes=nodes)
+            return {each["repeat"]: each["data"][figure] for each in records if each["data"].get(figure)}
+
+        def ratio(top: dict[int, float], bottom: dict[int, float]) -> Cell | None:
+            return Cell.of([value / bottom[repeat] for repeat, value in top.items() if repeat in bottom])
+
+        sizes = results.points(self.name, "nodes")
+        smallest, largest = sizes[0], sizes[-1]
+        notes = []
+        gains = {each: ratio(by_round(each, largest), by_round(each, smallest)) for each in results.systems(self.name)}
+        if smallest < largest and any(gains.values()):
+            listed = ", ".join(f"{results.title(system)} {gain}" for system, gain in gains.items() if gain)
+            notes.append(f"{kind} capacity of {largest} nodes over {smallest}: {listed}.")
+        raft = {nodes: rounds for nodes in sizes if (rounds := by_round(Raft.name, nodes))}
+        if raft:
+            best = max(raft, key=lambda nodes: statistics.median(raft[nodes].values()))
+            if lead := ratio(by_round(Leaderless.name, largest), raft[best]):
+                notes.append(
+                    f"{kind} capacity of {largest} nodes in Paxos mode over Raft mode's best cluster, of {best} nodes: "
+                    f"{lead}."
+                )
+        return notes
+
+
+def _measure_capacity(trial: Trial) -> Measurement:
+    """Load all rows, from a process per node."""
+    nodes = trial.system.numbers()
+    load = replace(_load_on(trial, _rows(trial)), processes=max(len(nodes), trial.workload.processes))
+    found = _sample(trial, f"nodes={len(nodes)}", load)
+    return found | {_MEASURED: found["ops_per_s"]}
+
+
+def _estimate_capacity(trial: Trial) -> Measurement:
+    """Load each row alone, and then all. In this order, each row's nodes are as fresh as those of a single row."""
+    rows, label = _rows(trial), f"nodes={len(trial.system.numbers())}"
+    alone = [
+        _sample(trial, f"{label} row={index}", _load_on(trial, [row]))
+        for index, row in enumerate(rows if len(rows) > 1 else [], 1)
+    ]
+    found = _sample(trial, label, _load_on(trial, rows))
+    samples = alone or [found]
+    rates = [each[_PER_CPU] for each in samples]
+    return found | {
+        _ESTIMATED: None if None in rates else sum(rates),
+        "estimate_assumes": list(_ASSUMPTIONS),
+        "rows": [
+            {"nodes": list(row.nodes)} | {name: each[name] for name in ("ops_per_s", _PER_CPU, "server_cpu_us")}
+            for row, each in zip(rows, samples, strict=True)
+        ],
+        "errors_of_rows": dict(sum((Counter(each["errors"]) for each in alone), Counter[str]())),
+    }
+
+
+def _divides_by_row(load: Load) -> bool:
+    """A scan reads all rows, and a single key or a hash tag keeps the load on one."""
+    return load.op != "scan" and load.distribution != "one-key" and "{" not in load.prefix
+
+
+def _rows(trial: Trial) -> list[KeyRow]:
+    rows = trial.system.rows() if _divides_by_row(trial.workload) else []
+    return rows or [KeyRow(tuple(trial.system.numbers()), "")]
+
+
+def _load_on(trial: Trial, rows: list[KeyRow]) -> Load:
+    """Return the load for one row or for all. Clients and keys grow together, which keeps conflicts equally rare."""
+    workload = trial.workload
+    return replace(
+        workload,
+        # Only the generator can ignore the cluster's routing.
+        driver="generator" if workload.route == "any" else "client",
+        clients=CLIENTS_PER_NODE * sum(len(row.nodes) for row in rows),
+        keys=workload.keys * len(rows),
+        prefix=(rows[0].prefix if len(rows) == 1 else "") + workload.prefix,
+    )
+
+
+def _sample(trial: Trial, label: str, load: Load) -> Measurement:
+    trial.warm_up(load, trial.pace.pick(None, 0.1))
+    trial.show(label)
+    return trial.measure(load)
