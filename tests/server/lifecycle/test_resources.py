@@ -6,7 +6,7 @@ import pytest
 
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server.lifecycle import process, resources
-from paxoskv.server.lifecycle.resources import check_threads, memory_limit
+from paxoskv.server.lifecycle.resources import check_threads, cpu_limit, memory_limit
 from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring.logs import NodeLog
 
@@ -60,3 +60,17 @@ def test_an_oversized_cache_causes_a_warning(
     process._warn_of_low_memory(log, 256 << 20, 1 << 20, MODES[mode])
     log.flush(60)
     assert (f'"too little memory" limit_mib={limit_mib} needed_mib={needed_mib}' in capfd.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(
+    ("group", "files", "cores"),
+    [
+        ("0::/a/b", {"a/b/cpu.max": "max 100000", "a/cpu.max": "250000 100000"}, 2.5),
+        ("0::/", {"cpu.max": "max 100000"}, None),
+        ("1:cpu:/", {"cpu/cpu.cfs_quota_us": "50000", "cpu/cpu.cfs_period_us": "100000"}, 0.5),
+        ("1:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, None),
+    ],
+)
+def test_the_cpu_limit_is_the_lowest_quota(tmp_path: Path, group: str, files: dict, cores: float | None) -> None:
+    write_cgroup_files(tmp_path, group, files)
+    assert cpu_limit(tmp_path) == cores

@@ -81,7 +81,7 @@ class MoreNodes(Scenario):
         if not (samples := self._having(results, "cores")):
             return [
                 "This run used the load generator, with all rows loaded and the same keys at each size. Its processes "
-                "shared the machine's cores, which lowers both figures for larger clusters."
+                "shared the machine's cores, so it may understate larger clusters."
             ]
         driver = "the load generator" if results.workload.route == "any" else "the public client"
         notes = [f"Calls go through {driver}, and each row has the workload's number of keys."]
