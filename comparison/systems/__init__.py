@@ -4,7 +4,7 @@ from typing import Final
 
 from comparison.systems.etcd import Etcd
 from comparison.systems.gryadka import Gryadka
-from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, ThreadedLeaderless
+from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, SpreadLeaderless, ThreadedLeaderless
 from comparison.systems.pysyncobj import PySyncObj
 from comparison.systems.redis import Redis
 from comparison.systems.zookeeper import ZooKeeper
@@ -24,5 +24,6 @@ ALL: Final[dict[str, type[System]]] = {
         ThreadedLeaderless,
         CompiledLeaderless,
         CompiledRaft,
+        SpreadLeaderless,
     )
 }

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 from comparison.install import REPOSITORY
-from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
+from paxoskv.tools.compare.modes import Leaderless, Mode, Raft, Spread
 from paxoskv.tools.compare.processes import Missing
 
 
@@ -15,6 +15,13 @@ class ThreadedLeaderless(Leaderless):
     title = "Paxos mode, no io_uring"
     environment = {"PAXOSKV_IO_URING": "0"}
     scenarios = frozenset({"clients"})
+    quick = False
+
+
+class SpreadLeaderless(Spread):
+    """The other routing setting, measured only on request."""
+
+    scenarios = frozenset()
     quick = False
 
 

@@ -76,8 +76,8 @@ def test_with_too_few_cores_the_rows_are_loaded_alone_and_their_sum_is_labelled(
     terminal.render(console, results, sections)
     for text in (console.file.getvalue(), page.render(results, sections)):
         assert all(each in text for each in results.records[0]["data"]["estimate_assumes"])
-        assert "Estimated capacity of 9 nodes over 3: Paxos mode 3, Raft mode 1.09." in text
-        assert "best cluster, of 9 nodes: 2.5." in text
+        assert "Estimated capacity of 9 nodes over 3: Paxos mode 3; Raft mode 1.09." in text
+        assert "Paxos mode with 9 nodes over Raft mode at its best size of 9: 2.5, estimated." in text
         assert "Failed calls in all rounds: Paxos mode 5, Raft mode 2." in text
         assert "Measured" not in text
 
@@ -100,6 +100,15 @@ def test_with_a_core_for_every_process_all_rows_are_loaded_and_nothing_is_estima
 def test_rows_are_not_added_up_if_the_load_or_the_nodes_cannot_be_divided(run, nodes, changes):
     results, _ = run(2, [canned(Leaderless, [], {128 * nodes: 1000})], (nodes,), replace(WORKLOAD, **changes))
     assert results.values("more-nodes", "leaderless", "estimated_ops_per_s") == [1000]
+
+
+def test_paxos_mode_is_compared_only_with_raft_mode_of_the_same_build(run):
+    raft = canned(Raft, [], {384: 1000})
+    other = type("Other", (canned(Raft, [], {384: 4000}),), {"name": "other", "title": "Other", "build": "other"})
+    _, [section] = run(2, [canned(Leaderless, [], {384: 500}), raft, other], (3,))
+    assert [note for note in section.notes if "best size" in note] == [
+        "Paxos mode with 3 nodes over Raft mode at its best size of 3: 0.5, estimated."
+    ]
 
 
 def test_without_cpu_times_there_is_no_estimate(run):

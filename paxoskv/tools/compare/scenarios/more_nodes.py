@@ -41,7 +41,7 @@ class MoreNodes(Scenario):
         f"The load has {CLIENTS_PER_NODE} clients per node. Paxos mode keeps each key on one row of three nodes. A "
         "single log goes to every node, so its whole cluster is one row. Figures per CPU second need Linux."
     )
-    samples, other_s = (6, 6), (20.0, 14.0)
+    samples, other_s = (6, 6), (17.0, 14.0)
     needs_replicas = True
 
     def __init__(self, sizes: tuple[int, ...] = (3, 6, 9)) -> None:
@@ -124,17 +124,28 @@ class MoreNodes(Scenario):
         notes = []
         gains = {each: ratio(by_round(each, largest), by_round(each, smallest)) for each in results.systems(self.name)}
         if smallest < largest and any(gains.values()):
-            listed = ", ".join(f"{results.title(system)} {gain}" for system, gain in gains.items() if gain)
+            listed = "; ".join(f"{results.title(system)} {gain}" for system, gain in gains.items() if gain)
             notes.append(f"{kind} capacity of {largest} nodes over {smallest}: {listed}.")
-        raft = {nodes: rounds for nodes in sizes if (rounds := by_round(Raft.name, nodes))}
-        if raft:
-            best = max(raft, key=lambda nodes: statistics.median(raft[nodes].values()))
-            if lead := ratio(by_round(Leaderless.name, largest), raft[best]):
+        for paxos, raft in _pairs_of_modes(results):
+            if not (by_size := {nodes: rounds for nodes in sizes if (rounds := by_round(raft, nodes))}):
+                continue
+            _, best = max((statistics.median(rounds.values()), nodes) for nodes, rounds in by_size.items())
+            if lead := ratio(by_round(paxos, largest), by_size[best]):
                 notes.append(
-                    f"{kind} capacity of {largest} nodes in Paxos mode over Raft mode's best cluster, of {best} nodes: "
-                    f"{lead}."
+                    f"{results.title(paxos)} with {largest} nodes over {results.title(raft)} at its best size of "
+                    f"{best}: {lead}, {kind.lower()}."
                 )
         return notes
+
+
+def _pairs_of_modes(results: Results) -> list[tuple[str, str]]:
+    """Pair each variant of Paxos mode with Raft mode in the same build."""
+    systems = results.about["systems"]
+    paxos, raft = (
+        [name for name, each in systems.items() if each["configuration"].get("mode") == kind.mode]
+        for kind in (Leaderless, Raft)
+    )
+    return [(one, other) for one in paxos for other in raft if systems[one].get("build") == systems[other].get("build")]
 
 
 def _measure_capacity(trial: Trial) -> Measurement:
