@@ -27,6 +27,13 @@ RunScenario = Callable[[Scenario, Mode, Pace, Load], list[Measurement]]
 """Runs one trial with a workload, and returns its samples."""
 
 
+class Sharded(Leaderless):
+    """Sets the replication factor even on three nodes."""
+
+    def replicas(self, nodes: int) -> int:
+        return 3
+
+
 @contextlib.contextmanager
 def scenario_runner() -> Iterator[RunScenario]:
     """Provide a function that runs scenarios. Those that do not disturb their cluster share one."""

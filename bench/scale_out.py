@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from bench.clusters import running, scenario_runner, write_load, write_rates
+from bench.clusters import Sharded, running, scenario_runner, write_load, write_rates
 from bench.measuring import Figures, command, interleave, median_ratio, show
 from paxoskv.storage.directory import datafile
 from paxoskv.tools.compare.modes import Leaderless, Raft
@@ -17,18 +17,10 @@ from paxoskv.tools.compare.scenario import Pace
 from paxoskv.tools.compare.scenarios.more_nodes import MoreNodes
 from paxoskv.tools.local.launcher import STOP_S_MAX
 
-
-class _Sharded(Leaderless):
-    """Sets the replication factor even on three nodes."""
-
-    def replicas(self, nodes: int) -> int:
-        return 3
-
-
 _CLUSTERS: Final = {
     "3 nodes, unsharded": (3, Leaderless),
-    "3 nodes": (3, _Sharded),
-    "9 nodes": (9, _Sharded),
+    "3 nodes": (3, Sharded),
+    "9 nodes": (9, Sharded),
     "9 nodes, Raft": (9, Raft),
 }
 _RATIOS: Final = (
@@ -40,7 +32,7 @@ _RATIOS: Final = (
 
 def _database_bytes(nodes: int, keys: int) -> int:
     """Return the largest database. A small journal limit makes checkpoints write nearly everything to it."""
-    with running(_Sharded("--journal-bytes", "64k"), nodes) as system:
+    with running(Sharded("--journal-bytes", "64k"), nodes) as system:
         system.drive(replace(write_load(nodes, keys, 1.5), value_size=500))
         for node in system.nodes.values():
             node.process.terminate()

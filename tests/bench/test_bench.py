@@ -196,6 +196,12 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
             {key: ["ratio"] for key in ("writes per CPU s", "writes per s", "database size")},
         ),
         (
+            "idle",
+            1,
+            "3 nodes",
+            {key: ["value"] for key in ("CPU ms per s", "busiest node's", "connections", "frames per s", "kB per s")},
+        ),
+        (
             "failover",
             5,
             "paxos, partition",
