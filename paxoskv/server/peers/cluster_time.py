@@ -57,6 +57,8 @@ ROUNDING_MS: Final = 2
 _READING_LIFETIME_MS: Final = 3000
 # The local clocks are read for every heartbeat, which is too often to repeat the estimate in a large cluster.
 _UPDATE_MS: Final = 100
+# So is every reading of a peer's clock. The estimate is repeated about this often while each peer sends one.
+_UPDATES_PER_ROUND: Final = 4
 # A running node calls `observe` more often than this.
 _PAUSE_MS: Final = 750
 # Heartbeats of older releases have no echo. Their assumed delay, and how long after a request one counts as its answer.
@@ -90,6 +92,10 @@ class ClusterTime:
         self._now = self._updated_at = now
         self._own = system_ms - now
         self._readings: dict[int, _Reading] = {}
+        self._unused_readings = 0
+        """How many readings have arrived since `_updated_at`."""
+        self._clock_count = 0
+        """How many voters' clocks could be read at `_updated_at`."""
         self._requested_at = -inf
         self._first_valid_request = self.request
         self._offset: float | None = None
@@ -177,7 +183,9 @@ class ClusterTime:
         # The single time of release 0.2.0, which reports no clock count, may be ahead through drift.
         if clock_count and bounds is not None and self._has_fallen_behind(bounds):
             self._start_learning()
-        self._update()
+        self._unused_readings += 1
+        if previous is None or not self._may_defer_update(interval(system_ms), previous.system):
+            self._update()
         if previous is None:
             return True
         return report is not None and (previous.report is None or previous.report.request != report.request)
@@ -192,9 +200,14 @@ class ClusterTime:
         now, estimate = self._now, None
         earliest_ms, latest_ms = [_to_time(now + each) for each in self._bounds.aged(now - self._updated_at)]
         if self._offset is not None and not self._is_learning and not self._is_confirming:
-            estimate = Estimate(_to_time(now + self._offset), earliest_ms, latest_ms, self._clock_count())
+            estimate = Estimate(_to_time(now + self._offset), earliest_ms, latest_ms, self._clock_count)
         # Release 0.2.0 catches up with `cluster_ms`. With slack in it, a fast clock would pull that node ever further.
         return ClockReport(self.request, floor(now), earliest_ms if self.is_known else None, echo, estimate)
+
+    def _may_defer_update(self, clock: Interval, previous: Interval) -> bool:
+        """Whether a reading of a peer's system clock may wait for others. That is as safe as a delayed heartbeat."""
+        is_routine = self.is_known and abs(clock.low - previous.low) <= STEP_MS
+        return is_routine and self._unused_readings < len(self._readings) // _UPDATES_PER_ROUND
 
     def _may_have_been_suspended(self, previous_own: float) -> bool:
         """Whether the system clock has leapt ahead of the monotonic clock (T4)."""
@@ -235,6 +248,8 @@ class ClusterTime:
         self._readings = {
             peer: each for peer, each in self._readings.items() if self._now - each.received_at <= _READING_LIFETIME_MS
         }
+        self._unused_readings = 0
+        self._clock_count = sum([node == self._node or node in self._readings for node in self._voters])
         if self._is_learning:
             self._learn()
         if self._offset is not None and not self._is_learning:
@@ -314,9 +329,9 @@ class ClusterTime:
 
     def _allowed_range(self, answers_only: bool = False) -> Interval:
         """Return the majority range of the system clocks, narrowed by the bounds of better informed peers (T1, T7)."""
-        allowed, clock_count = self._majority_range(self._system_clocks(answers_only)), self._clock_count()
+        allowed = self._majority_range(self._system_clocks(answers_only))
         for reading in self._select(answers_only).values():
-            if reading.bounds is not None and self._is_better_informed(reading, clock_count):
+            if reading.bounds is not None and self._is_better_informed(reading, self._clock_count):
                 allowed = allowed.narrowed(self._aged(reading, reading.bounds))
         return allowed
 
@@ -360,9 +375,6 @@ class ClusterTime:
 
     def _votes(self, clocks: dict[int, Interval]) -> list[Interval]:
         return [clocks[node] for node in self._voters if node in clocks]
-
-    def _clock_count(self) -> int:
-        return sum([node == self._node or node in self._readings for node in self._voters])
 
     def _system_clocks(self, answers_only: bool = False) -> dict[int, Interval]:
         clocks = {peer: self._aged(each, each.system) for peer, each in self._select(answers_only).items()}

@@ -178,10 +178,10 @@ def settled(*errors, **options):
     return network
 
 
-def run_seed(seed):
+def run_seed(seed, sizes=(3, 3, 4, 5, 6, 7)):
     """Keep a changing minority of the clocks wrong, among crashes, partitions, pauses and suspensions."""
     rng = random.Random(seed)
-    size = rng.choice([3, 3, 4, 5, 6, 7])
+    size = rng.choice(sizes)
 
     def draw_error():
         return rng.choice([-1, 1]) * rng.choice([5000, 60_000, 8 * HOUR, EPOCH + HOUR])
@@ -278,10 +278,10 @@ def test_a_drifting_monotonic_clock_follows_the_one_system_clock_that_is_right()
 DRIFTS = pytest.mark.parametrize("drift", [0.08, -0.08])
 
 
-def run_drifting_seed(seed):
+def run_drifting_seed(seed, sizes=(3, 3, 4, 5)):
     """Let a minority of the clocks drift and step, among crashes, pauses, partitions and one-way cuts."""
     rng = random.Random(seed)
-    size = rng.choice([3, 3, 4, 5])
+    size = rng.choice(sizes)
     wrong = rng.sample(range(1, size + 1), (size - 1) // 2)
     network = settled(*[0] * size, seed=seed)
     network.delay = (0.1, rng.choice([1, 20, 100]))
@@ -327,6 +327,26 @@ def run_drifting_seed(seed):
 def test_a_minority_of_drifting_clocks_cuts_no_ttl_short(seeds):
     for seed in seeds:
         run_drifting_seed(seed)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("run", [run_seed, run_drifting_seed])
+@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 15), marks=pytest.mark.slow)])
+def test_wrong_clocks_cut_no_ttl_short_in_a_cluster_that_defers_readings(run, seeds):
+    for seed in seeds:
+        run(seed, sizes=(9, 13))
+
+
+@pytest.mark.extended
+def test_a_large_cluster_does_not_repeat_the_estimate_for_every_heartbeat(monkeypatch):
+    network, updated, update = Network(*[0] * 24), [], ClusterTime._update
+    network.run(1000)
+    monkeypatch.setattr(ClusterTime, "_update", lambda time: updated.append(update(time)))
+    for _ in range(10):
+        network.run(100)
+        assert None not in network.errors()
+        assert network.lateness() < 2
+    assert len(updated) / 24 < 20, "per node and second, in which 46 heartbeats arrive"
 
 
 @DRIFTS
