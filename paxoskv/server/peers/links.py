@@ -43,6 +43,9 @@ class PeerLinks:
         self._recorded = recorded
         if not self._is_started:
             self.by_node = {node: link for node, link in self.by_node.items() if node in recorded}
+        sharing = {node for each in context.cluster_map.ranges if context.id in each.nodes for node in each.nodes}
+        for node, link in self.by_node.items():
+            link.path.shares_keys = node in sharing
 
     def open(self, node: int, advertised: str, overrides_file: bool = False) -> None:
         """Open or redirect the link to a node, if it has a valid address.

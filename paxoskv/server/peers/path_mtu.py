@@ -18,6 +18,8 @@ from paxoskv.wire import framing, peer
 # Large enough to fill a jumbo frame.
 _PADDING: Final = framing.pack(peer.Padding(bytes(9000)))
 _INTERVAL_S: Final = 5.0
+# Most peers in a large cluster share no keys with this node, and their padding would be most of its idle traffic.
+_UNSHARED_INTERVAL_S: Final = 60.0
 # The padding has this long to arrive, plus some round trips for TCP's slow start and retransmissions.
 _DELIVERY_S: Final = 1.5
 _DELIVERY_ROUND_TRIPS: Final = 8
@@ -36,12 +38,15 @@ class PathMtu:
         self._connect = connect
         self._is_suspected = asyncio.Event()
         self._padded_at = -math.inf
+        self.shares_keys = True
+        """Whether the peer and this node are in some replica set together."""
         self.drops_large_packets = False
 
     def pad_if_due(self, connection: Outgoing) -> None:
         """Send padding on the link's connection. A suspected path gets none, so that small messages keep passing."""
         now = self._context.now()
-        is_due = now - self._padded_at >= _INTERVAL_S and not self._is_suspected.is_set()
+        interval_s = _INTERVAL_S if self.shares_keys else _UNSHARED_INTERVAL_S
+        is_due = now - self._padded_at >= interval_s and not self._is_suspected.is_set()
         if is_due and not connection.is_blocked and not connection.transport.is_closing():
             self._padded_at = now
             connection.write(_PADDING)

@@ -62,6 +62,8 @@ class Peers:
         self.is_waiting_to_join = storage.membership.joining
         self.removed_handshakes = 0
         """Handshakes with removed nodes, which may still commit transactions that no backup hears of (X18)."""
+        self._have_links_changed = False
+        """Whether a link or the map has changed since the members' capabilities were compared."""
         self._hello = peer.PeerHello(
             mode=config.mode,
             cluster=config.cluster,
@@ -115,6 +117,7 @@ class Peers:
             self._hello = replace(self._hello, map_epoch=current.epoch, cluster_map=current.encode())
         self.registry.follow(current)
         self._links.follow_map()
+        self._have_links_changed = True
 
     def start(self) -> None:
         """Start connecting to all peers."""
@@ -170,6 +173,7 @@ class Peers:
 
     def _enable_features(self) -> None:
         """Enable what all members support. A removed node counts until it stops, so that it can finish its requests."""
+        self._have_links_changed = False
         if set(self.reachable()).issuperset(self._context.cluster_map.ids):
             self._cluster.enable_common_features([link.capabilities for link in self.links.values() if link.up])
 
@@ -319,11 +323,13 @@ class Peers:
 
     def on_reachable(self, node: int) -> None:
         """Tell the engine that a peer is up."""
+        self._have_links_changed = True
         self._driver.engine.peer_up(node, self.registry.incarnations[node], self._context.now())
         self._driver.wake()
 
     def on_unreachable(self, node: int) -> None:
         """Tell the engine that a peer is down."""
+        self._have_links_changed = True
         self._driver.engine.peer_lost(node, self._context.now())
         self._driver.wake()
         # Until they hear of it, the other nodes would report a broken link instead of a stopped node.
@@ -351,7 +357,8 @@ class Peers:
         self._cluster.record_heartbeat(hello, heartbeat)
         self.heartbeats[node] = heartbeat
         self.maps.record_heartbeat(heartbeat)
-        self._enable_features()
+        if self._have_links_changed:
+            self._enable_features()
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
         self._context.clocks.record_heartbeat(node, heartbeat.wall_ms, heartbeat.clock)
         if self.registry.record_heartbeat(node, heartbeat.commits, heartbeat.votes, heartbeat.founder):
