@@ -52,6 +52,8 @@ class Target:
     pids: Sequence[int]
     own_keys: bool = False
     """Whether each port gets its own keys. No key changes owner, which bounds the gain from cheaper takeovers."""
+    prefix: str = ""
+    """The start of every key, such as a hash tag."""
 
 
 @contextlib.contextmanager
@@ -147,9 +149,9 @@ def measure(target: Target, test: str, clients: int, pipeline: int, requests: in
 
 def _workload_arguments(target: Target, index: int, test: str) -> list[str]:
     """Return the workload arguments of the redis-benchmark that connects to `target.ports[index]`."""
-    if not target.own_keys:
+    if not (target.own_keys or target.prefix):
         return ["-t", test, "-r", str(_KEYS), "-d", str(_VALUE_BYTES)]
-    key = f"{index:03}:__rand_int__"  # The same length as the keys that `-t` generates.
+    key = f"{target.prefix}{index:03}:__rand_int__"  # Without a prefix, as long as the keys that `-t` generates.
     value = ["x" * _VALUE_BYTES] if test == "set" else []
     return ["-r", str(_KEYS // len(target.ports)), test.upper(), key, *value]
 
