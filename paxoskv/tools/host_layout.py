@@ -116,6 +116,12 @@ def follow_members(tables: Sequence[Table], current: ClusterMap, is_edited: bool
         for table in unused:  # Undo a replacement that was aborted, or never applied.
             if table["id"] > member.id and Address.parse(table["peer"]).port == peer.port:
                 return _moved(table, peer.host.lower(), "")
+        if any(["data" in table or "tls_dir" in table for table in tables]):
+            # An entry without them would start the node in an empty directory, or without TLS.
+            raise ValueError(
+                f"the file lacks node {member.id} at {member.peer}, so its directories are unknown; use the newest "
+                "file or, if the node joined by itself, add a [[nodes]] table for it"
+            )
         return {"id": member.id, "client": member.client, "peer": member.peer}
 
     return [
@@ -155,12 +161,6 @@ def _nodes_on(tables: Sequence[Table], host: str) -> list[Table]:
     found = [table for table in tables if host_of(table) == host]
     if not found:
         raise ValueError(f"no member runs on {host}; the hosts are {', '.join(dict.fromkeys(map(host_of, tables)))}")
-    for name in ("data", "tls_dir"):
-        if any([name in table for table in tables]) and (bare := [each for each in found if name not in each]):
-            raise ValueError(
-                f"the file gives no {name!r} for node {bare[0]['id']} at {bare[0]['peer']}, whose settings the new "
-                "nodes would copy; list the node with that setting first"
-            )
     return found
 
 

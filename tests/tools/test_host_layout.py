@@ -119,7 +119,9 @@ def test_members_that_joined_by_themselves_are_listed_with_their_predecessors_di
         replace(first.members[2], id=4),
         replace(first.members[0], id=5, client="x:1", peer="x:2"),
     ]
-    assert follow_members(tables, first.begin_move(members, 3).finish_move(), False)[2:] == [
+    followed = follow_members(tables, first.begin_move(members, 3).finish_move(), False)
+    assert add_hosts(followed, ["y"], "", 5)[-1] == {"id": 6, "client": "y:1", "peer": "y:2"}
+    assert followed[2:] == [
         {"id": 4, "client": "h3:1", "peer": "h3:2", "data": "node-3"},
         {"id": 5, "client": "x:1", "peer": "x:2"},
     ]
@@ -137,7 +139,8 @@ def test_a_node_that_joined_after_an_edit_is_not_taken_for_a_new_node_of_the_fil
     current, edited = first.begin_move(target.members, 3).finish_move(), add_hosts(tables, "d", "", 9)
     with pytest.raises(BadRequest, match="node 10 is at a:2, but the file lists it at d:7501"):
         move_plan.check_not_outdated(current, replace(file_of(edited).as_change(), epoch=2))
-    assert follow_members(edited, current, True) == [*tables, {"id": 10, "client": "a:1", "peer": "a:2", "zone": "a"}]
+    with pytest.raises(ValueError, match="lacks node 10 at a:2"):
+        follow_members(edited, current, True)
 
 
 def test_edits_that_cannot_work_are_refused():
@@ -150,8 +153,8 @@ def test_edits_that_cannot_work_are_refused():
         replace_host(tables, "x", "x", "", 9)
     with pytest.raises(ValueError, match="all members run on a"):
         replace_host(tables_of("a", 1), "a", "b", "", 1)
-    with pytest.raises(ValueError, match="no 'data' for node 10"):
-        add_hosts([*tables, {"id": 10, "client": "a:1", "peer": "a:2", "zone": "a"}], "d", "", 10)
+    with pytest.raises(ValueError, match="lacks node 10 at d:7501"):
+        follow_members(tables, move_to(map_of(tables), add_hosts(tables, "d", "", 9)).finish_move(), False)
     with pytest.raises(ValueError, match="ids up to 256"):
         add_hosts(tables, "d", "", 253)
     with pytest.raises(ValueError, match="second address, public:1"):

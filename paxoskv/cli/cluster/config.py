@@ -247,7 +247,7 @@ def _edit(
                 document.pop("replicas", None)
             _set_nodes(document, tables)
         written = _save(document, path)
-    peers = {node.peer for node in written.nodes.values()}
+    peers = {node.peer for node in written.nodes.values() if node.id > current.last_id}
     if dropped := [node.id for node in file.nodes.values() if node.id > current.last_id and node.peer not in peers]:
         warn(f"dropped the nodes {named(dropped)} of an earlier edit, which was never applied")
     listed = {node.peer: node.tls_setting for node in file.nodes.values()}

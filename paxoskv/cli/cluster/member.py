@@ -23,13 +23,16 @@ from paxoskv.core.cluster.map import NODE_ID_MAX, PREFERRED, SPREAD
 from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.core.slots import SLOTS
+from paxoskv.server.monitoring.findings import name_nodes
 from paxoskv.wire.members import ApplyFile, ChangeReply, MapChange, MemberList, Remove, Replace, SetReplicas, SetRouting
 
 T = TypeVar("T")
 
 _NODE_ID: Final = click.IntRange(1, NODE_ID_MAX)
 _PROGRESS_S: Final = 1.0
-_yes_option: Final = click.option("-y", "--yes", is_flag=True, help="Do not ask before reducing the number of copies.")
+_yes_option: Final = click.option(
+    "-y", "--yes", is_flag=True, help="Do not ask before removing copies or running nodes."
+)
 
 
 @click.group(short_help="List and change members, the replica count or the routing.")
@@ -122,7 +125,8 @@ def apply(config_path: Path, endpoints: str, timeout: float, yes: bool, dry_run:
     """Bring the members, zones and replica count in line with a cluster.toml, in one move and without a restart.
 
     The file needs a raised `epoch`, which `paxoskv config add-host` and `replace-host` give it. The command waits until
-    all new nodes run with that file. Without --endpoints, it connects to the nodes in the file.
+    all new nodes run with that file. On a terminal, it asks before it removes a running member. Without --endpoints, it
+    connects to the nodes in the file.
 
     \b
     Examples:
@@ -132,7 +136,17 @@ def apply(config_path: Path, endpoints: str, timeout: float, yes: bool, dry_run:
     from paxoskv.server.config import load
 
     file = load(config_path)
-    _change_with_consent(endpoints_or_listed(endpoints, file), timeout, file.as_change(), yes, dry_run, as_json)
+    endpoints, change = endpoints_or_listed(endpoints, file), file.as_change()
+    current = _run(endpoints, timeout, members.list_members).members
+    listed = {node.id: (node.client, node.peer) for node in change.nodes}
+    addresses = {each.id: (each.client, each.peer) for each in current}
+    if moved := [node for node in addresses if listed.get(node, addresses[node]) != addresses[node]]:
+        warn(f"the file has other addresses for {name_nodes(moved)}; an address changes only when its node restarts")
+    if not yes and (leaving := [each.id for each in current if each.up and each.id not in listed]):
+        warn(f"the file omits the running {name_nodes(leaving)}, which will be removed")
+        if can_ask() and not (dry_run or as_json):
+            require_consent("Continue?", "nothing was changed")
+    _change_with_consent(endpoints, timeout, change, yes, dry_run, as_json)
 
 
 @member.command(short_help="Give a member's keys to a new node.")

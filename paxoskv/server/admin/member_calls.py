@@ -161,7 +161,10 @@ class MemberCalls:
             standby.parse_address(node.client)
             if not wire.is_zone(node.zone):
                 raise BadRequest(f"the zone of node {node.id} is invalid")
-        plan = await self._members.plan_file(file, range(NODE_ID_MAX + 1))
+        try:
+            plan = await self._members.plan_file(file, range(NODE_ID_MAX + 1), must_match=True)
+        except Unavailable as error:
+            raise move_plan.Busy(str(error)) from None  # The node may be restarting.
 
         def planner(current: ClusterMap) -> move_plan.Target | None:
             move_plan.check_not_outdated(current, file)

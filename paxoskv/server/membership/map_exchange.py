@@ -17,6 +17,7 @@ from paxoskv.server.membership.first_map import listed_members
 from paxoskv.server.membership.node_lists import NodeLists
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import peer
+from paxoskv.wire.members import ApplyFile
 
 # More than twice the longest pause between a node's connection attempts.
 _APPLICANT_S_MAX: Final = 5.0
@@ -42,8 +43,8 @@ class MapExchange:
         self._on_pinned = on_pinned
         self._is_pinning = False
         self._lists = NodeLists(context.id, storage.membership.nodes)
-        self._applicants: dict[int, tuple[str, int, float]] = {}
-        """By node id: the disk, the file epoch, and when the node last connected."""
+        self._applicants: dict[tuple[int, int, str], tuple[str, float]] = {}
+        """By node id, file epoch and peer address: the disk, and when the node last connected."""
 
     def pin(self) -> None:
         """Start storing the first map (N2), unless this node is about to restart with another."""
@@ -56,14 +57,22 @@ class MapExchange:
         await self._storage.remember(lambda membership: membership.pin(self.first_map.encode()))
         self._on_pinned()
 
-    def applicants(self, file_epoch: int) -> dict[int, str]:
-        """Return the disks of the new nodes that run with the cluster.toml of this file epoch."""
+    def applicants(self, file: ApplyFile, must_match: bool) -> dict[int, str]:
+        """Return the disks of the file's new nodes that are running.
+
+        A node of a cancelled edit may have the same id and file epoch, so the one at the file's address is preferred.
+        """
+        self._forget_applicants()
+        peers = {node.id: node.peer for node in file.nodes}
+        disks: dict[int, str] = {}
+        for (node, epoch, address), (disk, _) in self._applicants.items():
+            if epoch == file.epoch and (address == peers.get(node) or not (must_match or node in disks)):
+                disks[node] = disk
+        return disks
+
+    def _forget_applicants(self) -> None:
         oldest = self._context.now() - _APPLICANT_S_MAX
-        return {
-            node: disk
-            for node, (disk, epoch, seen_at) in self._applicants.items()
-            if epoch == file_epoch and seen_at > oldest
-        }
+        self._applicants = {key: seen for key, seen in self._applicants.items() if seen[1] > oldest}
 
     def record_hello(self, hello: peer.PeerHello) -> None:
         """Learn from a handshake with this cluster's name. Raises ProtocolError if the two cannot be peers yet."""
@@ -75,8 +84,9 @@ class MapExchange:
         if hello.map_epoch > context.cluster_map.epoch:
             self._learn(hello, _decode(hello.cluster_map))
         if hello.joining and not self._storage.membership.joining and hello.node > context.cluster_map.last_id:
-            if hello.node <= NODE_ID_MAX:
-                self._applicants[hello.node] = (hello.storage_uuid, hello.epoch, context.now())
+            self._forget_applicants()
+            if len(self._applicants) <= NODE_ID_MAX:
+                self._applicants[hello.node, hello.epoch, hello.address] = (hello.storage_uuid, context.now())
             raise ProtocolError(
                 f"node {hello.node} is not a member yet; start all new nodes of its cluster.toml, which needs a raised "
                 "epoch, and run `paxoskv member apply` with that file"

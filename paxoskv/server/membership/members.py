@@ -172,12 +172,13 @@ class Members:
             if progress.purging:
                 raise Busy(f"node {node} is still deleting the keys that it gave away")
 
-    async def plan_file(self, file: ApplyFile, listed: Collection[int]) -> Planner:
+    async def plan_file(self, file: ApplyFile, listed: Collection[int], must_match: bool) -> Planner:
         """Return the planner for an edited cluster.toml, after probing the new nodes that have connected.
 
+        With `must_match`, a new node counts only if it advertises the file's peer address.
         Raises Unavailable if one cannot be reached at its address, and BadRequest if its certificate is wrong.
         """
-        disks = self._peers.maps.applicants(file.epoch)
+        disks = self._peers.maps.applicants(file, must_match)
         for node in file.nodes:
             if node.id in disks and node.id not in self._context.cluster_map.ids:
                 await standby.probe(self._context, standby.parse_address(node.peer), node.id)

@@ -203,9 +203,9 @@ def check_not_outdated(current: ClusterMap, file: ApplyFile) -> None:
     differs = wanted != zones or file.replicas not in (0, (current.move or current).replicas)
     if differs and file.epoch <= current.config_epoch:
         raise BadRequest(
-            f"the file differs from the cluster, but its epoch {file.epoch} is not above {current.config_epoch}, so it "
-            "is outdated or its move was aborted; compare it with `paxoskv member list`, and raise `epoch` or repeat "
-            "the `paxoskv config` command"
+            f"the file differs from the cluster, and its epoch {file.epoch} is not above {current.config_epoch}, so it "
+            "is outdated or its move was aborted; make a new edit with `paxoskv config`, or by hand from `paxoskv "
+            "member list` and with a higher `epoch`"
         )
 
 

@@ -55,7 +55,9 @@ class Reconciler:
             self._map_changed.clear()
             self._record_listed_members()
             self._record_file_epoch()
-            if zones := context.cluster_map.shared_zones():
+            # Until it is admitted, a node of an edited file has only a provisional map, with every key on every node.
+            is_applicant = self._storage.membership.joining and context.config.epoch > 1
+            if not is_applicant and (zones := context.cluster_map.shared_zones()):
                 self._warn("replicas share a zone", f"too few zones; several copies of a key are in {', '.join(zones)}")
             is_done = all([await self._apply_file(), await self._publish_addresses()])
             with contextlib.suppress(TimeoutError):
@@ -96,7 +98,9 @@ class Reconciler:
     async def _apply_file(self) -> bool:
         """Begin the move that cluster.toml asks for, if any. Return False if it has to be tried again."""
         try:
-            await self._members.begin(await self._members.plan_file(self._context.config.as_change(), self._listed))
+            # This node's file may give its own route to a new node, and not the address that the node advertises.
+            planner = await self._members.plan_file(self._context.config.as_change(), self._listed, must_match=False)
+            await self._members.begin(planner)
         except PaxosKVError as error:
             self._warn("cluster.toml not applied", str(error))
             return False

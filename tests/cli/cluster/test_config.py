@@ -109,6 +109,10 @@ def test_an_edit_keeps_the_order_the_comments_and_other_settings(tmp_path, monke
         assert [(node.id, node.peer.host) for node in after.nodes.values()] == list(nodes.items())
         assert (after.epoch, after.limits) == (2, before.limits)
         assert re.findall("#.*", path.read_text()) == re.findall("#.*", text)
+        assert not result.stderr
+    other = CliRunner().invoke(main, ["config", "replace-host", "b", "--config", str(path)])
+    assert "dropped the nodes 3 of an earlier edit" in other.stderr
+    assert "dropped the nodes 3" in CliRunner().invoke(main, ["config", *edit.split(), "--config", str(path)]).stderr
 
 
 def test_names_select_nodes_hosts_and_zones(capsys):

@@ -85,9 +85,14 @@ def test_a_zone_is_lost_without_a_stall_and_is_replaced_in_one_move(lost, zone):
             stage.server(10).start()
             with pytest.raises(Unavailable, match="node 11 is not running"):
                 await members.begin_change(kv, change, dry_run=True)
+            await stage.stop(10)
+            assert "replicas share a zone" not in stage.log(10)
+            waiting = asyncio.create_task(members.begin_change(kv, change))
+            await asyncio.sleep(1)
+            stage.server(10).start()
             stage.server(11).start()
             stage.server(12).start()
-            plan = await members.begin_change(kv, change)
+            plan = await waiting
             assert [each.node for each in plan.transfers if each.gains] == [10, 11, 12]
             assert (await members.finish_change(kv, change, plan)).epoch == 2
             assert (await apply(kv, change)).epoch == 2
@@ -118,9 +123,19 @@ def test_a_file_is_applied_without_a_restart_and_an_outdated_one_is_refused(mode
         with pytest.raises(Unavailable, match="node 5 is not running yet with this file"):
             await members.begin_change(kv, change, dry_run=True)
         await stage.stop(5)
+        # So does one of a cancelled edit, which has the same id and epoch.
         stage.cluster.lose(stage.server(5), cuts_power=False)
+        cancelled = stage.cluster.add_server()
+        tables = [
+            *file.document["nodes"][:4],
+            {"id": 5, "client": cancelled.client_address, "peer": cancelled.peer_address},
+        ]
+        cancelled.startup = Startup(config.from_document(file.document | {"nodes": tables}, file.path), 5)
+        cancelled.start()
+        with pytest.raises(Unavailable, match="node 5 is not running yet with this file"):
+            await members.begin_change(kv, change, dry_run=True)
         stage.cluster.add_server(stage.host(5)).startup = Startup(file, 5)
-        stage.server(6).start()
+        stage.server(7).start()
 
         await apply(kv, change)
         await settled(kv, 1, 2, 3, 4, 5)

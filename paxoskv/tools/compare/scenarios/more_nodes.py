@@ -28,7 +28,7 @@ _BUSY_SHARE_MIN: Final = 0.8
 _ASSUMPTIONS: Final = (
     "each node has one core, and no more, although etcd could use several",
     "that core is the limit, and not the disk, the network or the clients",
-    "the load is spread evenly over the rows, and no operation crosses rows",
+    "the rows are equally fast and equally loaded, and no operation crosses rows",
     "a row costs the same while the others are busy",
     "batches stay as large as here, although a client that uses all rows splits its batches among them",
 )
@@ -102,6 +102,7 @@ class MoreNodes(Scenario):
                 "The estimate loads one row at a time, and adds up the rows' operations per CPU second of the busiest "
                 f"node. It assumes that: {'; '.join(estimated[0]['estimate_assumes'])}."
             )
+            notes.append("A single log cannot be loaded in parts, so sharing cores may understate its larger sizes.")
         if not _divides_by_row(results.workload):
             notes.append("This workload cannot be divided by row, so the whole cluster counts as one.")
         return notes + self._ratios(results, _ESTIMATED, "Estimated")
@@ -111,6 +112,8 @@ class MoreNodes(Scenario):
 
     def _ratios(self, results: Results, figure: str, kind: str) -> list[str]:
         """Compare the largest cluster with the smallest, and with Raft mode's best, within each round."""
+        if results.workload.rate:
+            return ["The load has a fixed rate, so these figures do not show capacity."]
 
         def by_round(system: str, nodes: int) -> dict[int, float]:
             records = results.select(self.name, system, nodes=nodes)
