@@ -53,6 +53,7 @@ ALLOWED = {
     "sim.workload": {"core"},
     "tools": set(),
     "backup": {*ENGINES, "client", "wire", "storage", "server"},
+    "tools.host_layout": {"core", "core.cluster", "server", "wire"},
     "tools.load": {"core", "core.cluster", "client", "wire.net"},
     "tools.compare": {"core", "core.cluster", "tools.load", "tools.local", "raft", "server"},
     "tools.verify": {*WIRE, "core", "tools.local", "client", "check", "server", "sim.history", "sim.workload", ""},

@@ -140,7 +140,7 @@ def _check_identity(path: Path, meta: Mapping[str, Any], identity: Identity) -> 
                 path,
                 f"belongs to {name} {meta[name]!r}, and this node was started with {name} {own!r}",
                 f"Start it with {name} {meta[name]!r}, or use another data directory; "
-                "a node cannot use another node's data.",
+                "a node cannot use another node's data. If it replaces that node, move the directory aside.",
             )
     if objection := Membership.from_metadata(meta).check_change(identity):
         raise refusal(path, *objection)
