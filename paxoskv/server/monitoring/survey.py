@@ -108,7 +108,7 @@ def member_zones(statuses: Sequence[Status]) -> dict[int, str]:
     """Return the members' zones, as far as the nodes that answered know them."""
     answers = [status for status in statuses if status["up"]]
     members = _newest(answers).get("membership", {}).get("members", ()) if answers else ()
-    return {member["id"]: member["zone"] for member in members}
+    return {member["id"]: member.get("zone", "") for member in members}
 
 
 def _newest(statuses: Sequence[Status]) -> Status:

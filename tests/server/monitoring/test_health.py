@@ -363,7 +363,8 @@ def test_without_takes_an_id_a_host_name_or_an_address(health_of):
         member["client"] = address
     for name, node in [("2", 2), ("DB-0", 1), ("db-0.kv", 1), ("10.0.0.2:2", 3)]:
         assert f"\nsafe to stop node {node}:" in health_of(reports, "--without", name).stdout
-    for name, error in [("10", "is not a member"), ("", "is not a member"), ("10.0.0.2", "matches nodes 2 and 3")]:
+    assert "not safe to stop nodes 2 and 3" in health_of(reports, "--without", "10.0.0.2").stdout
+    for name, error in [("10", "is not a member"), ("", "is not a member")]:
         result = health_of(reports, "--without", name)
         assert (result.exit_code, error in result.stderr) == (2, True)
 
