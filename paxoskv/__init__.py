@@ -24,6 +24,12 @@ if TYPE_CHECKING:
     from paxoskv.client.store import Event
     from paxoskv.client.transactions.atomic import Atomic
     from paxoskv.client.transactions.workspace import Transaction
+    from paxoskv.client.view.codecs import Codec, JsonCodec, MsgpackCodec, TextCodec
+    from paxoskv.client.view.leases import ViewLease
+    from paxoskv.client.view.scope import ViewEntry, ViewItem
+    from paxoskv.client.view.transactions import ViewAtomic, ViewTransaction
+    from paxoskv.client.view.view import View
+    from paxoskv.client.view.watches import ViewWatch
     from paxoskv.client.watches.watch import Watch
     from paxoskv.core.errors import (
         AuthenticationFailed,
@@ -32,6 +38,7 @@ if TYPE_CHECKING:
         ConditionFailed,
         ConfigurationError,
         Contended,
+        DecodeError,
         IntegerOverflow,
         LockLost,
         LockNotHeld,
@@ -65,21 +72,25 @@ __all__ = [
     "BadRequest",
     "Client",
     "ClientClosed",
+    "Codec",
     "ConditionFailed",
     "ConfigurationError",
     "Contended",
     "Counter",
+    "DecodeError",
     "Election",
     "Entry",
     "Event",
     "Found",
     "IntegerOverflow",
+    "JsonCodec",
     "Lease",
     "LeaseLoss",
     "Lock",
     "LockLost",
     "LockNotHeld",
     "LockTimeout",
+    "MsgpackCodec",
     "NotANumber",
     "NotAnInteger",
     "NotReached",
@@ -95,11 +106,19 @@ __all__ = [
     "ShuttingDown",
     "StorageError",
     "Swapped",
+    "TextCodec",
     "TimestampRefused",
     "Transaction",
     "Unavailable",
     "ValueTooLarge",
     "ValueUnavailable",
+    "View",
+    "ViewAtomic",
+    "ViewEntry",
+    "ViewItem",
+    "ViewLease",
+    "ViewTransaction",
+    "ViewWatch",
     "Watch",
     "__version__",
     "connect",
@@ -116,13 +135,19 @@ _EXPORTS = {
     "paxoskv.client.store": ("Event",),
     "paxoskv.client.transactions.atomic": ("Atomic",),
     "paxoskv.client.transactions.workspace": ("Transaction",),
+    "paxoskv.client.view.codecs": ("Codec", "JsonCodec", "MsgpackCodec", "TextCodec"),
+    "paxoskv.client.view.leases": ("ViewLease",),
+    "paxoskv.client.view.scope": ("ViewEntry", "ViewItem"),
+    "paxoskv.client.view.transactions": ("ViewAtomic", "ViewTransaction"),
+    "paxoskv.client.view.view": ("View",),
+    "paxoskv.client.view.watches": ("ViewWatch",),
     "paxoskv.client.watches.watch": ("Watch",),
     "paxoskv.core.errors": (
         *("AuthenticationFailed", "BadRequest", "ClientClosed", "ConditionFailed", "ConfigurationError", "Contended"),
         *("IntegerOverflow", "LockLost", "LockNotHeld", "LockTimeout", "NotAnInteger", "NotANumber", "NotReached"),
         *("NumberOverflow", "OutcomeUnknown", "OutOfLimits", "Overloaded", "PartlyDeleted", "PaxosKVError"),
         *("PermissionDenied", "ProtocolError", "ShuttingDown", "StorageError", "TimestampRefused", "Unavailable"),
-        *("ValueTooLarge", "ValueUnavailable"),
+        *("DecodeError", "ValueTooLarge", "ValueUnavailable"),
     ),
 }
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
-from paxoskv.client.arguments import Data
+from paxoskv.client.arguments import Data, Value
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
 ItemT = TypeVar("ItemT")
@@ -12,7 +12,7 @@ ResultT = TypeVar("ResultT")
 
 CALLS_MAX: Final = 256
 
-Pairs = Mapping[Any, Data] | Iterable[tuple[Data, Data]]
+Pairs = Mapping[Any, Value] | Iterable[tuple[Data, Value]]
 
 
 def keys_of(keys: Iterable[Data]) -> Iterator[Data]:
@@ -22,7 +22,7 @@ def keys_of(keys: Iterable[Data]) -> Iterator[Data]:
     return iter(keys)
 
 
-def pairs_of(items: Pairs) -> Iterator[tuple[Data, Data]]:
+def pairs_of(items: Pairs) -> Iterator[tuple[Data, Value]]:
     """Iterate over a mapping's items, or over pairs."""
     return iter(items.items() if isinstance(items, Mapping) else items)
 

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, TypeVar, overload
 
 from paxoskv.client import bulk
 from paxoskv.client.answers import Answered, error_of
-from paxoskv.client.arguments import Data, bytes_of, seconds_of
+from paxoskv.client.arguments import Data, Seconds, Value, range_of, seconds_of
 from paxoskv.client.background import Background
 from paxoskv.client.fence import Holder
 from paxoskv.client.key_operations import KeyOperations
@@ -19,6 +19,7 @@ from paxoskv.client.locks.election import Election
 from paxoskv.client.locks.lock import Lock, Semaphore
 from paxoskv.client.locks.strays import Strays
 from paxoskv.client.nodes.credentials import Credentials, Tls
+from paxoskv.client.nodes.endpoints import given_or_configured
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.prefix_deletion import PrefixDeletion
 from paxoskv.client.requests.first_attempt import FirstAttempts, Operands, new_call
@@ -30,6 +31,9 @@ from paxoskv.client.transactions.execution import read_snapshot
 from paxoskv.client.transactions.transact import LeaseAndKey, Transact, names_of, run_async
 from paxoskv.client.transactions.workspace import BlockingTransaction, Transaction
 from paxoskv.client.update import Update
+from paxoskv.client.view.codecs import BytesCodec, Codec
+from paxoskv.client.view.scope import Scope
+from paxoskv.client.view.view import View
 from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import (
     BadRequest,
@@ -37,7 +41,7 @@ from paxoskv.core.errors import (
     PaxosKVError,
 )
 from paxoskv.core.operations import CONDITION_FAILED
-from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit, prefix_end
+from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit
 
 T = TypeVar("T")
 
@@ -77,7 +81,7 @@ class Client(KeyOperations):
         self,
         endpoints: str | Iterable[str],
         *,
-        timeout: float,
+        timeout: Seconds,
         prefer: str | int | None,
         linger: bool,
         retry_writes: bool = True,
@@ -166,7 +170,7 @@ class Client(KeyOperations):
         end: Data | None = None,
         keys_only: Literal[False] = False,
         limit: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> AsyncGenerator[Found[bytes], None]: ...
 
     @overload
@@ -178,7 +182,7 @@ class Client(KeyOperations):
         end: Data | None = None,
         keys_only: bool,
         limit: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> AsyncGenerator[Found[bytes | None], None]: ...
 
     async def scan(
@@ -189,9 +193,9 @@ class Client(KeyOperations):
         end: Data | None = None,
         keys_only: bool = False,
         limit: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> AsyncGenerator[Found[Any], None]:
-        """Iterate over the keys with a prefix, or in a range, in byte order. Use it with `async for`.
+        """Iterate over the keys with a prefix, in a range, or both, in byte order. Use it with `async for`.
 
         Pages are fetched on demand, so a scan uses constant memory, and errors are raised by the iteration. A scan is
         not a snapshot: each key is read linearizably at some point during the scan. A key that exists throughout is
@@ -199,7 +203,8 @@ class Client(KeyOperations):
 
         Args:
             prefix: The bytes that the keys start with. The default matches all keys.
-            start: The first key of the range, inclusive. `None` starts at the smallest key.
+            start: The first key of the range, inclusive and with its prefix. `None` starts at the smallest key. To
+                resume after a page, give its last key followed by a zero byte.
             end: The end of the range, exclusive. `None` continues to the largest key.
             keys_only: Do not fetch the values. Each result then has the value `None`.
             limit: The maximum number of keys, at least 1. `None` means no limit.
@@ -207,18 +212,14 @@ class Client(KeyOperations):
 
         Yields:
             A `Found` for each key.
-
-        Raises:
-            BadRequest: `prefix` was given together with `start` or `end`.
         """
-        if prefix and (start is not None or end is not None):
-            raise BadRequest("give a prefix, or start and end, not both")
         if type(keys_only) is not bool:
             raise BadRequest(f"keys_only is True or False, not {keys_only!r}")
         if limit is not None and (type(limit) is not int or not 1 <= limit <= LIMIT_MAX):
             raise BadRequest(f"the limit of a scan is a whole number from 1 to {LIMIT_MAX:,}, not {limit!r}")
-        first = bytes_of(prefix if start is None else start, "bound")
-        last = prefix_end(first) if start is None and end is None else None if end is None else bytes_of(end, "bound")
+        first, last = range_of(prefix, start, end)
+        if prefix and last is not None and first >= last:
+            return
         cursor: bytes | None = None
         left = limit
         wanted = None if limit is None else min(limit, PAGE_KEYS_MAX)
@@ -234,7 +235,7 @@ class Client(KeyOperations):
                     return
                 wanted = next_limit(wanted, len(items), left)
 
-    async def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
+    async def get_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[Entry | PaxosKVError]:
         """Read many keys with one `get()` each, 256 at a time. To read them at one moment, use `snapshot()`.
 
         Args:
@@ -250,7 +251,7 @@ class Client(KeyOperations):
         return await bulk.run_each(bulk.keys_of(keys), lambda key: self.get(key, timeout=timeout))
 
     async def put_many(
-        self, items: bulk.Pairs, *, ttl: float | None = None, timeout: float | None = None
+        self, items: bulk.Pairs, *, ttl: Seconds | None = None, timeout: Seconds | None = None
     ) -> list[int | PaxosKVError]:
         """Set many keys with one `put()` each, 256 at a time.
 
@@ -267,7 +268,7 @@ class Client(KeyOperations):
         """
         return await bulk.run_each(bulk.pairs_of(items), lambda pair: self.put(*pair, ttl=ttl, timeout=timeout))
 
-    async def delete_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[bool | PaxosKVError]:
+    async def delete_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[bool | PaxosKVError]:
         """Delete many keys with one `delete()` each, 256 at a time. Some may fail while others succeed.
 
         Args:
@@ -283,7 +284,7 @@ class Client(KeyOperations):
         """
         return await bulk.run_each(bulk.keys_of(keys), lambda key: self.delete(key, timeout=timeout))
 
-    async def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: float | None = None) -> int:
+    async def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: Seconds | None = None) -> int:
         """Delete the keys that start with a prefix.
 
         This is a scan with one delete per key, so it is not atomic and may miss keys that are written meanwhile. It
@@ -307,10 +308,10 @@ class Client(KeyOperations):
     async def update(
         self,
         key: Data,
-        function: Callable[[bytes | None], Data | None],
+        function: Callable[[bytes | None], Value | None],
         *,
-        ttl: float | None = None,
-        timeout: float | None = None,
+        ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
     ) -> Entry:
         """Replace a value with `function(value)`, atomically.
 
@@ -337,7 +338,7 @@ class Client(KeyOperations):
             pass
         return entry
 
-    def _begin_update(self, key: Data, ttl: float | None, timeout: float | None) -> Update:
+    def _begin_update(self, key: Data, ttl: Seconds | None, timeout: Seconds | None) -> Update:
         return Update(self, key, ttl, self._timeout if timeout is None else seconds_of(timeout))
 
     def atomic(self) -> Atomic:
@@ -348,7 +349,7 @@ class Client(KeyOperations):
         """
         return Atomic(self)
 
-    async def snapshot(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry]:
+    async def snapshot(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[Entry]:
         """Read several keys at one moment.
 
         Args:
@@ -375,7 +376,7 @@ class Client(KeyOperations):
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
         lease: LeaseAndKey | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> T: ...
 
     @overload
@@ -386,7 +387,7 @@ class Client(KeyOperations):
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
         lease: LeaseAndKey | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> T: ...
 
     async def transact(
@@ -396,7 +397,7 @@ class Client(KeyOperations):
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
         lease: LeaseAndKey | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Any:
         """Run `function(tx)` as one transaction, and run it again after each conflict.
 
@@ -444,7 +445,7 @@ class Client(KeyOperations):
         """
         return Watch(self, key, prefix, skip_renewals)
 
-    def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> Lock:
+    def lock(self, name: Data, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> Lock:
         """Create a lock. It is acquired by `async with` or by `Lock.acquire()`, not by this call.
 
         Args:
@@ -460,7 +461,7 @@ class Client(KeyOperations):
         """
         return Lock(self, name, ttl, timeout)
 
-    def semaphore(self, name: Data, limit: int, ttl: float = 10.0, *, timeout: float | None = None) -> Semaphore:
+    def semaphore(self, name: Data, limit: int, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> Semaphore:
         """Create a lock that up to `limit` holders can have at once.
 
         Args:
@@ -477,7 +478,7 @@ class Client(KeyOperations):
         """
         return Semaphore(self, name, limit, ttl, timeout)
 
-    def election(self, name: Data, ttl: float = 10.0) -> Election:
+    def election(self, name: Data, ttl: Seconds = 10.0) -> Election:
         """Create a candidate in, or an observer of, a leader election.
 
         Args:
@@ -489,7 +490,7 @@ class Client(KeyOperations):
         """
         return Election(self, name, ttl)
 
-    def lease(self, ttl: float = 10.0) -> Lease:
+    def lease(self, ttl: Seconds = 10.0) -> Lease:
         """Create a lease: a set of keys that last as long as this process renews them.
 
         Args:
@@ -503,7 +504,25 @@ class Client(KeyOperations):
         """
         return Lease(self, ttl)
 
-    async def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
+    @overload
+    def view(self, prefix: Data) -> View[bytes]: ...
+
+    @overload
+    def view(self, prefix: Data, codec: Codec[T]) -> View[T]: ...
+
+    def view(self, prefix: Data, codec: Codec[Any] | None = None) -> View[Any]:
+        """Return a view of the keys under a prefix, which converts their values. It uses this client's connections.
+
+        Args:
+            prefix: What the view puts before each key, such as `"orders/"`. It may be empty.
+            codec: A `JsonCodec`, `MsgpackCodec` or `TextCodec`, or your own `Codec`. By default, values are bytes.
+
+        Returns:
+            A `View`.
+        """
+        return View(self, Scope(prefix, BytesCodec() if codec is None else codec))
+
+    async def status(self, *, timeout: Seconds | None = None) -> list[dict[str, Any]]:
         """Ask every endpoint for its node's status. This needs no quorum, and a node that is down raises nothing.
 
         Args:
@@ -520,7 +539,7 @@ class Client(KeyOperations):
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
 
-    async def _call(self, operands: Operands, timeout: float | None) -> Answered:
+    async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         loop = self._start()
         waiter: asyncio.Future[Answered | RetryingRequest] = loop.create_future()
@@ -538,15 +557,15 @@ class Client(KeyOperations):
             raise error_of(*outcome[:3], attempt.link.address)
         return outcome
 
-    def _send(self, request: Request, timeout: float | None) -> Awaitable[tuple[Any, ...]]:
+    def _send(self, request: Request, timeout: Seconds | None) -> Awaitable[tuple[Any, ...]]:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         return RetryingRequest(self._router, self._start(), request, seconds).run()
 
 
 def connect(
-    endpoints: str | Iterable[str],
+    endpoints: str | Iterable[str] | None = None,
     *,
-    timeout: float = 5.0,
+    timeout: Seconds = 5.0,
     prefer: str | int | None = None,
     linger: bool = True,
     retry_writes: bool = True,
@@ -567,7 +586,7 @@ def connect(
 
     Args:
         endpoints: Client addresses of some or all nodes, as one string such as `"host:7401,host:7402"` or as an
-            iterable of strings.
+            iterable of strings. `None` uses `PAXOSKV_ENDPOINTS`.
         timeout: Seconds allowed for connecting, and the default for each call.
         prefer: An endpoint, or its index, that gets all calls while it is reachable. By default, the client follows
             the cluster's routing setting, sends Raft writes to the leader, and avoids slow or unresponsive nodes.
@@ -588,7 +607,7 @@ def connect(
         AuthenticationFailed: On connecting, a node rejected the login and none accepted it.
     """
     return Client(
-        endpoints,
+        given_or_configured(endpoints),
         timeout=timeout,
         prefer=prefer,
         linger=linger,

@@ -5,7 +5,16 @@ from abc import ABC, abstractmethod
 
 from paxoskv.client import answers
 from paxoskv.client.answers import Answered
-from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, version_of
+from paxoskv.client.arguments import (
+    Data,
+    Seconds,
+    Value,
+    bytes_of,
+    expiry_of,
+    lifetime_ms_of,
+    value_of,
+    version_of,
+)
 from paxoskv.client.requests.first_attempt import Operands
 from paxoskv.client.results import Appended, Counter, Entry, Swapped
 from paxoskv.core import operations
@@ -17,10 +26,10 @@ class KeyOperations(ABC):
     """The part of the API that both clients share. They differ in `_call`."""
 
     @abstractmethod
-    async def _call(self, operands: Operands, timeout: float | None) -> Answered:
+    async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
         """Run an operation, and return its successful reply or raise its error."""
 
-    async def get(self, key: Data, *, timeout: float | None = None) -> Entry:
+    async def get(self, key: Data, *, timeout: Seconds | None = None) -> Entry:
         """Read a key. The read is linearizable: it sees every write that finished before it began.
 
         Args:
@@ -36,18 +45,18 @@ class KeyOperations(ABC):
     async def put(
         self,
         key: Data,
-        value: Data,
+        value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         keep_ttl: bool = False,
         if_version: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Set a key's value.
 
         Args:
             key: The key to set.
-            value: The new value.
+            value: The new value. An integer is stored in decimal, as `incr()` stores it.
             ttl: Seconds until the key expires, counted from when a node receives the request. `None` and `math.inf`
                 remove any TTL.
             keep_ttl: Keep the key's current TTL. It cannot be combined with `ttl`.
@@ -60,12 +69,12 @@ class KeyOperations(ABC):
         Raises:
             ConditionFailed: The key's version is not `if_version`.
         """
-        data, condition = bytes_of(value, "value"), None if if_version is None else version_of(if_version)
+        data, condition = value_of(value), None if if_version is None else version_of(if_version)
         expiry, lifetime_ms = expiry_of(ttl, keep_ttl) if keep_ttl or ttl is not None else (None, None)
         return (await self._call((PUT, bytes_of(key, "key"), data, condition, expiry, lifetime_ms), timeout))[2]
 
     async def expire(
-        self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None
+        self, key: Data, ttl: Seconds, *, if_version: int | None = None, timeout: Seconds | None = None
     ) -> int:
         """Set a key's TTL without changing its value.
 
@@ -85,7 +94,7 @@ class KeyOperations(ABC):
         operands = _checked((EXPIRE, bytes_of(key, "key"), None, condition, None, lifetime_ms))
         return (await self._call(operands, timeout))[2]
 
-    async def persist(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> int:
+    async def persist(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> int:
         """Remove a key's TTL, so that it does not expire.
 
         Args:
@@ -102,7 +111,7 @@ class KeyOperations(ABC):
         operands = (EXPIRE, bytes_of(key, "key"), None, version_of(if_version), operations.NEVER, None)
         return (await self._call(operands, timeout))[2]
 
-    async def ttl(self, key: Data, *, timeout: float | None = None) -> float | None:
+    async def ttl(self, key: Data, *, timeout: Seconds | None = None) -> float | None:
         """Read the time until a key expires, by the clock of the node that answers.
 
         Args:
@@ -117,7 +126,7 @@ class KeyOperations(ABC):
             return answer[4] / 1000
         return None if answer[1] is None else math.inf
 
-    async def delete(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> bool:
+    async def delete(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool:
         """Delete a key. Deleting an absent key is not an error.
 
         Args:
@@ -137,12 +146,12 @@ class KeyOperations(ABC):
     async def cas(
         self,
         key: Data,
-        expected: Data | None,
-        value: Data,
+        expected: Value | None,
+        value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         keep_ttl: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """Compare and swap: set a key's value if it currently equals `expected`.
 
@@ -162,11 +171,13 @@ class KeyOperations(ABC):
         Raises:
             ConditionFailed: The key's value is not `expected`.
         """
-        condition = None if expected is None else bytes_of(expected, "value to compare with")
-        data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
+        condition = None if expected is None else value_of(expected, "value to compare with")
+        data, expiry = value_of(value), expiry_of(ttl, keep_ttl)
         return (await self._call((CAS, bytes_of(key, "key"), data, condition, *expiry), timeout))[2]
 
-    async def incr(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> Counter:
+    async def incr(
+        self, key: Data, by: int = 1, *, ttl: Seconds | None = None, timeout: Seconds | None = None
+    ) -> Counter:
         """Add to a counter, which is stored as a signed 64-bit integer in decimal, such as `b"-12"`.
 
         Args:
@@ -187,7 +198,7 @@ class KeyOperations(ABC):
         assert type(value) is int
         return Counter(value, version)
 
-    async def append(self, key: Data, suffix: Data, *, timeout: float | None = None) -> Appended:
+    async def append(self, key: Data, suffix: Data, *, timeout: Seconds | None = None) -> Appended:
         """Add bytes to the end of a value. The key keeps its TTL.
 
         Args:
@@ -209,11 +220,11 @@ class KeyOperations(ABC):
     async def swap(
         self,
         key: Data,
-        value: Data,
+        value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         keep_ttl: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Swapped:
         """Set a key's value and return the previous one, atomically.
 
@@ -230,7 +241,7 @@ class KeyOperations(ABC):
         Raises:
             ValueUnavailable: The write took effect, but it was resent and the previous value was too long to be kept.
         """
-        data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
+        data, expiry = value_of(value), expiry_of(ttl, keep_ttl)
         _, old, version, *_ = await self._call((SWAP, bytes_of(key, "key"), data, None, *expiry), timeout)
         assert not isinstance(old, int)
         return Swapped(old, version)

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncGenerator
 from typing import Any, Protocol
 
-from paxoskv.client.arguments import Data, bytes_of
+from paxoskv.client.arguments import Data, Seconds, bytes_of
 from paxoskv.client.bulk import CALLS_MAX
 from paxoskv.client.results import Found
 from paxoskv.core.errors import BadRequest, ConditionFailed, OutcomeUnknown, PartlyDeleted, PaxosKVError, Unavailable
@@ -15,15 +15,15 @@ from paxoskv.core.operations import CONDITION_MAX
 class Store(Protocol):
     """Implemented by `paxoskv.Client`."""
 
-    def scan(self, prefix: bytes, *, keys_only: bool, timeout: float | None) -> AsyncGenerator[Found[Any], None]: ...
+    def scan(self, prefix: bytes, *, keys_only: bool, timeout: Seconds | None) -> AsyncGenerator[Found[Any], None]: ...
 
-    async def delete(self, key: bytes, *, if_version: int | None = None, timeout: float | None = None) -> bool: ...
+    async def delete(self, key: bytes, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool: ...
 
 
 class PrefixDeletion:
     """Deletes the keys of a scan as they arrive, so it holds one page and `CALLS_MAX` calls at a time."""
 
-    def __init__(self, prefix: Data, all_keys: bool, timeout: float | None) -> None:
+    def __init__(self, prefix: Data, all_keys: bool, timeout: Seconds | None) -> None:
         self.deleted = 0
         """The keys deleted so far."""
         self.is_stopping = False

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from paxoskv.client.arguments import Data, bytes_of
+from paxoskv.client.arguments import Data, Seconds, Value, as_seconds, bytes_of, value_of
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Store
 from paxoskv.core.errors import ConditionFailed, Contended
@@ -16,10 +16,10 @@ _BACKOFF_S_MAX: Final = 0.2
 class Update:
     """One call of `Client.update`."""
 
-    def __init__(self, store: Store, key: Data, ttl: float | None, timeout: float) -> None:
+    def __init__(self, store: Store, key: Data, ttl: Seconds | None, timeout: float) -> None:
         self._store = store
         self._key = bytes_of(key, "key")
-        self._ttl = ttl
+        self._ttl = None if ttl is None else as_seconds(ttl)
         self._timeout = timeout
         self._machine = current_machine()
         self._deadline = self._machine.monotonic() + timeout
@@ -31,7 +31,7 @@ class Update:
         value, self._version = await self._store.get(self._key, timeout=self._timeout)
         return value
 
-    async def write(self, value: Data | None) -> Entry | None:
+    async def write(self, value: Value | None) -> Entry | None:
         """Replace the value last read. After a conflict, back off and return None, or raise if time is up."""
         store, ttl = self._store, self._ttl
         # Each write gets the whole timeout. A shorter one would turn contention into an unknown outcome.
@@ -39,7 +39,7 @@ class Update:
             if value is None:
                 await store.delete(self._key, if_version=self._version, timeout=self._timeout)
                 return Entry(None, 0)
-            data = bytes_of(value, "value")
+            data = value_of(value)
             version = await store.put(
                 self._key, data, ttl=ttl, keep_ttl=ttl is None, if_version=self._version, timeout=self._timeout
             )

@@ -104,6 +104,19 @@ class OutOfLimits(BadRequest):
     code, status = "out-of-limits", 0
 
 
+class DecodeError(PaxosKVError, ValueError):
+    """A `View`'s codec could not decode a stored value. Nothing changed. The codec's exception is the `__cause__`."""
+
+    code = "decode-error"
+
+    def __init__(self, message: str, key: bytes = b"", value: bytes = b"") -> None:
+        super().__init__(message)
+        self.key: bytes = key
+        """The stored key, with the view's prefix."""
+        self.value: bytes = value
+        """The stored bytes."""
+
+
 class Overloaded(PaxosKVError):
     """The node has reached its limit of pending operations or replies. Nothing changed."""
 

@@ -16,7 +16,7 @@ from types import BuiltinFunctionType
 from typing import Final
 
 from paxoskv.client.answers import Answered, error_of, unknown_outcome
-from paxoskv.client.arguments import seconds_of
+from paxoskv.client.arguments import Seconds, seconds_of
 from paxoskv.client.blocking.loan import TERM_S, LentConnection, Loan
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.green import native_thread_starter
@@ -97,7 +97,7 @@ class BlockingCaller(KeyOperations):
         """When the latest call began."""
         self._lone_calls = 0
 
-    async def _call(self, operands: Operands, timeout: float | None) -> Answered:
+    async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         thread = self.thread
         now = time.monotonic()

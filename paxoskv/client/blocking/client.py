@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar, overload
 
 from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
-from paxoskv.client.arguments import Data
+from paxoskv.client.arguments import Data, Seconds, Value
 from paxoskv.client.blocking.caller import BlockingCaller
 from paxoskv.client.blocking.lease import BlockingLease
 from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
@@ -20,12 +20,15 @@ from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.fence import Holder
 from paxoskv.client.nodes.credentials import Credentials, Tls
-from paxoskv.client.nodes.endpoints import parse_endpoints
+from paxoskv.client.nodes.endpoints import given_or_configured, parse_endpoints
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.transactions.atomic import BlockingAtomic
 from paxoskv.client.transactions.transact import LeaseAndKey, Transact, names_of
 from paxoskv.client.transactions.workspace import BlockingTransaction
+from paxoskv.client.view.blocking import BlockingView
+from paxoskv.client.view.codecs import BytesCodec, Codec
+from paxoskv.client.view.scope import Scope
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
 T = TypeVar("T")
@@ -45,7 +48,7 @@ class BlockingClient:
         self,
         endpoints: str | Iterable[str],
         *,
-        timeout: float,
+        timeout: Seconds,
         prefer: str | int | None,
         linger: bool,
         retry_writes: bool = True,
@@ -53,6 +56,7 @@ class BlockingClient:
         tls: Tls = None,
         user: str | None = None,
         password: str | None = None,
+        wait: bool = True,
     ) -> None:
         endpoints = [str(address) for address in parse_endpoints(endpoints)]
         # A forked child shares what was loaded: by then the directory may differ, or the file be half-written.
@@ -73,7 +77,8 @@ class BlockingClient:
         """By process. A child keeps its parent's entry, because finalizing it could disturb the shared sockets."""
         self._is_closed = False
         try:
-            self._run(_opened(self._client))
+            if wait:
+                self._run(_opened(self._client))
         except BaseException:
             self.close()
             raise
@@ -128,34 +133,34 @@ class BlockingClient:
     ) -> None:
         self.close()
 
-    def get(self, key: Data, *, timeout: float | None = None) -> Entry:
+    def get(self, key: Data, *, timeout: Seconds | None = None) -> Entry:
         """See `Client.get`."""
         return _complete(self._caller.get(key, timeout=timeout))
 
     def put(
         self,
         key: Data,
-        value: Data,
+        value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         keep_ttl: bool = False,
         if_version: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """See `Client.put`."""
         return _complete(
             self._caller.put(key, value, ttl=ttl, keep_ttl=keep_ttl, if_version=if_version, timeout=timeout)
         )
 
-    def expire(self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None) -> int:
+    def expire(self, key: Data, ttl: Seconds, *, if_version: int | None = None, timeout: Seconds | None = None) -> int:
         """See `Client.expire`."""
         return _complete(self._caller.expire(key, ttl, if_version=if_version, timeout=timeout))
 
-    def persist(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> int:
+    def persist(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> int:
         """See `Client.persist`."""
         return _complete(self._caller.persist(key, if_version=if_version, timeout=timeout))
 
-    def ttl(self, key: Data, *, timeout: float | None = None) -> float | None:
+    def ttl(self, key: Data, *, timeout: Seconds | None = None) -> float | None:
         """See `Client.ttl`."""
         return _complete(self._caller.ttl(key, timeout=timeout))
 
@@ -168,7 +173,7 @@ class BlockingClient:
         end: Data | None = None,
         keys_only: Literal[False] = False,
         limit: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Generator[Found[bytes], None, None]: ...
 
     @overload
@@ -180,7 +185,7 @@ class BlockingClient:
         end: Data | None = None,
         keys_only: bool,
         limit: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Generator[Found[bytes | None], None, None]: ...
 
     def scan(
@@ -191,7 +196,7 @@ class BlockingClient:
         end: Data | None = None,
         keys_only: bool = False,
         limit: int | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Generator[Found[Any], None, None]:
         """See `Client.scan`. Use it with `for`."""
         found = self._client.scan(prefix, start=start, end=end, keys_only=keys_only, limit=limit, timeout=timeout)
@@ -204,58 +209,58 @@ class BlockingClient:
         if error is not None:
             raise error
 
-    def delete(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> bool:
+    def delete(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool:
         """See `Client.delete`."""
         return _complete(self._caller.delete(key, if_version=if_version, timeout=timeout))
 
     def cas(
         self,
         key: Data,
-        expected: Data | None,
-        value: Data,
+        expected: Value | None,
+        value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         keep_ttl: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> int:
         """See `Client.cas`."""
         return _complete(self._caller.cas(key, expected, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
 
-    def incr(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> Counter:
+    def incr(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> Counter:
         """See `Client.incr`."""
         return _complete(self._caller.incr(key, by, ttl=ttl, timeout=timeout))
 
-    def append(self, key: Data, suffix: Data, *, timeout: float | None = None) -> Appended:
+    def append(self, key: Data, suffix: Data, *, timeout: Seconds | None = None) -> Appended:
         """See `Client.append`."""
         return _complete(self._caller.append(key, suffix, timeout=timeout))
 
     def swap(
         self,
         key: Data,
-        value: Data,
+        value: Value,
         *,
-        ttl: float | None = None,
+        ttl: Seconds | None = None,
         keep_ttl: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> Swapped:
         """See `Client.swap`."""
         return _complete(self._caller.swap(key, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
 
-    def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
+    def get_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[Entry | PaxosKVError]:
         """See `Client.get_many`."""
         return self._run_batches(bulk.keys_of(keys), partial(self._client.get_many, timeout=timeout))
 
     def put_many(
-        self, items: bulk.Pairs, *, ttl: float | None = None, timeout: float | None = None
+        self, items: bulk.Pairs, *, ttl: Seconds | None = None, timeout: Seconds | None = None
     ) -> list[int | PaxosKVError]:
         """See `Client.put_many`."""
         return self._run_batches(bulk.pairs_of(items), partial(self._client.put_many, ttl=ttl, timeout=timeout))
 
-    def delete_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[bool | PaxosKVError]:
+    def delete_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[bool | PaxosKVError]:
         """See `Client.delete_many`."""
         return self._run_batches(bulk.keys_of(keys), partial(self._client.delete_many, timeout=timeout))
 
-    def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: float | None = None) -> int:
+    def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: Seconds | None = None) -> int:
         """See `Client.delete_prefix`."""
         return self._run(self._client.delete_prefix(prefix, all_keys=all_keys, timeout=timeout))
 
@@ -269,10 +274,10 @@ class BlockingClient:
     def update(
         self,
         key: Data,
-        function: Callable[[bytes | None], Data | None],
+        function: Callable[[bytes | None], Value | None],
         *,
-        ttl: float | None = None,
-        timeout: float | None = None,
+        ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
     ) -> Entry:
         """See `Client.update`. The function runs on the calling thread."""
         update = self._client._begin_update(key, ttl, timeout)
@@ -284,7 +289,7 @@ class BlockingClient:
         """See `Client.atomic`."""
         return BlockingAtomic(lambda commit: self._run(commit(self._client)))
 
-    def snapshot(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry]:
+    def snapshot(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[Entry]:
         """See `Client.snapshot`."""
         return self._run(self._client.snapshot(names_of(keys), timeout=timeout))
 
@@ -295,7 +300,7 @@ class BlockingClient:
         keys: Iterable[Data] = (),
         lock: Holder | None = None,
         lease: LeaseAndKey | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> T:
         """See `Client.transact`.
 
@@ -311,25 +316,35 @@ class BlockingClient:
         """See `Client.watch`. Closing the client from another thread ends the watch with `ClientClosed`."""
         return BlockingWatch(self._thread, self._client.watch(key, prefix=prefix, skip_renewals=skip_renewals))
 
-    def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> BlockingLock:
+    def lock(self, name: Data, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> BlockingLock:
         """See `Client.lock`."""
         return BlockingLock(self._thread, self._client.lock(name, ttl, timeout=timeout), self)
 
     def semaphore(
-        self, name: Data, limit: int, ttl: float = 10.0, *, timeout: float | None = None
+        self, name: Data, limit: int, ttl: Seconds = 10.0, *, timeout: Seconds | None = None
     ) -> BlockingSemaphore:
         """See `Client.semaphore`."""
         return BlockingSemaphore(self._thread, self._client.semaphore(name, limit, ttl, timeout=timeout), self)
 
-    def election(self, name: Data, ttl: float = 10.0) -> BlockingElection:
+    def election(self, name: Data, ttl: Seconds = 10.0) -> BlockingElection:
         """See `Client.election`."""
         return BlockingElection(self._thread, self._client.election(name, ttl), self)
 
-    def lease(self, ttl: float = 10.0) -> BlockingLease:
+    def lease(self, ttl: Seconds = 10.0) -> BlockingLease:
         """See `Client.lease`."""
         return BlockingLease(self._thread, self._client.lease(ttl), self)
 
-    def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
+    @overload
+    def view(self, prefix: Data) -> BlockingView[bytes]: ...
+
+    @overload
+    def view(self, prefix: Data, codec: Codec[T]) -> BlockingView[T]: ...
+
+    def view(self, prefix: Data, codec: Codec[Any] | None = None) -> BlockingView[Any]:
+        """See `Client.view`."""
+        return BlockingView(self, Scope(prefix, BytesCodec() if codec is None else codec))
+
+    def status(self, *, timeout: Seconds | None = None) -> list[dict[str, Any]]:
         """See `Client.status`."""
         return self._run(self._client.status(timeout=timeout))
 
@@ -362,9 +377,9 @@ async def _opened(client: asynchronous.Client) -> None:
 
 
 def connect(
-    endpoints: str | Iterable[str],
+    endpoints: str | Iterable[str] | None = None,
     *,
-    timeout: float = 5.0,
+    timeout: Seconds = 5.0,
     prefer: str | int | None = None,
     linger: bool = True,
     retry_writes: bool = True,
@@ -372,14 +387,18 @@ def connect(
     tls: Tls = None,
     user: str | None = None,
     password: str | None = None,
+    wait: bool = True,
 ) -> BlockingClient:
     """Create a blocking client and connect it. See `paxoskv.connect`.
 
-    This call waits until a node has answered, so it raises the errors of connecting itself. Use the client in a `with`
-    statement, or call `BlockingClient.close()`.
+    Use the client in a `with` statement, or call `BlockingClient.close()`.
+
+    Args:
+        wait: Wait until a node has answered, and raise the errors of connecting. If false, the first call connects, so
+            the client can be created while the cluster is down.
     """
     return BlockingClient(
-        endpoints,
+        given_or_configured(endpoints),
         timeout=timeout,
         prefer=prefer,
         linger=linger,
@@ -388,6 +407,7 @@ def connect(
         tls=tls,
         user=user,
         password=password,
+        wait=wait,
     )
 
 

@@ -4,7 +4,7 @@ import contextlib
 import os
 from types import TracebackType
 
-from paxoskv.client.arguments import Data
+from paxoskv.client.arguments import Data, Seconds, Value
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.fence import Fence
 from paxoskv.client.leases.lease import Lease
@@ -35,19 +35,19 @@ class BlockingLease:
         """See `Lease.holds`."""
         return self._lease.holds(key)
 
-    def put(self, key: Data, value: Data, *, timeout: float | None = None) -> int:
+    def put(self, key: Data, value: Value, *, timeout: Seconds | None = None) -> int:
         """See `Lease.put`. An interrupt that comes just after the write leaves the key in the lease."""
         return self._thread.run(self._lease.put(key, value, timeout=timeout))
 
-    def delete(self, key: Data, *, timeout: float | None = None) -> bool:
+    def delete(self, key: Data, *, timeout: Seconds | None = None) -> bool:
         """See `Lease.delete`."""
         return self._thread.run(self._lease.delete(key, timeout=timeout))
 
-    def wait_lost(self, timeout: float | None = None) -> LeaseLoss | None:
+    def wait_lost(self, timeout: Seconds | None = None) -> LeaseLoss | None:
         """See `Lease.wait_lost`."""
         return self._thread.run(self._lease.wait_lost(timeout))
 
-    def close(self, *, timeout: float | None = None) -> bool:
+    def close(self, *, timeout: Seconds | None = None) -> bool:
         """See `Lease.close`."""
         try:
             with contextlib.suppress(ClientClosed):

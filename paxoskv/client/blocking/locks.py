@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from paxoskv.client.arguments import Data
+from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.fence import Fence
@@ -70,7 +70,7 @@ class BlockingLock:
         self._is_released = False
         return _run_or_abandon(self._thread, self._lock.acquire(), self._lock._abandon)
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """See `Lock.wait_lost`."""
         return self._thread.run(self._lock.wait_lost(timeout))
 
@@ -119,7 +119,7 @@ class BlockingElection:
         """See `Election.is_leader`."""
         return self._election.is_leader
 
-    def campaign(self, value: Data = b"", *, timeout: float | None = None) -> BlockingLock:
+    def campaign(self, value: Data = b"", *, timeout: Seconds | None = None) -> BlockingLock:
         """See `Election.campaign`."""
         campaign = self._election.campaign(value, timeout=timeout)
         return BlockingLock(

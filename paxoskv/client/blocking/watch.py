@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any
 
+from paxoskv.client.arguments import Seconds
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.store import Event
 from paxoskv.client.watches.watch import Watch, seconds_of_wait
@@ -55,7 +56,7 @@ class BlockingWatch(Generator[Event, None, None]):
     def _has_delivered_all(self) -> bool:
         return not self._is_handing and not self._handed
 
-    def next(self, timeout: float | None = None) -> Event | None:
+    def next(self, timeout: Seconds | None = None) -> Event | None:
         """See `Watch.next`."""
         if self._has_reported_close:
             raise BadRequest("this watch is closed")
@@ -63,7 +64,7 @@ class BlockingWatch(Generator[Event, None, None]):
         self._has_reported_close = event is None and self.is_closed
         return event
 
-    def first_state(self, timeout: float | None = None) -> list[Event] | None:
+    def first_state(self, timeout: Seconds | None = None) -> list[Event] | None:
         """See `Watch.first_state`."""
         if not self._run(self._hand_first_state, timeout):
             return None
@@ -108,7 +109,7 @@ class BlockingWatch(Generator[Event, None, None]):
         self.close()
         return super().throw(kind, error, traceback)
 
-    def _run(self, hand: Callable[[float | None], Coroutine[Any, Any, bool]], timeout: float | None) -> bool:
+    def _run(self, hand: Callable[[Seconds | None], Coroutine[Any, Any, bool]], timeout: Seconds | None) -> bool:
         """Return whether events were handed over. A closed watch stays quiet even if its client is closed too."""
         try:
             return not self.is_closed and self._thread.run(hand(timeout))
@@ -117,7 +118,7 @@ class BlockingWatch(Generator[Event, None, None]):
                 raise
             return False
 
-    def _next(self, timeout: float | None) -> Event | None:
+    def _next(self, timeout: Seconds | None) -> Event | None:
         while self._run(self._hand_next, timeout):
             try:
                 # Not `popleft`: the interpreter raises KeyboardInterrupt, or switches threads, as a call returns.
@@ -130,7 +131,7 @@ class BlockingWatch(Generator[Event, None, None]):
 
     # In the loop's thread.
 
-    async def _hand_next(self, timeout: float | None) -> bool:
+    async def _hand_next(self, timeout: Seconds | None) -> bool:
         if self._handed:
             return True
         if not await self._watch._wait_for_event(seconds_of_wait(timeout)):
@@ -138,7 +139,7 @@ class BlockingWatch(Generator[Event, None, None]):
         self._hand(lambda: [self._watch._take()])
         return True
 
-    async def _hand_first_state(self, timeout: float | None) -> bool:
+    async def _hand_first_state(self, timeout: Seconds | None) -> bool:
         if not await self._watch._wait_for_first_state(timeout):
             return False
         self._hand(self._watch._take_first_state)

@@ -6,7 +6,17 @@ import os
 from types import TracebackType
 from typing import Final
 
-from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of, seconds_of
+from paxoskv.client.arguments import (
+    Data,
+    Seconds,
+    Value,
+    as_seconds,
+    bytes_of,
+    key_text,
+    lifetime_ms_of,
+    seconds_of,
+    value_of,
+)
 from paxoskv.client.fence import Fence
 from paxoskv.client.leases.key import LeaseKey, LeaseTenure
 from paxoskv.client.leases.loss import LeaseLoss
@@ -27,7 +37,8 @@ class Lease:
     another writer has changed or deleted is given up. Each key is renewed and expires by itself.
     """
 
-    def __init__(self, client: Owner, ttl: float) -> None:
+    def __init__(self, client: Owner, ttl: Seconds) -> None:
+        ttl = as_seconds(ttl)
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
             raise BadRequest(f"a lease's ttl is at least {_TTL_S_MIN} seconds, not {ttl!r}")
         self.ttl: float = ttl
@@ -73,7 +84,7 @@ class Lease:
         tenure = LeaseTenure(each) if each is not None and self.holds(key) else None
         return Fence(self._store.client, f"the lease's key {key_text(key)}", tenure, self.ttl)
 
-    async def put(self, key: Data, value: Data, *, timeout: float | None = None) -> int:
+    async def put(self, key: Data, value: Value, *, timeout: Seconds | None = None) -> int:
         """Set a key, whatever it holds now, and renew it from then on. Calls on one key take effect in order.
 
         A put that fails or is cancelled does not add the key to the lease, or take back one that was given up: if its
@@ -91,7 +102,7 @@ class Lease:
         Raises:
             BadRequest: The lease is closed.
         """
-        name, data, seconds = bytes_of(key, "key"), bytes_of(value, "value"), self._seconds_of(timeout)
+        name, data, seconds = bytes_of(key, "key"), value_of(value), self._seconds_of(timeout)
         self._check_open()
         if (each := self._keys.get(name)) is None:
             each = self._keys[name] = LeaseKey(self._store, name, self._on_loss, self._on_idle)
@@ -101,7 +112,7 @@ class Lease:
         finally:
             self._on_idle(each)
 
-    async def delete(self, key: Data, *, timeout: float | None = None) -> bool:
+    async def delete(self, key: Data, *, timeout: Seconds | None = None) -> bool:
         """Stop renewing a key, and delete it unless another writer has changed it.
 
         After an error or a cancellation the key is no longer renewed either, and is deleted or expires.
@@ -130,7 +141,7 @@ class Lease:
             raise outcome
         return bool(outcome)
 
-    async def wait_lost(self, timeout: float | None = None) -> LeaseLoss | None:
+    async def wait_lost(self, timeout: Seconds | None = None) -> LeaseLoss | None:
         """Wait until the lease loses a key.
 
         Each loss is returned once, even if the key has been written again since. Of one key's losses, only the latest
@@ -145,6 +156,7 @@ class Lease:
         Raises:
             ClientClosed: The client was closed before the lease.
         """
+        timeout = None if timeout is None else as_seconds(timeout)
         if timeout is not None and (type(timeout) is bool or not (isinstance(timeout, int | float) and timeout >= 0)):
             raise BadRequest(f"the timeout is None or a number of seconds from 0 up, not {timeout!r}")
         if self._removals is None:
@@ -164,7 +176,7 @@ class Lease:
             self._stop_idle_sentinel()
         return self._unreported.pop(next(iter(self._unreported))) if self._unreported else None
 
-    async def close(self, *, timeout: float | None = None) -> bool:
+    async def close(self, *, timeout: Seconds | None = None) -> bool:
         """Stop renewing, and delete the keys that no other writer has changed.
 
         This raises nothing in an outage. After the timeout, or after a cancellation, the client goes on deleting the
@@ -207,7 +219,7 @@ class Lease:
     ) -> None:
         await self.close()
 
-    def _seconds_of(self, timeout: float | None) -> float:
+    def _seconds_of(self, timeout: Seconds | None) -> float:
         if timeout is None:
             return self._store.default_timeout
         return math.inf if timeout == math.inf else seconds_of(timeout)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from paxoskv.client.arguments import Data, bytes_of, key_text
+from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.claim import LockStore, label_of
 from paxoskv.client.locks.lock import Lock
@@ -23,11 +23,11 @@ class Election:
     `campaign()` again. There is no need to resign first.
     """
 
-    def __init__(self, store: LockStore, name: Data, ttl: float) -> None:
+    def __init__(self, store: LockStore, name: Data, ttl: Seconds) -> None:
         self.name: bytes = bytes_of(name, "key")
         """The election's key."""
         self._store = store
-        self._ttl = ttl
+        self._ttl = as_seconds(ttl)
         self._term: Lock | None = None
 
     @property
@@ -35,7 +35,7 @@ class Election:
         """Whether this candidate leads, by this process's clock."""
         return self._term is not None and self._term.held
 
-    async def campaign(self, value: Data = b"", *, timeout: float | None = None) -> Lock:
+    async def campaign(self, value: Data = b"", *, timeout: Seconds | None = None) -> Lock:
         """Wait until this candidate is elected, and publish a value. Cancelling the call withdraws the candidate.
 
         Args:

@@ -5,7 +5,7 @@ import math
 from types import TracebackType
 from typing import Any, Final, Self
 
-from paxoskv.client.arguments import Data, bytes_of, key_text, lifetime_ms_of
+from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
 from paxoskv.client.locks.claim import Claim, ClaimPhase, LockStore
 from paxoskv.client.nodes.routing import CLOSED
@@ -46,7 +46,8 @@ class Lock:
 
     _noun = "lock"
 
-    def __init__(self, store: LockStore, name: Data, ttl: float, timeout: float | None, label: bytes = b"") -> None:
+    def __init__(self, store: LockStore, name: Data, ttl: Seconds, timeout: Seconds | None, label: bytes = b"") -> None:
+        ttl, timeout = as_seconds(ttl), None if timeout is None else as_seconds(timeout)
         if lifetime_ms_of(ttl) is None or ttl < _TTL_S_MIN:
             raise BadRequest(f"the {self._noun}'s ttl must be at least {_TTL_S_MIN} seconds, not {ttl!r}")
         if timeout is not None and not (isinstance(timeout, int | float) and timeout >= 0):
@@ -146,7 +147,7 @@ class Lock:
             return LockTimeout(f"{failed}: other waiters were ahead")
         return LockUnavailable(f"{failed}: {claim.obstacle or 'no answer came from a majority of its replicas'}")
 
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Wait until the lock is lost or released. If it is not held, return at once.
 
         Args:
@@ -156,7 +157,7 @@ class Lock:
             `True` if the lock is not held, or `False` if it is still held at the timeout.
         """
         if self._claim is not None:
-            await self._claim.wait_ended(timeout)
+            await self._claim.wait_ended(None if timeout is None else as_seconds(timeout))
         return not self.held
 
     async def release(self) -> bool:
@@ -230,7 +231,7 @@ class Semaphore(Lock):
 
     _noun = "semaphore"
 
-    def __init__(self, store: LockStore, name: Data, limit: int, ttl: float, timeout: float | None) -> None:
+    def __init__(self, store: LockStore, name: Data, limit: int, ttl: Seconds, timeout: Seconds | None) -> None:
         super().__init__(store, name, ttl, timeout)
         if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
             raise BadRequest(f"a semaphore's limit is a whole number from 1 to {LIMIT_MAX:,}, not {limit!r}")

@@ -1,9 +1,20 @@
 """Parsing of endpoint lists."""
 
+import os
 from collections.abc import Iterable
+from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import BadRequest
+
+ENDPOINTS_VARIABLE: Final = "PAXOSKV_ENDPOINTS"
+
+
+def given_or_configured(endpoints: str | Iterable[str] | None) -> str | Iterable[str]:
+    """Return the endpoints, or for None those in the environment. Raises BadRequest."""
+    if endpoints is None and not (endpoints := os.environ.get(ENDPOINTS_VARIABLE, "").strip()):
+        raise BadRequest(f"give the endpoints, such as '127.0.0.1:7401', or set {ENDPOINTS_VARIABLE}")
+    return endpoints
 
 
 def parse_endpoints(endpoints: str | Iterable[str]) -> list[Address]:

@@ -5,7 +5,17 @@ from enum import Enum
 from typing import Any, Final, Self
 
 from paxoskv.client import answers
-from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, seconds_of, version_of
+from paxoskv.client.arguments import (
+    Data,
+    Seconds,
+    Value,
+    bytes_of,
+    expiry_of,
+    lifetime_ms_of,
+    seconds_of,
+    value_of,
+    version_of,
+)
 from paxoskv.client.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
 from paxoskv.client.results import ActionResult
 from paxoskv.client.store import Owner
@@ -37,7 +47,7 @@ class Actions:
         key: Data,
         *,
         version: int | None = None,
-        value: Data | _Omitted | None = _OMITTED,
+        value: Value | _Omitted | None = _OMITTED,
         exists: bool | None = None,
     ) -> Self:
         """Require a key to be in a given state. Give exactly one of `version`, `value` and `exists`.
@@ -52,7 +62,7 @@ class Actions:
             raise BadRequest("a check takes exactly one of version, value and exists")
         condition: bytes | int | None
         if value is not _OMITTED:
-            condition = 0 if value is None else bytes_of(value, "value to compare with")
+            condition = 0 if value is None else value_of(value, "value to compare with")
         elif exists is None:
             condition = version_of(version, "version")
         elif type(exists) is bool:
@@ -92,17 +102,23 @@ class Actions:
         return self._add(Action(GET, bytes_of(key, "key")))
 
     def put(
-        self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False, if_version: int | None = None
+        self,
+        key: Data,
+        value: Value,
+        *,
+        ttl: Seconds | None = None,
+        keep_ttl: bool = False,
+        if_version: int | None = None,
     ) -> Self:
         """Set a key's value. See `Client.put`."""
-        data, condition = bytes_of(value, "value"), version_of(if_version)
+        data, condition = value_of(value), version_of(if_version)
         return self._add(Action(PUT, bytes_of(key, "key"), data, condition, *expiry_of(ttl, keep_ttl)))
 
     def delete(self, key: Data, *, if_version: int | None = None) -> Self:
         """Delete a key. See `Client.delete`. The action's result is whether the key existed."""
         return self._add(Action(DELETE, bytes_of(key, "key"), None, version_of(if_version)))
 
-    def expire(self, key: Data, ttl: float, *, if_version: int | None = None) -> Self:
+    def expire(self, key: Data, ttl: Seconds, *, if_version: int | None = None) -> Self:
         """Set a key's TTL. See `Client.expire`. The action's result is whether the key exists."""
         return self._add(Action(EXPIRE, bytes_of(key, "key"), None, version_of(if_version), None, lifetime_ms_of(ttl)))
 
@@ -111,14 +127,14 @@ class Actions:
         return self._add(Action(EXPIRE, bytes_of(key, "key"), None, version_of(if_version), NEVER))
 
     def cas(
-        self, key: Data, expected: Data | None, value: Data, *, ttl: float | None = None, keep_ttl: bool = False
+        self, key: Data, expected: Value | None, value: Value, *, ttl: Seconds | None = None, keep_ttl: bool = False
     ) -> Self:
         """Set a key's value, and fail the transaction unless it was `expected`. See `Client.cas`."""
-        condition = None if expected is None else bytes_of(expected, "value to compare with")
-        data = bytes_of(value, "value")
+        condition = None if expected is None else value_of(expected, "value to compare with")
+        data = value_of(value)
         return self._add(Action(CAS, bytes_of(key, "key"), data, condition, *expiry_of(ttl, keep_ttl)))
 
-    def incr(self, key: Data, by: int = 1, *, ttl: float | None = None) -> Self:
+    def incr(self, key: Data, by: int = 1, *, ttl: Seconds | None = None) -> Self:
         """Add to a counter. See `Client.incr`. The action's result is the new number."""
         return self._add(Action(INCR, bytes_of(key, "key"), by, None, None, lifetime_ms_of(ttl)))
 
@@ -126,9 +142,9 @@ class Actions:
         """Add bytes to the end of a value. See `Client.append`. The action's result is the new length."""
         return self._add(Action(APPEND, bytes_of(key, "key"), bytes_of(suffix, "suffix")))
 
-    def swap(self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False) -> Self:
+    def swap(self, key: Data, value: Value, *, ttl: Seconds | None = None, keep_ttl: bool = False) -> Self:
         """Set a key's value. See `Client.swap`. The action's result is the previous value, or `None`."""
-        return self._add(Action(SWAP, bytes_of(key, "key"), bytes_of(value, "value"), None, *expiry_of(ttl, keep_ttl)))
+        return self._add(Action(SWAP, bytes_of(key, "key"), value_of(value), None, *expiry_of(ttl, keep_ttl)))
 
     def _add_fence(self, fence: Fence) -> Self:
         self._add(Action(CHECK, fence.tenure.key))
@@ -148,7 +164,7 @@ class Actions:
         if self._is_committed:
             raise BadRequest("this transaction has been committed, or may have been; call atomic() for a new one")
 
-    async def _commit(self, client: Owner, timeout: float | None) -> list[ActionResult]:
+    async def _commit(self, client: Owner, timeout: Seconds | None) -> list[ActionResult]:
         seconds = client._timeout if timeout is None else seconds_of(timeout)
         self._check_uncommitted()
         self._is_committed = True
@@ -178,7 +194,7 @@ class Atomic(Actions):
         super().__init__()
         self._client = client
 
-    async def commit(self, *, timeout: float | None = None) -> list[ActionResult]:
+    async def commit(self, *, timeout: Seconds | None = None) -> list[ActionResult]:
         """Apply all actions or none. Without actions, nothing is sent.
 
         After a definite error, the builder may be committed again. After success, an unknown outcome or a cancellation,
@@ -211,6 +227,6 @@ class BlockingAtomic(Actions):
         super().__init__()
         self._run = run
 
-    def commit(self, *, timeout: float | None = None) -> list[ActionResult]:
+    def commit(self, *, timeout: Seconds | None = None) -> list[ActionResult]:
         """See `Atomic.commit`."""
         return self._run(lambda client: self._commit(client, timeout))

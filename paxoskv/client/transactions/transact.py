@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Set
 from typing import Any, Final
 
 from paxoskv.client import bulk
-from paxoskv.client.arguments import Data, bytes_of, key_text, seconds_of
+from paxoskv.client.arguments import Data, Seconds, bytes_of, key_text, seconds_of
 from paxoskv.client.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
 from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
@@ -47,7 +47,12 @@ class Transact:
     """
 
     def __init__(
-        self, client: Owner, keys: Iterable[Data], lock: Holder | None, lease: LeaseAndKey | None, timeout: float | None
+        self,
+        client: Owner,
+        keys: Iterable[Data],
+        lock: Holder | None,
+        lease: LeaseAndKey | None,
+        timeout: Seconds | None,
     ) -> None:
         self._client = client
         self._timeout = client._timeout if timeout is None else seconds_of(timeout)

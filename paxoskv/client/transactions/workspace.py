@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
-from paxoskv.client.arguments import Data, bytes_of, expiry_of, key_text
+from paxoskv.client.arguments import Data, Seconds, Value, bytes_of, expiry_of, key_text, value_of
 from paxoskv.client.results import Entry
 from paxoskv.client.transactions.execution import check_counts
 from paxoskv.core.errors import BadRequest
@@ -68,9 +68,9 @@ class _Writes:
     def __init__(self, workspace: Workspace) -> None:
         self._workspace = workspace
 
-    def put(self, key: Data, value: Data, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
+    def put(self, key: Data, value: Value, *, ttl: Seconds | None = None, keep_ttl: bool = False) -> None:
         """Set a key's value when the transaction commits. See `Client.put`."""
-        data = bytes_of(value, "value")
+        data = value_of(value)
         self._workspace.write(Action(PUT, bytes_of(key, "key"), data, None, *expiry_of(ttl, keep_ttl)))
 
     def delete(self, key: Data) -> None:

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 from types import TracebackType
 from typing import Any
 
-from paxoskv.client.arguments import Data, bytes_of
+from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of
 from paxoskv.client.store import Event, Owner
 from paxoskv.client.watches.reader import WatchReader
 from paxoskv.core.errors import BadRequest, Unavailable
@@ -69,7 +69,7 @@ class Watch(AsyncGenerator[Event, None]):
         """The error that has ended the watch or that it is waiting out, if any."""
         return None if self._reader is None else self._reader.error
 
-    async def next(self, timeout: float | None = None) -> Event | None:
+    async def next(self, timeout: Seconds | None = None) -> Event | None:
         """Wait for the next event.
 
         Args:
@@ -89,7 +89,7 @@ class Watch(AsyncGenerator[Event, None]):
         self._has_reported_close = self._is_closed
         return None
 
-    async def first_state(self, timeout: float | None = None) -> list[Event] | None:
+    async def first_state(self, timeout: Seconds | None = None) -> list[Event] | None:
         """Wait until the first state is complete, and take its events at once.
 
         Args:
@@ -190,7 +190,7 @@ class Watch(AsyncGenerator[Event, None]):
                 break
         return False
 
-    async def _wait_for_first_state(self, timeout: float | None) -> bool:
+    async def _wait_for_first_state(self, timeout: Seconds | None) -> bool:
         """Return whether the first state can be taken. If not, the watch is closed."""
         seconds = seconds_of_wait(timeout)
         if (reader := self._start()) is not None and not self.is_complete:
@@ -211,10 +211,11 @@ class Watch(AsyncGenerator[Event, None]):
         return self._reader.take_first_state()
 
 
-def seconds_of_wait(timeout: float | None) -> float:
+def seconds_of_wait(timeout: Seconds | None) -> float:
     """Validate the timeout of a wait."""
     if timeout is None:
         return math.inf
+    timeout = as_seconds(timeout)
     # Negated, so that NaN is refused too.
     if type(timeout) is bool or not isinstance(timeout, int | float) or not timeout >= 0:
         raise BadRequest(f"a watch's timeout is None or a number of seconds from 0 up, not {timeout!r}")

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.client.answers import Answered, error_of
+from paxoskv.client.arguments import Seconds
 from paxoskv.client.blocking.loan import LentConnection, Loan
 from paxoskv.client.client import Client
 from paxoskv.client.key_operations import KeyOperations
@@ -94,7 +95,7 @@ class Borrower(KeyOperations):
         self._loan: Loan[_Channel] | None = None
         self._woken: asyncio.Future[Answered | _Interrupt | None] | None = None
 
-    async def _call(self, operands: Operands, timeout: float | None) -> Answered:
+    async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
         # Calls come in bursts. Most wait for their predecessor, as those of one thread do.
         previous, turn = self._turn, asyncio.get_running_loop().create_future()
         self._turn = turn
@@ -105,7 +106,7 @@ class Borrower(KeyOperations):
         finally:
             turn.set_result(None)
 
-    async def _run(self, operands: Operands, timeout: float | None) -> Answered:
+    async def _run(self, operands: Operands, timeout: Seconds | None) -> Answered:
         kv, loop = self._kv, self._kv._start()
         if self._loan is None:
             self._ids.append(kv._router._new_write_ids())

@@ -1,0 +1,200 @@
+"""The view of the blocking client."""
+
+import contextlib
+from collections.abc import Callable, Generator, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from paxoskv.client.arguments import Data, Seconds
+from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.fence import Holder
+from paxoskv.client.results import Counter
+from paxoskv.client.transactions.transact import LeaseAndKey
+from paxoskv.client.transactions.workspace import BlockingTransaction
+from paxoskv.client.view.codecs import Codec
+from paxoskv.client.view.leases import BlockingViewLease
+from paxoskv.client.view.scope import Scope, Updater, ViewEntry, ViewItem
+from paxoskv.client.view.transactions import BlockingViewAtomic, BlockingViewTransaction
+from paxoskv.client.view.watches import BlockingViewWatch
+from paxoskv.core.errors import PaxosKVError
+
+if TYPE_CHECKING:
+    from paxoskv.client.blocking.client import BlockingClient
+
+T = TypeVar("T")
+V = TypeVar("V")
+
+
+class BlockingView(Generic[V]):
+    """From `BlockingClient.view()`. See `View`."""
+
+    def __init__(self, client: "BlockingClient", scope: Scope[V]) -> None:
+        self._client = client
+        self._scope = scope
+
+    def key(self, key: Data) -> bytes:
+        """See `View.key`."""
+        return self._scope.key(key)
+
+    def view(self, prefix: Data, codec: Codec[T]) -> "BlockingView[T]":
+        """See `View.view`."""
+        return self._client.view(self.key(prefix), codec)
+
+    def get(self, key: Data, *, timeout: Seconds | None = None) -> ViewEntry[V]:
+        """See `View.get`."""
+        return self._scope.entry(self.key(key), self._client.get(self.key(key), timeout=timeout))
+
+    def put(
+        self,
+        key: Data,
+        value: V,
+        *,
+        ttl: Seconds | None = None,
+        keep_ttl: bool = False,
+        if_version: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> int:
+        """See `View.put`."""
+        data = self._scope.encode(key, value)
+        return self._client.put(self.key(key), data, ttl=ttl, keep_ttl=keep_ttl, if_version=if_version, timeout=timeout)
+
+    def delete(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> bool:
+        """See `View.delete`."""
+        return self._client.delete(self.key(key), if_version=if_version, timeout=timeout)
+
+    def update(
+        self,
+        key: Data,
+        function: Callable[[V | None], V | None],
+        *,
+        ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> ViewEntry[V]:
+        """See `View.update`."""
+        update = Updater(self._scope, key, function)
+        return update.entry(self._client.update(self.key(key), update, ttl=ttl, timeout=timeout))
+
+    def incr(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> Counter:
+        """See `View.incr`."""
+        return self._client.incr(self.key(key), by, ttl=ttl, timeout=timeout)
+
+    def expire(self, key: Data, ttl: Seconds, *, if_version: int | None = None, timeout: Seconds | None = None) -> int:
+        """See `View.expire`."""
+        return self._client.expire(self.key(key), ttl, if_version=if_version, timeout=timeout)
+
+    def persist(self, key: Data, *, if_version: int | None = None, timeout: Seconds | None = None) -> int:
+        """See `View.persist`."""
+        return self._client.persist(self.key(key), if_version=if_version, timeout=timeout)
+
+    def ttl(self, key: Data, *, timeout: Seconds | None = None) -> float | None:
+        """See `View.ttl`."""
+        return self._client.ttl(self.key(key), timeout=timeout)
+
+    def scan(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data | None = None,
+        end: Data | None = None,
+        limit: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> Generator[ViewItem[V], None, None]:
+        """See `View.scan`."""
+        first, last = self._scope.optional_key(start), self._scope.optional_key(end)
+        scan = self._client.scan(self.key(prefix), start=first, end=last, limit=limit, timeout=timeout)
+        with contextlib.closing(scan):
+            for found in scan:
+                yield self._scope.item(found)
+
+    def keys(
+        self,
+        prefix: Data = b"",
+        *,
+        start: Data | None = None,
+        end: Data | None = None,
+        limit: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> Generator[str, None, None]:
+        """See `View.keys`."""
+        first, last = self._scope.optional_key(start), self._scope.optional_key(end)
+        scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=True, limit=limit, timeout=timeout)
+        with contextlib.closing(scan):
+            for found in scan:
+                yield self._scope.name(found.key)
+
+    def get_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[ViewEntry[V] | PaxosKVError]:
+        """See `View.get_many`."""
+        stored = self._scope.keys(keys)
+        return list(map(self._scope.entry_or_error, stored, self._client.get_many(stored, timeout=timeout)))
+
+    def put_many(
+        self,
+        items: Mapping[Any, V] | Iterable[tuple[Data, V]],
+        *,
+        ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> list[int | PaxosKVError]:
+        """See `View.put_many`."""
+        return self._client.put_many(self._scope.pairs(items), ttl=ttl, timeout=timeout)
+
+    def delete_many(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[bool | PaxosKVError]:
+        """See `View.delete_many`."""
+        return self._client.delete_many(self._scope.keys(keys), timeout=timeout)
+
+    def delete_prefix(self, prefix: Data, *, all_keys: bool = False, timeout: Seconds | None = None) -> int:
+        """See `View.delete_prefix`."""
+        stored = self._scope.deletable(prefix, all_keys)
+        return self._client.delete_prefix(stored, all_keys=all_keys, timeout=timeout)
+
+    def snapshot(self, keys: Iterable[Data], *, timeout: Seconds | None = None) -> list[ViewEntry[V]]:
+        """See `View.snapshot`."""
+        stored = self._scope.keys(keys)
+        return list(map(self._scope.entry, stored, self._client.snapshot(stored, timeout=timeout)))
+
+    def atomic(self) -> BlockingViewAtomic[V]:
+        """See `View.atomic`."""
+        return BlockingViewAtomic(self._scope, self._client.atomic())
+
+    def transact(
+        self,
+        function: Callable[[BlockingViewTransaction[V]], T],
+        *,
+        keys: Iterable[Data] = (),
+        lock: Holder | None = None,
+        lease: LeaseAndKey | None = None,
+        timeout: Seconds | None = None,
+    ) -> T:
+        """See `View.transact`."""
+        return self._client.transact(
+            lambda tx: function(self.within(tx)), keys=self._scope.keys(keys), lock=lock, lease=lease, timeout=timeout
+        )
+
+    def within(self, tx: BlockingTransaction | BlockingViewTransaction[Any]) -> BlockingViewTransaction[V]:
+        """See `View.within`."""
+        return BlockingViewTransaction(self._scope, tx)
+
+    def watch(
+        self, key: Data | None = None, *, prefix: Data | None = None, skip_renewals: bool = False
+    ) -> BlockingViewWatch[V]:
+        """See `View.watch`."""
+        stored_key, stored_prefix = self._scope.optional_key(key), self._scope.optional_key(prefix)
+        return BlockingViewWatch(
+            self._scope, self._client.watch(stored_key, prefix=stored_prefix, skip_renewals=skip_renewals)
+        )
+
+    def lock(self, name: Data, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> BlockingLock:
+        """See `View.lock`."""
+        return self._client.lock(self.key(name), ttl, timeout=timeout)
+
+    def semaphore(
+        self, name: Data, limit: int, ttl: Seconds = 10.0, *, timeout: Seconds | None = None
+    ) -> BlockingSemaphore:
+        """See `View.semaphore`."""
+        return self._client.semaphore(self.key(name), limit, ttl, timeout=timeout)
+
+    def election(self, name: Data, ttl: Seconds = 10.0) -> BlockingElection:
+        """See `View.election`."""
+        return self._client.election(self.key(name), ttl)
+
+    def lease(self, ttl: Seconds = 10.0) -> BlockingViewLease[V]:
+        """See `View.lease`."""
+        return BlockingViewLease(self._scope, self._client.lease(ttl))
