@@ -25,6 +25,8 @@ def methods(names):
     return [f"Client.{name}" for name in names.split()]
 
 
+COMPACT = ["View", "ViewTransaction", "ViewAtomic", "ViewWatch", "ViewLease"]
+COMPACT += ["Codec", "JsonCodec", "MsgpackCodec", "TextCodec"]
 GROUPS = {
     "connecting": ["connect", "Client", "Client.close"],
     "operations": [*methods("get put delete cas swap incr append update"), "Entry", "Swapped", "Counter", "Appended"],
@@ -35,14 +37,16 @@ GROUPS = {
     "locks": ["Client.lock", "Client.semaphore", "Lock", "Semaphore"],
     "elections": ["Client.election", "Election"],
     "leases": ["Client.lease", "Lease", "LeaseLoss"],
+    "views": ["Client.view", "View", "ViewEntry", "ViewItem", *COMPACT[1:]],
     "status": ["Client.status"],
 }
 ERRORS = [error.__name__ for error in (PaxosKVError, *all_errors())]
-DESCRIBED_BY_HAND = {"Data": "#conventions", "__version__": "#conventions"}
+DESCRIBED_BY_HAND = dict.fromkeys(["Data", "Value", "Seconds", "__version__"], "#conventions")
 
 
 def asyncio_reference(groups=GROUPS):
-    return Reference("paxoskv", groups, DESCRIBED_BY_HAND | {name: f"errors.md{anchor(name)}" for name in ERRORS})
+    elsewhere = DESCRIBED_BY_HAND | {name: f"errors.md{anchor(name)}" for name in ERRORS}
+    return Reference("paxoskv", groups, elsewhere, compact=COMPACT)
 
 
 def blocking_names(names):
@@ -89,6 +93,7 @@ def test_the_pages_match_the_docstrings():
         {group: blocking_names(names) for group, names in GROUPS.items()},
         {name: target for name, target in links.items() if name != "connect"} | {"paxoskv.connect": links["connect"]},
         original=original,
+        compact=blocking_names(COMPACT),
     )
     for group in GROUPS:
         assert_generated(ASYNCIO_PAGE, group, original.render(group))

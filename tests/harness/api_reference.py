@@ -125,6 +125,11 @@ def parameters(function):
     return [each for each in function.parameters if each.name not in ("self", "cls") and not each.name.startswith("_")]
 
 
+def positional(function):
+    names = [each.name for each in parameters(function) if each.kind is not griffe.ParameterKind.keyword_only]
+    return names + ["..."] * (len(names) < len(parameters(function)))
+
+
 def format_signature(prefix, function, known, *, returns=True):
     kinds = griffe.ParameterKind
     parts, starred = [], False
@@ -153,9 +158,11 @@ class Reference:
             appears by name in signatures; any other is expanded.
         level: The level of the headings.
         original: The reference of an API that this one mirrors. A method that both share is described only there.
+        compact: Classes whose methods mirror others. The methods are listed, and get no headings.
     """
 
-    def __init__(self, module, groups, elsewhere=None, level=3, original=None):
+    def __init__(self, module, groups, elsewhere=None, level=3, original=None, compact=()):
+        self.compact = compact
         self.module = load_package()[module.partition(".")[2]] if "." in module else load_package()
         self.level = level
         self.shared = {original.find(name).path: name for name in original.headings} if original else {}
@@ -189,7 +196,7 @@ class Reference:
 
     def methods(self, name):
         item = self.find(name)
-        members = public_members(item) if item.is_class else {}
+        members = public_members(item) if item.is_class and name not in self.compact else {}
         return [f"{name}.{key}" for key, each in members.items() if each.is_function and not is_internal(each)]
 
     def attributes(self, item):
@@ -236,6 +243,25 @@ class Reference:
         yield f"{'#' * self.level} `{name}`"
         yield f"```python\n{self.format_declaration(name)}\n```"
         yield from self.render_description(name)
+        if name in self.compact:
+            yield from self.render_members(name)
+
+    def render_members(self, name):
+        """Name the members that only refer to their originals, and give a line to each of the others."""
+        plain, lines = [], []
+        for key, member in public_members(self.find(name)).items():
+            text = " ".join([each.value for each in parse_docstring(member) if each.kind.value == "text"])
+            text = re.sub(r"See `\w+\.\w+`\.", "", text).strip()
+            if not text:
+                plain.append(f"`{key}`")
+            elif member.is_function:
+                lines.append(self.wrap(f"- `{key}({', '.join(positional(member))})`: {text}", name, "  "))
+            else:
+                lines.append(self.wrap(f"- `{key}`: {text}", name, "  "))
+        if plain:
+            yield self.wrap(f"**Members:** {', '.join(plain)}" + (", and:" if lines else "."), name)
+        if lines:
+            yield "\n".join(lines)
 
     def format_declaration(self, name):
         item = self.find(name)
@@ -271,7 +297,7 @@ class Reference:
                 yield "\n".join(self.wrap(f"- `{label}`: {each.description}", name, "  ") for label, each in entries)
             else:
                 assert kind == "attributes", f"{name}: the generator does not render a section of kind {kind}"
-        if attributes := self.attributes(item):
+        if name not in self.compact and (attributes := self.attributes(item)):
             yield "**Attributes:**"
             yield "\n".join(self.format_attribute(name, *each) for each in attributes.values())
 

@@ -105,7 +105,7 @@ class BlockingView(Generic[V]):
             for found in scan:
                 yield self._scope.item(found)
 
-    def keys(
+    def scan_keys(
         self,
         prefix: Data = b"",
         *,
@@ -114,7 +114,7 @@ class BlockingView(Generic[V]):
         limit: int | None = None,
         timeout: Seconds | None = None,
     ) -> Generator[str, None, None]:
-        """See `View.keys`."""
+        """See `View.scan_keys`."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=True, limit=limit, timeout=timeout)
         with contextlib.closing(scan):
@@ -163,7 +163,7 @@ class BlockingView(Generic[V]):
         lease: LeaseAndKey | None = None,
         timeout: Seconds | None = None,
     ) -> T:
-        """See `View.transact`."""
+        """See `View.transact`. The function gets a `BlockingViewTransaction`."""
         return self._client.transact(
             lambda tx: function(self.within(tx)), keys=self._scope.keys(keys), lock=lock, lease=lease, timeout=timeout
         )

@@ -28,9 +28,11 @@ V = TypeVar("V")
 class View(Generic[V]):
     """A client's keys under a prefix, with values of one type, from `Client.view()`. It needs no closing.
 
-    Each method calls the client's method of the same name. It adds the prefix to keys, and converts values with the
-    codec. Errors, `LeaseLoss` and a lock's `name` have the stored key and bytes. `None` cannot be stored.
+    Each method calls the client's method of the same name, with the same arguments. It adds the prefix to keys, and
+    converts values with the codec. `get`, `update`, `get_many` and `snapshot` return each key's `ViewEntry`, and `scan`
+    yields each `ViewItem`. Errors, `LeaseLoss` and a lock's `name` have the stored key and bytes.
 
+    `None` cannot be stored. The codec cannot decode the key of a lock, so keep locks out of the prefixes that you scan.
     There is no `cas`, because equal values may be encoded differently; use `if_version` or `update()`. For `swap` and
     `append`, call the client with `key()`.
 
@@ -127,7 +129,7 @@ class View(Generic[V]):
             async for found in scan:
                 yield self._scope.item(found)
 
-    async def keys(
+    async def scan_keys(
         self,
         prefix: Data = b"",
         *,
@@ -136,7 +138,7 @@ class View(Generic[V]):
         limit: int | None = None,
         timeout: Seconds | None = None,
     ) -> AsyncGenerator[str, None]:
-        """Like `scan()`, but yield only the keys, without fetching the values. See `Client.scan`."""
+        """Like `scan()`, but yield only the keys, without fetching the values."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, keys_only=True, limit=limit, timeout=timeout)
         async with contextlib.aclosing(scan):
@@ -230,15 +232,15 @@ class View(Generic[V]):
         return ViewWatch(self._scope, self._client.watch(stored_key, prefix=stored_prefix, skip_renewals=skip_renewals))
 
     def lock(self, name: Data, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> Lock:
-        """See `Client.lock`. The codec cannot decode its key, so keep it out of the prefixes that you scan or watch."""
+        """See `Client.lock`."""
         return self._client.lock(self.key(name), ttl, timeout=timeout)
 
     def semaphore(self, name: Data, limit: int, ttl: Seconds = 10.0, *, timeout: Seconds | None = None) -> Semaphore:
-        """See `Client.semaphore`, and the note at `lock()`."""
+        """See `Client.semaphore`."""
         return self._client.semaphore(self.key(name), limit, ttl, timeout=timeout)
 
     def election(self, name: Data, ttl: Seconds = 10.0) -> Election:
-        """See `Client.election`, and the note at `lock()`. The leader's value does not use the codec."""
+        """See `Client.election`. The leader's value does not use the codec."""
         return self._client.election(self.key(name), ttl)
 
     def lease(self, ttl: Seconds = 10.0) -> ViewLease[V]:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.client.answers import Answered, error_of
-from paxoskv.client.arguments import Seconds
+from paxoskv.client.arguments import Seconds, seconds_of
 from paxoskv.client.blocking.loan import LentConnection, Loan
 from paxoskv.client.client import Client
 from paxoskv.client.key_operations import KeyOperations
@@ -117,7 +117,7 @@ class Borrower(KeyOperations):
         loan, ids, attempt, reply = self._loan, self._ids.pop(), None, None
         try:
             try:
-                prepared = loan.prepare(operands, timeout or kv._timeout, ids, loop.time())
+                prepared = loan.prepare(operands, seconds_of(timeout or kv._timeout), ids, loop.time())
                 if prepared is not None:
                     lent, attempt = prepared
                     if not lent.send(attempt):
