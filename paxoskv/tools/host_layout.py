@@ -120,7 +120,8 @@ def follow_members(tables: Sequence[Table], current: ClusterMap, is_edited: bool
             # An entry without them would start the node in an empty directory, or without TLS.
             raise ValueError(
                 f"the file lacks node {member.id} at {member.peer}, so its directories are unknown; use the newest "
-                "file or, if the node joined by itself, add a [[nodes]] table for it"
+                "file or, if the node joined by itself, list it with its `data` and `tls_dir`"
+                + ("" if own is None else ", in place of the table that has its id now")
             )
         return {"id": member.id, "client": member.client, "peer": member.peer}
 
@@ -161,6 +162,8 @@ def _nodes_on(tables: Sequence[Table], host: str) -> list[Table]:
     found = [table for table in tables if host_of(table) == host]
     if not found:
         raise ValueError(f"no member runs on {host}; the hosts are {', '.join(dict.fromkeys(map(host_of, tables)))}")
+    if any(["tls_dir" in table for table in tables]) and (plain := [each for each in found if "tls_dir" not in each]):
+        raise ValueError(f"node {plain[0]['id']} has no `tls_dir` for the new nodes to copy; add it to the file")
     return found
 
 

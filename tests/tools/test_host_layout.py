@@ -155,6 +155,8 @@ def test_edits_that_cannot_work_are_refused():
         replace_host(tables_of("a", 1), "a", "b", "", 1)
     with pytest.raises(ValueError, match="lacks node 10 at d:7501"):
         follow_members(tables, move_to(map_of(tables), add_hosts(tables, "d", "", 9)).finish_move(), False)
+    with pytest.raises(ValueError, match="node 10 has no `tls_dir`"):
+        add_hosts([*tables, {"id": 10, "client": "a:1", "peer": "a:2", "zone": "a"}], "d", "", 10)
     with pytest.raises(ValueError, match="ids up to 256"):
         add_hosts(tables, "d", "", 253)
     with pytest.raises(ValueError, match="second address, public:1"):

@@ -143,7 +143,7 @@ def apply(config_path: Path, endpoints: str, timeout: float, yes: bool, dry_run:
     if moved := [node for node in addresses if listed.get(node, addresses[node]) != addresses[node]]:
         warn(f"the file has other addresses for {name_nodes(moved)}; an address changes only when its node restarts")
     if not yes and (leaving := [each.id for each in current if each.up and each.id not in listed]):
-        warn(f"the file omits the running {name_nodes(leaving)}, which will be removed")
+        warn(f"the file omits the running {name_nodes(leaving)}, which would be removed")
         if can_ask() and not (dry_run or as_json):
             require_consent("Continue?", "nothing was changed")
     _change_with_consent(endpoints, timeout, change, yes, dry_run, as_json)

@@ -175,7 +175,7 @@ def from_file(current: ClusterMap, file: ApplyFile, disks: Mapping[int, str], li
     if len(omitted) > len(new) or any(node not in listed for node in omitted):
         raise BadRequest(f"the file omits the members {named(omitted)}; list them, or use `paxoskv member remove`")
     if absent := [nodes[node] for node in new if node not in disks]:
-        raise Busy(f"the new node {absent[0].id} is not running yet with this file, at {absent[0].peer}")
+        raise Busy(f"the new node {absent[0].id} is not running yet with this file and the address {absent[0].peer}")
     members = [
         replace(known[number], zone=node.zone or known[number].zone)
         if number in known
