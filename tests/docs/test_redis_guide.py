@@ -2,7 +2,10 @@
 
 import contextlib
 import re
+import select
+import socket
 import subprocess
+import threading
 
 import pytest
 import redis
@@ -41,6 +44,50 @@ def test_a_command_a_transaction_and_a_script_run(shared_cluster, mode, capsys):
     script = localize("redis-cli -p 7401 EVAL 'return 1' 0", cluster)
     assert any(subprocess.check_output(script, shell=True, text=True) == "1\n" for _ in range(20))
     assert_prints_its_comments(localize(example(GUIDE, "client.pipeline()"), cluster), capsys)
+
+
+@contextlib.contextmanager
+def losing_first_exec_reply(node_port):
+    """Yield a relay's port, and the list of the reply that it has dropped along with its connection."""
+    lost = []
+
+    def relay(client):
+        with client, socket.create_connection(("127.0.0.1", node_port)) as node, contextlib.suppress(OSError):
+            is_committing = False
+            while True:
+                source = select.select([client, node], [], [])[0][0]
+                if not (data := source.recv(65536)):
+                    return
+                is_committing |= source is client and b"EXEC" in data
+                if source is node and is_committing and not lost and b"*" in data:
+                    lost.append(data)
+                    return
+                (node if source is client else client).sendall(data)
+
+    def accept():
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=relay, args=(listener.accept()[0],), daemon=True).start()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=accept, daemon=True).start()
+        try:
+            yield listener.getsockname()[1], lost
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)  # Closing alone would not wake the thread.
+
+
+@pytest.mark.parametrize(("has_marker", "balance"), [(False, 80), (True, 90)])
+def test_a_lost_exec_reply_repeats_a_transaction_unless_it_has_a_marker(shared_cluster, has_marker, balance):
+    recipe, names = example(GUIDE, "def pay("), {}
+    exec(recipe if has_marker else recipe.replace("pipe.exists(marker)", "False"), names)
+    with (
+        losing_first_exec_reply(shared_cluster("paxos").config.node(1).client.port) as (port, lost),
+        redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), socket_timeout=30) as client,
+    ):
+        client.set("balance", 100)
+        names["pay"](client, has_marker, 10)
+        assert (len(lost), int(client.get("balance"))) == (1, balance)
 
 
 @pytest.mark.extended
