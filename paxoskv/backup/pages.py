@@ -7,18 +7,19 @@ from paxoskv.client.client import Client
 from paxoskv.client.nodes.link import node_timeout_ms
 from paxoskv.client.requests.kinds import ScanPage
 from paxoskv.client.requests.rpc import call
+from paxoskv.core.scan import prefix_end
 from paxoskv.wire import backup as wire
 
 Page = tuple[list[wire.Entry], bytes | None, int | None]
 """Entries, the next cursor and the page's version bound."""
 
 
-async def read_page(kv: Client, cursor: bytes | None) -> Page:
-    """Return one page of a scan of all keys.
+async def read_page(kv: Client, cursor: bytes | None, prefix: bytes = b"") -> Page:
+    """Return one page of a scan of the keys with a prefix.
 
     The first and last cursors are None, and so is the bound from a node of an older release.
     """
-    request = ScanPage(b"", None, cursor, False, None)
+    request = ScanPage(prefix, prefix_end(prefix), cursor, False, None)
     _, bound, entries, following = await transfer_with_retries(kv, partial(kv._send, request), kv._timeout)
     return entries, following, int.from_bytes(bound, "big") if bound else None
 

@@ -5,6 +5,7 @@ import gc
 import importlib
 import itertools
 import json
+import keyword
 import math
 import os
 import shlex
@@ -20,6 +21,8 @@ import click
 from paxoskv.cli.streams import ignore_output_errors, output_errors, repair_standard_streams, say
 from paxoskv.core.build import COMPILED
 from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, PaxosKVError
+from paxoskv.core.text import value_fields
+from paxoskv.core.units import DURATION_EXAMPLES, parse_duration
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -45,11 +48,12 @@ _BACKUP_COMMANDS = ("backup", "restore", "salvage", "compact")
 _MODULES = {
     **dict.fromkeys(_DATA_COMMANDS, "data.keys"),
     **dict.fromkeys(_BACKUP_COMMANDS, "cluster.backup"),
-    **{name: f"data.{name}" for name in ("txn", "watch", "lock")},
+    **{name: f"data.{name}" for name in ("txn", "watch", "lock", "export")},
     **{name: f"cluster.{name}" for name in ("cluster", "config", "serve", "status", "health", "member", "raft")},
     **{name: f"cluster.{name}" for name in ("certs", "user")},
     **{name: f"lab.{name}" for name in ("demo", "bench", "compare", "verify", "simulate", "explore", "film")},
     "check": "check",
+    "import": "data.import_",
 }
 # Each command's `short_help`, repeated here so that `paxoskv --help` need not import the commands.
 _SECTIONS = {
@@ -77,6 +81,8 @@ _SECTIONS = {
         "txn": "Run a transaction over several keys.",
         "watch": "Print a key's changes, or run a command on each.",
         "lock": "Run a command while holding a lock.",
+        "export": "Write the keys with a prefix as JSON Lines.",
+        "import": "Load keys from JSON Lines.",
     },
     "Secure a cluster": {
         "certs": "Create a CA and TLS certificates for nodes.",
@@ -103,7 +109,7 @@ _SECTIONS = {
 }
 _COMMANDS = {name: f"paxoskv.cli.{_MODULES[name]}" for names in _SECTIONS.values() for name in names}
 # Interrupting these commands cannot leave a write in doubt.
-_READ_ONLY = {"get", "ttl", "scan", "status", "health", "watch", "backup", "compact"}
+_READ_ONLY = {"get", "ttl", "scan", "status", "health", "watch", "backup", "compact", "export"}
 _OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs", "config", "compare"}
 
 
@@ -117,7 +123,9 @@ class _Group(click.Group):
         module = _COMMANDS.get(name)
         if module is None:
             return None
-        command: click.Command = getattr(importlib.import_module(module), name)
+        command: click.Command = getattr(
+            importlib.import_module(module), f"{name}_" if keyword.iskeyword(name) else name
+        )
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -271,6 +279,23 @@ class Number(click.FloatRange):
         return "" if self.min is None and self.max is None else super()._describe_range()
 
 
+class Seconds(Number):
+    """A number of seconds within optional bounds, or a duration with a unit."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            float(value)
+        except ValueError:
+            if (seconds := parse_duration(value)) is None:
+                self.fail(
+                    f"{value!r} is not a number of seconds, or a duration such as {DURATION_EXAMPLES}", param, ctx
+                )
+            value = seconds
+        return super().convert(value, param, ctx)
+
+
 def make_folder(out: Path, option: str, mode: int = 0o777) -> None:
     """Create a report directory and check that it is writable, before any work is done."""
     try:
@@ -328,18 +353,6 @@ def format_command(*arguments: str) -> str:
     else:
         words = [os.path.abspath(program)]
     return shlex.join([*words, *arguments])
-
-
-def value_fields(value: bytes | None, name: str = "value") -> dict[str, object]:
-    """Encode a value for JSON: as text if it is valid UTF-8, otherwise as base64."""
-    if value is None:
-        return {name: None}
-    try:
-        return {name: value.decode()}
-    except UnicodeDecodeError:
-        import base64
-
-        return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
 @click.command(

@@ -6,7 +6,7 @@ import os
 import select
 import sys
 from collections.abc import Iterator
-from typing import Final, TextIO
+from typing import BinaryIO, Final, TextIO
 
 import click
 
@@ -89,6 +89,14 @@ def printing_result() -> Iterator[None]:
         _mute(sys.stdout)
         say(f"the operation completed, but its result could not be printed: {error.strerror or error}", err=True)
         raise SystemExit(IO_ERROR) from None
+
+
+def write_all(stream: BinaryIO, data: bytes) -> None:
+    """Write and flush. With PYTHONUNBUFFERED standard output is a raw file, whose writes may be partial."""
+    left = memoryview(data)
+    while left:
+        left = left[stream.write(left) :]
+    stream.flush()
 
 
 def say(text: str, *, err: bool = False) -> None:

@@ -259,6 +259,7 @@ def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
     backup=("backup", r"^paxoskv (backup |compact|restore .*--dry-run)"),
     restore=("backup", r"^paxoskv restore [\w.]+$"),
     start_over=("backup", r"^paxoskv (restore --abandon|delete )"),
+    copy=("backup", r"^paxoskv (export|import) "),
     salvage=("recover", r"^paxoskv salvage "),
 )
 def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
@@ -289,6 +290,10 @@ def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
     for line in steps.start_over:
         hosts.run(line)
     assert read_keys(hosts) == {}
+    hosts.run("paxoskv put config/debug no")
+    for line in steps.copy:
+        hosts.run(line)
+    assert "no" in hosts.run("paxoskv get staging/debug")
 
 
 @follows(

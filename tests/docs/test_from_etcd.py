@@ -1,20 +1,18 @@
 """The guide for etcd's users names calls that exist, and its examples work in both modes."""
 
 import ast
-import base64
 import inspect
-import json
-import os
 import re
+import shlex
 import subprocess
-import sys
 from pathlib import Path
 
 import click
 import pytest
 from click.testing import CliRunner
-from harness.examples import VARIABLES, with_long_timeouts
+from harness.examples import VARIABLES, transcript, with_long_timeouts
 from harness.manual import code_blocks, read_page
+from harness.monitoring import require_program
 
 import paxoskv
 import paxoskv.sync
@@ -129,27 +127,16 @@ def test_a_follower_sees_a_service_come_and_go(kv):
     assert seen == [before, before | {b"services/api-1": b"10.0.0.7:8080"}, before]
 
 
-def run_import(endpoints, export):
-    command = [sys.executable, "-c", with_long_timeouts(block_with("base64"))]
-    environment = os.environ | {"PAXOSKV_ENDPOINTS": endpoints}
-    return subprocess.run(command, input=export, env=environment, capture_output=True, text=True, check=False)
-
-
 @pytest.mark.extended
 def test_the_import_copies_every_key_without_a_lease(kv, endpoints):
-    done = run_import(endpoints, EXPORT.read_text())
-    assert (done.returncode, done.stdout) == (0, block_with("import_etcd.py", "console").partition("\n")[2])
+    require_program("jq", "jq")
+    [(line, shown)] = transcript(block_with("paxoskv import", "console"))
+    convert, _, command = line.replace("etcd.json", shlex.quote(str(EXPORT))).partition(" | paxoskv ")
+    lines = subprocess.check_output(convert, shell=True)
+    done = CliRunner(env=VARIABLES).invoke(main, [command, "--endpoints", endpoints], input=lines)
+    assert (done.exit_code, done.stdout) == (0, shown)
     assert {key: value for key, value, _ in kv.scan()} == {
         b"config/app": b'{"debug": false}',
         b"config/binary": b"\x00\xff\x10",
         b"config/empty": b"",
     }
-
-
-@pytest.mark.extended
-def test_the_import_reports_a_key_that_is_too_long(kv, endpoints):
-    export = {"kvs": [{"key": base64.b64encode(key).decode()} for key in (b"k" * 2000, b"short")]}
-    done = run_import(endpoints, json.dumps(export))
-    assert (done.returncode, done.stdout) == (1, "copied 1, failed 1, skipped 0 with a lease\n")
-    assert "k" * 2000 in done.stderr
-    assert kv.get("short").value == b""

@@ -5,7 +5,6 @@ import dataclasses
 import json
 import sys
 from collections import Counter
-from pathlib import Path
 from typing import Any, Final
 
 import click
@@ -19,13 +18,14 @@ from paxoskv.check.models import BUILT_IN, load_model
 from paxoskv.check.sentences import printable
 from paxoskv.check.transactions.history import TRANSACTION_MODELS
 from paxoskv.check.transactions.result import CONSISTENCY_LEVELS, STRICT_SERIALIZABLE
-from paxoskv.cli import Number, check_not_input, check_writable, json_option
+from paxoskv.cli import Seconds, check_not_input, check_writable, json_option
 from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
 from paxoskv.cli.check.run import Options, check_file
+from paxoskv.cli.params import UserPath
 
 _MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN, *TRANSACTION_MODELS]) + ", file.py:Class or module:Class"
-_OUTPUT_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+_OUTPUT_FILE: Final = UserPath(dir_okay=False)
 
 
 def _validate_model(context: click.Context, parameter: click.Parameter, name: str) -> str:
@@ -42,7 +42,11 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
 
 @click.command(short_help="Check recorded histories for linearizability or isolation.")
 @click.argument(
-    "files", metavar="FILE...", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
+    "files",
+    metavar="FILE...",
+    nargs=-1,
+    required=True,
+    type=UserPath(exists=True, dir_okay=False, allow_dash=True, path_type=str),
 )
 @click.option("--format", type=click.Choice(FORMATS), default="auto", show_default=True, help="Input format.")
 @click.option(
@@ -110,7 +114,7 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
 )
 @click.option(
     "--timeout",
-    type=Number(0, min_open=True),
+    type=Seconds(0, min_open=True),
     metavar="SECONDS",
     help="Time limit per file, including reading. After it the verdict is undecided.  [default: no limit]",
 )

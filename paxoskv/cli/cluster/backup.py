@@ -18,7 +18,9 @@ from paxoskv.backup.versions import EXACT_DOUBLE_MAX
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
 from paxoskv.cli.cluster.salvage_report import damage_fields, describe_slots, print_damage
 from paxoskv.cli.data.keys import endpoints_option, escaped, timeout_option
+from paxoskv.cli.data.progress import count_keys
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
+from paxoskv.cli.params import UserPath
 from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.requests.rpc import call
@@ -29,7 +31,7 @@ from paxoskv.wire import backup as wire
 _PROGRESS_INTERVAL_S: Final = 2.0
 _COMPACT_TIMEOUT_S: Final = 3600.0
 _NOT_ATOMIC: Final = "the backup is consistent per key only, and may hold part of a transaction"
-_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+_FILE: Final = UserPath(dir_okay=False)
 _json_option: Final = json_option("Print the result or error as JSON.")
 
 
@@ -57,15 +59,11 @@ def _output_file(context: click.Context, parameter: click.Parameter, path: Path)
     return _regular_file(context, parameter, path)
 
 
-def _count_keys(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
-
-
 def _print_saved(path: Path, keys: int, doubt: str, as_json: bool, remark: str = "", **details: object) -> None:
     """`doubt` says why the file may hold part of a transaction."""
     fields = {"file": str(path), "keys": keys, "bytes": path.stat().st_size}
     fields |= {"atomic": not doubt, "not_atomic_reason": doubt, **details}
-    click.echo(json.dumps(fields) if as_json else f"saved {_count_keys(keys)} to {click.format_filename(path)}{remark}")
+    click.echo(json.dumps(fields) if as_json else f"saved {count_keys(keys)} to {click.format_filename(path)}{remark}")
 
 
 def _describe_doubt(header: Header) -> str:
@@ -136,9 +134,7 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
 
 
 @click.command(short_help="Load a backup into an empty cluster.")
-@click.argument(
-    "file", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path), callback=_regular_file
-)
+@click.argument("file", required=False, type=UserPath(exists=True, dir_okay=False), callback=_regular_file)
 @click.option("--abandon", is_flag=True, help="End an unfinished restore, and keep its keys. Takes no FILE.")
 @click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
 @click.option("--require-atomic", is_flag=True, help="Refuse a FILE that may hold part of a transaction.")
@@ -200,7 +196,7 @@ def restore(
             warn("the salvage skipped damaged data; its report says which keys may be stale or lost")
         if dry_run:
             fields = msgspec.to_builtins(header) | msgspec.to_builtins(trailer)
-            click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {_count_keys(trailer.keys)}")
+            click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {count_keys(trailer.keys)}")
             return
         try:
             result = run_until_sigterm(run(verified))
@@ -211,7 +207,7 @@ def restore(
         warn("versions now exceed 2^53; do not store them as floating-point numbers")
     skipped = f"; skipped {result.expired:,} that had expired" if result.expired else ""
     fields = result._asdict() | {"atomic": header.atomic, "not_atomic_reason": header.not_atomic_reason}
-    click.echo(json.dumps(fields) if as_json else f"restored {_count_keys(result.keys - result.expired)}{skipped}")
+    click.echo(json.dumps(fields) if as_json else f"restored {count_keys(result.keys - result.expired)}{skipped}")
 
 
 def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
@@ -239,7 +235,7 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
     metavar="DIR...",
     nargs=-1,
     required=True,
-    type=click.Path(exists=True, file_okay=False, readable=False, path_type=Path),
+    type=UserPath(exists=True, file_okay=False, readable=False),
 )
 @click.option(
     "-o",

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from paxoskv.cli import value_fields
 from paxoskv.cli.data.keys import escaped
 from paxoskv.cli.streams import say, warn
 from paxoskv.core.slots import SLOTS
+from paxoskv.core.text import value_fields
 
 if TYPE_CHECKING:
     from paxoskv.backup.salvage import JoinedLog, Salvaged

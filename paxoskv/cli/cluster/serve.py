@@ -10,7 +10,7 @@ from typing import NoReturn
 import click
 
 from paxoskv.cli import check_asserts, json_option
-from paxoskv.cli.params import Keyword, Size, UserPath
+from paxoskv.cli.params import Keyword, ListOption, Size, UserPath
 from paxoskv.cli.streams import warn
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.core.errors import ConfigurationError
@@ -45,6 +45,7 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
 )
 @click.option(
     "--join",
+    cls=ListOption,
     metavar="HOST:PORT",
     envvar="PAXOSKV_JOIN",
     help="Join the running cluster with these client addresses. Ignored once the node has joined.",

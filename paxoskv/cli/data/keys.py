@@ -5,23 +5,24 @@ import itertools
 import json
 import math
 import os
-import re
+import shlex
 import sys
 from collections.abc import Callable
-from types import MappingProxyType
 from typing import Any, TypeVar
 
 import click
 
 from paxoskv import sync
-from paxoskv.cli import ABSENT_OR_CONFLICT, Number, json_option, value_fields
+from paxoskv.cli import ABSENT_OR_CONFLICT, Seconds, json_option
 from paxoskv.cli.data.delete_prefix import delete_prefix
-from paxoskv.cli.streams import printing_result
-from paxoskv.client.arguments import TTL_S_MAX
+from paxoskv.cli.params import ListOption, expand
+from paxoskv.cli.streams import printing_result, warn, write_all
 from paxoskv.client.blocking.client import BlockingClient
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.limits import VALUE_BYTES_CEILING
+from paxoskv.core.text import value_fields
+from paxoskv.core.units import parse_ttl
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -32,6 +33,8 @@ _STDIN = "-"
 def _export(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Pass a login option on through its variable, to every client of the command and its worker processes."""
     if value is not None:
+        if value and parameter.envvar == CA_VARIABLE:
+            value = str(expand(value, parameter, context))
         os.environ[str(parameter.envvar)] = value
 
 
@@ -46,6 +49,7 @@ def endpoints_option(command: F) -> F:
         )(command)
     return click.option(
         "--endpoints",
+        cls=ListOption,
         default=DEFAULT_ENDPOINTS,
         envvar="PAXOSKV_ENDPOINTS",
         show_envvar=True,
@@ -59,7 +63,7 @@ def timeout_option(command: F) -> F:
     """Add --timeout."""
     return click.option(
         "--timeout",
-        type=Number(min=0, min_open=True),
+        type=Seconds(min=0, min_open=True),
         default=5.0,
         envvar="PAXOSKV_TIMEOUT",
         show_envvar=True,
@@ -104,7 +108,24 @@ class _ValueCommand(click.Command):
                     f"No such option {name!r}.{advice} A value that begins with -- must follow all options and a --.",
                     ctx,
                 )
-        return super().parse_args(ctx, args)
+        try:
+            rest = super().parse_args(ctx, args)
+        except click.MissingParameter as error:
+            if error.param is None or error.param.name == "key":
+                raise
+            advice = "To read a value from standard input, give - in its place."
+            raise click.MissingParameter(advice, ctx, error.param) from None
+        for text in (ctx.params.get("value"), ctx.params.get("suffix"), *ctx.params.get("values", ())):
+            _warn_if_file_reference(text or "")
+        return rest
+
+
+def _warn_if_file_reference(text: str) -> None:
+    """Tools such as curl read the file in @FILE. A value such as @ada that names no file gets no warning."""
+    if text == "@-":
+        warn("the value is the text @- itself; to read standard input, give -")
+    elif text.startswith("@") and os.path.exists(path := os.path.expanduser(text[1:])):
+        warn(f"the value is the text {text!r} itself; to use the file's contents, give - < {shlex.quote(path)}")
 
 
 def _client(options: dict[str, Any]) -> BlockingClient:
@@ -145,11 +166,7 @@ def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str,
     elif value is not None:
         if sys.stdout.isatty() and not value.endswith(b"\n"):
             value += b"\n"
-        # With PYTHONUNBUFFERED this is a raw file, so writes may be partial.
-        left = memoryview(value)
-        while left:
-            left = left[sys.stdout.buffer.write(left) :]
-        sys.stdout.buffer.flush()
+        write_all(sys.stdout.buffer, value)
 
 
 def _exit_absent(name: bytes, options: dict[str, Any]) -> None:
@@ -159,23 +176,15 @@ def _exit_absent(name: bytes, options: dict[str, Any]) -> None:
 
 
 class _Duration(click.ParamType[float]):
-    """A duration with an optional unit, converted to seconds."""
+    """A time to live with an optional unit, converted to seconds."""
 
     name = "duration"
-    _UNITS = MappingProxyType({"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0, "": 1.0})
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, int | float):
-            return float(value)
-        match = re.fullmatch(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*(ms|s|m|h|d|)", value.strip())
-        seconds = float(match[1]) * self._UNITS[match[2]] if match is not None else 0.0
-        if not 0 < seconds <= TTL_S_MAX:
-            self.fail(
-                f"{value!r} is not a duration such as 30s, 500ms, 15m, 1.5h or 7d, above 0 and up to 1000 years",
-                param,
-                ctx,
-            )
-        return seconds
+        try:
+            return float(value) if isinstance(value, int | float) else parse_ttl(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 DURATION = _Duration()
@@ -312,9 +321,22 @@ def ttl(key: str, **options: Any) -> None:
 @click.command(short_help="List keys in order.")
 @click.argument("prefix", default="")
 @click.option("--keys-only", is_flag=True, help="Print the keys without their values.")
-@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Maximum number of keys to print.")
+@click.option("--count", "only_count", is_flag=True, help="Print only the number of keys.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Maximum number of keys to print or count.")
+@click.option("--start", metavar="KEY", help="Begin at this key. Give it with its prefix.")
+@click.option("--after", metavar="KEY", help="Begin after this key, such as the last one of a page.")
+@click.option("--end", metavar="KEY", help="Stop before this key.")
 @connection_options
-def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> None:
+def scan(
+    prefix: str,
+    keys_only: bool,
+    only_count: bool,
+    limit: int | None,
+    start: str | None,
+    after: str | None,
+    end: str | None,
+    **options: Any,
+) -> None:
     """List all keys, or those that start with PREFIX, in byte order. Exits with 1 if there are none.
 
     Each line has a key, a tab and the value. Unprintable bytes appear as \\xNN and backslashes are doubled; --json
@@ -324,23 +346,41 @@ def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> Non
     Examples:
         paxoskv scan user/
         paxoskv scan user/ --keys-only --limit 10
+        paxoskv scan user/ --after user/ada --limit 10   # the next page
+        paxoskv scan user/ --count
         paxoskv scan --json > everything.jsonl
     """
-    start = prefix.encode(sys.getfilesystemencoding(), "surrogateescape")
+    if start is not None and after is not None:
+        raise click.UsageError("give --start or --after, not both")
+    for flag, bound in (("--start", start), ("--after", after), ("--end", end)):
+        if bound and not bound.startswith(prefix):
+            warn(f"{flag} takes a whole key, but {bound!r} does not begin with {prefix!r}")
+    if after is not None:
+        start = after + "\0"
+    first, last = (None if bound is None else os.fsencode(bound) for bound in (start, end))
     count = 0
     with _client(options) as kv:
-        for key, value, version in kv.scan(start, keys_only=keys_only, limit=limit):
+        found = kv.scan(os.fsencode(prefix), start=first, end=last, keys_only=keys_only or only_count, limit=limit)
+        for key, value, version in found:
             count += 1
+            if only_count:
+                continue
             if options["as_json"]:
-                named = {f"key{name.removeprefix('value')}": field for name, field in value_fields(key).items()}
                 fields = {} if keys_only else value_fields(value)
-                click.echo(json.dumps(named | fields | {"version": version}))
+                click.echo(json.dumps(value_fields(key, "key") | fields | {"version": version}))
             else:
                 click.echo(escaped(key) if value is None else f"{escaped(key)}\t{escaped(value)}")
+    if only_count:
+        _print(options, {"count": count}, str(count))
     if not count:
         if not options["as_json"]:
-            click.echo(f"no key begins with {prefix!r}" if prefix else "there are no keys", err=True)
+            click.echo(describe_no_keys(prefix) if first is last is None else "no key is in that range", err=True)
         raise SystemExit(ABSENT_OR_CONFLICT)
+
+
+def describe_no_keys(prefix: str) -> str:
+    """Say that no key has the prefix."""
+    return f"no key begins with {prefix!r}" if prefix else "there are no keys"
 
 
 def escaped(data: bytes) -> str:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 
 import paxoskv
-from paxoskv.cli import Interrupted, Number
+from paxoskv.cli import Interrupted, Seconds
 from paxoskv.cli.data.keys import DURATION, connection_options
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.job.job import CannotRun, Job, exit_code_of, handle_signals
@@ -30,16 +30,6 @@ _EXTEND_S_MIN: Final = 0.005
 _CAUSE_S: Final = 0.05
 
 
-class _Wait(Number):
-    """A number of seconds from 0 up, or a duration with a unit."""
-
-    name = "duration"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        has_unit = isinstance(value, str) and value.rstrip().endswith(("s", "m", "h", "d"))
-        return DURATION.convert(value, param, ctx) if has_unit else super().convert(value, param, ctx)
-
-
 @click.command(short_help="Run a command while holding a lock.")
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True)
@@ -54,7 +44,7 @@ class _Wait(Number):
 )
 @click.option(
     "--wait",
-    type=_Wait(min=0),
+    type=Seconds(min=0),
     metavar="TIME",
     help="Give up after this long, including the time to connect. 0 connects and tries once.  [default: no limit]",
 )

@@ -14,12 +14,13 @@ import click
 
 import paxoskv
 from paxoskv import sync
-from paxoskv.cli import INTERRUPTED, value_fields
+from paxoskv.cli import INTERRUPTED
 from paxoskv.cli.data.keys import connection_options, escaped
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.job.job import CannotRun, Job, handle_signals
 from paxoskv.cli.job.keeper import EXIT_S, USER_SIGNALS
 from paxoskv.cli.streams import say, warn
+from paxoskv.core.text import value_fields
 
 _CHECK_S: Final = 0.25
 # A state is reported once this many checks in a row have found it, so that a change of node passes in silence.

@@ -16,7 +16,7 @@ from rich.table import Table
 from rich.text import Text
 
 from paxoskv import sync
-from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console
+from paxoskv.cli import DEFINITE_ERROR, Seconds, json_option, make_console
 from paxoskv.cli.data.keys import endpoints_option
 from paxoskv.cli.lab.workload import plan_of, workload_options
 from paxoskv.cli.params import Keyword
@@ -32,7 +32,7 @@ from paxoskv.tools.load.transfers import read_total
 @endpoints_option
 @click.option(
     "--duration",
-    type=Number(0.1),
+    type=Seconds(0.1),
     metavar="SECONDS",
     default=10.0,
     show_default=True,

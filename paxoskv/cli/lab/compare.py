@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import click
 
-from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Number, check_writable, json_option, make_console, make_folder
+from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Seconds, check_writable, json_option, make_console, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.cli.lab.workload import plan_of, workload_options
-from paxoskv.cli.params import Keyword
+from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.cli.streams import say
 from paxoskv.core.limits import Limits
 from paxoskv.tools.compare import runner, scenarios
@@ -27,7 +27,7 @@ _PARTIAL: Final = 1
 @click.option("--quick", is_flag=True, help="Run one round of short samples, in under two minutes.")
 @click.option(
     "--html",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False),
     callback=check_writable,
     help="Also write a self-contained report with plots.",
 )
@@ -42,12 +42,12 @@ _PARTIAL: Final = 1
     "--repeat", type=click.IntRange(1, 99), metavar="N", help="Number of rounds.  [default: 3; 1 with --quick]"
 )
 @click.option(
-    "--duration", type=Number(0.1, 3600), metavar="SECONDS", help="Length of one sample.  [default: 3; 1 with --quick]"
+    "--duration", type=Seconds(0.1, 3600), metavar="SECONDS", help="Length of one sample.  [default: 3; 1 with --quick]"
 )
 @click.option(
     "--dir",
     "folder",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False),
     default=".",
     help="Directory on the disk to measure. The nodes' data is removed afterwards.  [default: the current directory]",
 )

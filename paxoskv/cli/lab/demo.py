@@ -12,7 +12,7 @@ from rich.text import Text
 
 from paxoskv.check import Result, Verdict, check, write_html, write_jsonl
 from paxoskv.check.sentences import quote
-from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console, make_folder
+from paxoskv.cli import DEFINITE_ERROR, Seconds, json_option, make_console, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
@@ -43,7 +43,7 @@ _VERDICTS = {
 )
 @click.option(
     "--seconds",
-    type=Number(1, 3600),
+    type=Seconds(1, 3600),
     metavar="N",
     default=12.0,
     show_default=True,

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from paxoskv.cli import check_asserts, json_option
-from paxoskv.cli.params import Keyword
+from paxoskv.cli.params import Keyword, ListOption
 from paxoskv.core.build import COMPILED
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
@@ -66,6 +66,7 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
 @click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option(
     "--operations",
+    cls=ListOption,
     default=_EXAMPLES,
     show_default=True,
     callback=_parse_operations,
@@ -143,6 +144,7 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
 )
 @click.option(
     "--move-to",
+    cls=ListOption,
     metavar="ID,...",
     default="",
     callback=_parse_members,

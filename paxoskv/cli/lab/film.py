@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from paxoskv.cli import BAD_USAGE, Number, check_not_input, check_writable, is_given, json_option
+from paxoskv.cli import BAD_USAGE, Seconds, check_not_input, check_writable, is_given, json_option
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 
@@ -37,8 +37,8 @@ _MODES = (*MODE_NAMES, _BOTH)
     help="Consensus protocol for the scenario. both shows the two side by side.",
 )
 @click.option("--list", "as_list", is_flag=True, help="List the scenarios.")
-@click.option("--from", "start", type=Number(), metavar="SECONDS", help="Start time within the trace.")
-@click.option("--to", "end", type=Number(), metavar="SECONDS", help="End time within the trace.")
+@click.option("--from", "start", type=Seconds(), metavar="SECONDS", help="Start time within the trace.")
+@click.option("--to", "end", type=Seconds(), metavar="SECONDS", help="End time within the trace.")
 @click.option("--key", "keys", multiple=True, metavar="KEY", help="Show only events for this key. May be repeated.")
 @click.option(
     "--events-max",

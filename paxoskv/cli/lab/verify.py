@@ -9,9 +9,9 @@ from pathlib import Path
 
 import click
 
-from paxoskv.cli import Number, is_given, json_option, make_folder
+from paxoskv.cli import Seconds, is_given, json_option, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
-from paxoskv.cli.params import Keyword, UserPath
+from paxoskv.cli.params import Keyword, ListOption, UserPath
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.core.engine import MODE_NAMES
@@ -46,7 +46,7 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 @click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option(
     "--duration",
-    type=Number(0.5),
+    type=Seconds(0.5),
     metavar="SECONDS",
     default=30.0,
     show_default=True,
@@ -84,6 +84,7 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 )
 @click.option(
     "--faults",
+    cls=ListOption,
     metavar="NAME,...",
     default=",".join(_DEFAULT_FAULTS),
     show_default=True,
@@ -96,6 +97,7 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 )
 @click.option(
     "--endpoints",
+    cls=ListOption,
     metavar="HOST:PORT,...",
     help="Test a running cluster, using keys under paxoskv-verify/. No faults are injected by default; disk-stall "
     "and clock are available if its nodes run with --fault-injection.",

@@ -4,7 +4,7 @@ from typing import Final
 
 import click
 
-from paxoskv.cli import F, Number
+from paxoskv.cli import F, Number, Seconds
 from paxoskv.cli.params import Keyword, Size
 from paxoskv.tools.load.plan import Plan
 
@@ -32,7 +32,7 @@ _OPTIONS: Final = (
     ),
     click.option(
         "--warmup",
-        type=Number(0),
+        type=Seconds(0),
         metavar="SECONDS",
         default=0.0,
         show_default=True,
@@ -40,7 +40,7 @@ _OPTIONS: Final = (
     ),
     click.option(
         "--timeout",
-        type=Number(0.01, 3600),
+        type=Seconds(0.01, 3600),
         metavar="SECONDS",
         default=5.0,
         envvar="PAXOSKV_TIMEOUT",

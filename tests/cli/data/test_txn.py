@@ -56,6 +56,8 @@ def test_the_transaction_may_come_from_a_file_or_standard_input(paxoskv, tmp_pat
     runs = [paxoskv("txn", "--file", str(path)), paxoskv("txn", "-", stdin=text), paxoskv("txn", stdin=text)]
     assert [run.stdout.split("\t")[-1] for run in runs] == ["1\n", "2\n", "3\n"]
     assert "use --file" in offline(str(path)).stderr
+    assert "use --file" in offline(f"@{path}").stderr
+    assert paxoskv("txn", "--file=~/t.json", HOME=str(tmp_path)).stdout.endswith("\t4\n")
     assert "not both" in offline("[]", "--file", str(path)).stderr
     assert txn(paxoskv).stdout == '{"results": []}\n'
 
@@ -81,7 +83,8 @@ def test_a_failed_action_is_named_and_nothing_changes(paxoskv, action, code, err
         (b'[{"op": "get",]', "line 1 column"),
         (b'["\xff"]', "not valid JSON"),
         pytest.param(b"[" * 100_000, "not valid JSON", id="nested"),
-        (b'{"op": "get", "key": "a"}', "a JSON list of actions"),
+        (b'[{"op": "get", "key": "a"}]\n[]', "a JSON list of actions"),
+        (b'{"op": "get", "key": "a"}\n{"op": "get"', "line 2 column"),
         (b'[{"op": "get", "key": "a"}, 7]', "action 1: an action"),
         (b'[{"op": ["get"], "key": "a"}]', "is one of check, get"),
         (b'[{"op": "get", "key": "a", "key": "b"}]', "'key' twice"),
@@ -89,7 +92,9 @@ def test_a_failed_action_is_named_and_nothing_changes(paxoskv, action, code, err
         (b'[{"op": "get", "key_base64": "\xc3\xa9!"}]', "not valid base64"),
         (b'[{"op": "get", "key": "\\ud800"}]', "UTF-8"),
         (b'[{"op": "put", "key": "a"}]', "needs the field value"),
-        (b'[{"op": "put", "key": "a", "value": 1}]', "must be a string"),
+        (b'[{"op": "put", "key": "a", "value": {}}]', "must be a string"),
+        (b'[{"op": "delete", "key": "a", "if_version": ""}]', "plain digits"),
+        (b'[{"op": "delete", "key": "a", "if_version": 1e17}]', "plain digits"),
         (b'[{"op": "put", "key": "a", "value": "", "version": 1}]', "no field 'version'"),
         (b'[{"op": "put", "key": "a", "value": "", "if_version": null}]', "cannot be null"),
         (b'[{"op": "put", "key": "a", "value": "", "keep_ttl": "no"}]', "true or false"),
