@@ -181,7 +181,7 @@ def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
     with connect(clear(sharded)) as kv:
         for key in "abc":
             kv.put(key, key)
-    for session in (example("docs/guides/backup.md", "--dry-run"), example("docs/guides/backup.md", "restored 3 keys")):
+    for session in (example("docs/guides/backup.md", "is intact"), example("docs/guides/backup.md", "restored 3 keys")):
         for command, output in re.findall(r"^\$ paxoskv (.+)\n(.+)$", session, re.M):
             assert run(sharded, *shlex.split(command)).stdout.strip() == output
         assert len(contents(sharded)) == 3
