@@ -6,10 +6,8 @@ from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, Blocki
 from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.transactions.atomic import BlockingAtomic
 from paxoskv.client.transactions.workspace import BlockingTransaction
-from paxoskv.client.view.blocking import BlockingView
-from paxoskv.client.view.leases import BlockingViewLease
+from paxoskv.client.view.blocking import BlockingView, BlockingViewLease, BlockingViewWatch
 from paxoskv.client.view.transactions import BlockingViewAtomic, BlockingViewTransaction
-from paxoskv.client.view.watches import BlockingViewWatch
 
 __all__ = [
     "BlockingAtomic",

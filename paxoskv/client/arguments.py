@@ -8,13 +8,13 @@ from paxoskv.core import operations
 from paxoskv.core.errors import BadRequest
 from paxoskv.core.operations import Expiry
 from paxoskv.core.scan import prefix_end
+from paxoskv.core.units import TTL_S_MAX
 from paxoskv.wire import client as wire
 
 Data = bytes | bytearray | memoryview | str
 Value = Data | int
 Seconds = float | timedelta
 
-TTL_S_MAX: Final = 1000 * 365 * 86_400
 _TIMEOUT_S_MAX: Final = wire.TIMEOUT_MS_MAX / 1000
 
 

@@ -27,6 +27,12 @@ def is_relaxed_requirement(line, current):
     return bool(found) and f"{name} requires ()" in current
 
 
+def has_gained_a_default(line, current):
+    """Return whether a required parameter has kept its name and position, and is now optional."""
+    start, found, position = line.rpartition(" at ")
+    return bool(found) and any(each.startswith(f"{start}=") and each.endswith(f" at {position}") for each in current)
+
+
 @pytest.fixture(scope="module")
 def current():
     return set(subprocess.check_output(command("list_interface"), text=True).splitlines())
@@ -37,7 +43,7 @@ def current():
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_released_interface_is_kept(commit, current):
     released = (DATA / commit / "interface.txt").read_text().splitlines()
-    changed = [line for line in released if line not in current]
+    changed = [line for line in released if line not in current and not has_gained_a_default(line, current)]
     assert [line for line in changed if not is_accepted_value(line) and not is_relaxed_requirement(line, current)] == []
 
 

@@ -2,32 +2,112 @@
 
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar
 
 from paxoskv.client.arguments import Data, Seconds
+from paxoskv.client.blocking.lease import BlockingLease
 from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
+from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.fence import Holder
-from paxoskv.client.results import Counter
+from paxoskv.client.leases.loss import LeaseLoss
+from paxoskv.client.results import Counter, Entry, Found
+from paxoskv.client.transactions.atomic import BlockingAtomic
 from paxoskv.client.transactions.transact import LeaseAndKey
 from paxoskv.client.transactions.workspace import BlockingTransaction
 from paxoskv.client.view.codecs import Codec
-from paxoskv.client.view.leases import BlockingViewLease
+from paxoskv.client.view.leases import LeaseKeys
 from paxoskv.client.view.scope import Scope, Updater, ViewEntry, ViewItem
 from paxoskv.client.view.transactions import BlockingViewAtomic, BlockingViewTransaction
-from paxoskv.client.view.watches import BlockingViewWatch
+from paxoskv.client.view.watches import WatchEvents
 from paxoskv.core.errors import PaxosKVError
-
-if TYPE_CHECKING:
-    from paxoskv.client.blocking.client import BlockingClient
 
 T = TypeVar("T")
 V = TypeVar("V")
 
 
+class _Client(Protocol):
+    """Implemented by `BlockingClient`."""
+
+    def get(self, *args: Any, **options: Any) -> Entry: ...
+    def put(self, *args: Any, **options: Any) -> int: ...
+    def delete(self, *args: Any, **options: Any) -> bool: ...
+    def update(self, *args: Any, **options: Any) -> Entry: ...
+    def incr(self, *args: Any, **options: Any) -> Counter: ...
+    def expire(self, *args: Any, **options: Any) -> int: ...
+    def persist(self, *args: Any, **options: Any) -> int: ...
+    def ttl(self, *args: Any, **options: Any) -> float | None: ...
+    def get_many(self, *args: Any, **options: Any) -> list[Entry | PaxosKVError]: ...
+    def put_many(self, *args: Any, **options: Any) -> list[int | PaxosKVError]: ...
+    def delete_many(self, *args: Any, **options: Any) -> list[bool | PaxosKVError]: ...
+    def delete_prefix(self, *args: Any, **options: Any) -> int: ...
+    def snapshot(self, *args: Any, **options: Any) -> list[Entry]: ...
+    def scan(self, *args: Any, **options: Any) -> Generator[Found[Any], None, None]: ...
+    def transact(self, *args: Any, **options: Any) -> Any: ...
+    def atomic(self, *args: Any, **options: Any) -> BlockingAtomic: ...
+    def watch(self, *args: Any, **options: Any) -> BlockingWatch: ...
+    def lock(self, *args: Any, **options: Any) -> BlockingLock: ...
+    def semaphore(self, *args: Any, **options: Any) -> BlockingSemaphore: ...
+    def election(self, *args: Any, **options: Any) -> BlockingElection: ...
+    def lease(self, *args: Any, **options: Any) -> BlockingLease: ...
+
+
+class BlockingViewLease(LeaseKeys[V, BlockingLease]):
+    """From `BlockingView.lease()`. See `ViewLease`. Leaving `with` closes it."""
+
+    def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:
+        """See `Lease.put`."""
+        return self._lease.put(self._scope.key(key), self._scope.encode(key, value), timeout=timeout)
+
+    def delete(self, key: Data, *, timeout: Seconds | None = None) -> bool:
+        """See `Lease.delete`."""
+        return self._lease.delete(self._scope.key(key), timeout=timeout)
+
+    def wait_lost(self, timeout: Seconds | None = None) -> LeaseLoss | None:
+        """See `Lease.wait_lost`."""
+        return self._lease.wait_lost(timeout)
+
+    def close(self, *, timeout: Seconds | None = None) -> bool:
+        """See `Lease.close`."""
+        return self._lease.close(timeout=timeout)
+
+    def __enter__(self) -> Self:
+        self._lease.__enter__()
+        return self
+
+    def __exit__(self, *details: object) -> None:
+        self.close()
+
+
+class BlockingViewWatch(WatchEvents[V, BlockingWatch]):
+    """From `BlockingView.watch()`. See `ViewWatch`. Use it with `with` and `for`, in one thread at a time."""
+
+    def next(self, timeout: Seconds | None = None) -> ViewItem[V | None] | None:
+        """See `Watch.next`."""
+        event = self._take_kept() or self._watch.next(timeout)
+        return None if event is None else self._scope.item(event)
+
+    def first_state(self, timeout: Seconds | None = None) -> list[ViewItem[V | None]] | None:
+        """See `Watch.first_state`."""
+        return self._decode_first_state(self._watch.first_state(timeout))
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> ViewItem[V | None]:
+        return self._scope.item(self._take_kept() or next(self._watch))
+
+    def __enter__(self) -> Self:
+        self._watch.__enter__()
+        return self
+
+    def __exit__(self, *details: object) -> None:
+        self.close()
+
+
 class BlockingView(Generic[V]):
     """From `BlockingClient.view()`. See `View`."""
 
-    def __init__(self, client: "BlockingClient", scope: Scope[V]) -> None:
+    def __init__(self, client: _Client, scope: Scope[V]) -> None:
         self._client = client
         self._scope = scope
 
@@ -37,7 +117,7 @@ class BlockingView(Generic[V]):
 
     def view(self, prefix: Data, codec: Codec[T]) -> "BlockingView[T]":
         """See `View.view`."""
-        return self._client.view(self.key(prefix), codec)
+        return BlockingView(self._client, Scope(self.key(prefix), codec))
 
     def get(self, key: Data, *, timeout: Seconds | None = None) -> ViewEntry[V]:
         """See `View.get`."""
@@ -164,9 +244,10 @@ class BlockingView(Generic[V]):
         timeout: Seconds | None = None,
     ) -> T:
         """See `View.transact`. The function gets a `BlockingViewTransaction`."""
-        return self._client.transact(
+        result: T = self._client.transact(
             lambda tx: function(self.within(tx)), keys=self._scope.keys(keys), lock=lock, lease=lease, timeout=timeout
         )
+        return result
 
     def within(self, tx: BlockingTransaction | BlockingViewTransaction[Any]) -> BlockingViewTransaction[V]:
         """See `View.within`."""

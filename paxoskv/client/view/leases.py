@@ -1,6 +1,6 @@
 """Leases, as a view sees them."""
 
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import Generic, Protocol, Self, TypeVar
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.fence import Fence
@@ -8,14 +8,24 @@ from paxoskv.client.leases.lease import Lease
 from paxoskv.client.leases.loss import LeaseLoss
 from paxoskv.client.view.scope import Scope
 
-if TYPE_CHECKING:
-    from paxoskv.client.blocking.lease import BlockingLease
-
 V = TypeVar("V")
-Source = TypeVar("Source", Lease, "BlockingLease")
 
 
-class _Keys(Generic[V, Source]):
+class _Source(Protocol):
+    """A lease of either client."""
+
+    @property
+    def lost(self) -> dict[bytes, LeaseLoss]: ...
+    def holds(self, key: Data) -> bool: ...
+    def _fence_key(self, key: bytes) -> Fence: ...
+
+
+Source = TypeVar("Source", bound=_Source)
+
+
+class LeaseKeys(Generic[V, Source]):
+    """The part of a lease that both clients share."""
+
     def __init__(self, scope: Scope[V], lease: Source) -> None:
         self._scope = scope
         self._lease: Source = lease
@@ -33,7 +43,7 @@ class _Keys(Generic[V, Source]):
         return self._lease._fence_key(self._scope.key(key))
 
 
-class ViewLease(_Keys[V, Lease]):
+class ViewLease(LeaseKeys[V, Lease]):
     """A `Lease` with a view's keys and values, from `View.lease()`. Leaving `async with` closes it."""
 
     async def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:
@@ -58,30 +68,3 @@ class ViewLease(_Keys[V, Lease]):
 
     async def __aexit__(self, *details: object) -> None:
         await self.close()
-
-
-class BlockingViewLease(_Keys[V, "BlockingLease"]):
-    """From `BlockingView.lease()`. See `ViewLease`. Leaving `with` closes it."""
-
-    def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:
-        """See `Lease.put`."""
-        return self._lease.put(self._scope.key(key), self._scope.encode(key, value), timeout=timeout)
-
-    def delete(self, key: Data, *, timeout: Seconds | None = None) -> bool:
-        """See `Lease.delete`."""
-        return self._lease.delete(self._scope.key(key), timeout=timeout)
-
-    def wait_lost(self, timeout: Seconds | None = None) -> LeaseLoss | None:
-        """See `Lease.wait_lost`."""
-        return self._lease.wait_lost(timeout)
-
-    def close(self, *, timeout: Seconds | None = None) -> bool:
-        """See `Lease.close`."""
-        return self._lease.close(timeout=timeout)
-
-    def __enter__(self) -> Self:
-        self._lease.__enter__()
-        return self
-
-    def __exit__(self, *details: object) -> None:
-        self.close()

@@ -2,13 +2,15 @@
 
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import Any, Generic, Protocol, TypeVar, overload
 
 from paxoskv.client.arguments import Data, Seconds
 from paxoskv.client.fence import Holder
+from paxoskv.client.leases.lease import Lease
 from paxoskv.client.locks.election import Election
 from paxoskv.client.locks.lock import Lock, Semaphore
-from paxoskv.client.results import Counter
+from paxoskv.client.results import Counter, Entry, Found
+from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.transact import LeaseAndKey
 from paxoskv.client.transactions.workspace import Transaction
 from paxoskv.client.view.codecs import Codec
@@ -16,13 +18,37 @@ from paxoskv.client.view.leases import ViewLease
 from paxoskv.client.view.scope import Scope, Updater, ViewEntry, ViewItem
 from paxoskv.client.view.transactions import BlockingViewTransaction, ViewAtomic, ViewTransaction
 from paxoskv.client.view.watches import ViewWatch
+from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import PaxosKVError
-
-if TYPE_CHECKING:
-    from paxoskv.client.client import Client
 
 T = TypeVar("T")
 V = TypeVar("V")
+
+
+class _Client(Protocol):
+    """Implemented by `Client`."""
+
+    def get(self, *args: Any, **options: Any) -> Awaitable[Entry]: ...
+    def put(self, *args: Any, **options: Any) -> Awaitable[int]: ...
+    def delete(self, *args: Any, **options: Any) -> Awaitable[bool]: ...
+    def update(self, *args: Any, **options: Any) -> Awaitable[Entry]: ...
+    def incr(self, *args: Any, **options: Any) -> Awaitable[Counter]: ...
+    def expire(self, *args: Any, **options: Any) -> Awaitable[int]: ...
+    def persist(self, *args: Any, **options: Any) -> Awaitable[int]: ...
+    def ttl(self, *args: Any, **options: Any) -> Awaitable[float | None]: ...
+    def get_many(self, *args: Any, **options: Any) -> Awaitable[list[Entry | PaxosKVError]]: ...
+    def put_many(self, *args: Any, **options: Any) -> Awaitable[list[int | PaxosKVError]]: ...
+    def delete_many(self, *args: Any, **options: Any) -> Awaitable[list[bool | PaxosKVError]]: ...
+    def delete_prefix(self, *args: Any, **options: Any) -> Awaitable[int]: ...
+    def snapshot(self, *args: Any, **options: Any) -> Awaitable[list[Entry]]: ...
+    def scan(self, *args: Any, **options: Any) -> AsyncGenerator[Found[Any], None]: ...
+    def transact(self, *args: Any, **options: Any) -> Any: ...
+    def atomic(self, *args: Any, **options: Any) -> Atomic: ...
+    def watch(self, *args: Any, **options: Any) -> Watch: ...
+    def lock(self, *args: Any, **options: Any) -> Lock: ...
+    def semaphore(self, *args: Any, **options: Any) -> Semaphore: ...
+    def election(self, *args: Any, **options: Any) -> Election: ...
+    def lease(self, *args: Any, **options: Any) -> Lease: ...
 
 
 class View(Generic[V]):
@@ -41,7 +67,7 @@ class View(Generic[V]):
         DecodeError: The codec cannot decode a stored value. Nothing was written.
     """
 
-    def __init__(self, client: "Client", scope: Scope[V]) -> None:
+    def __init__(self, client: _Client, scope: Scope[V]) -> None:
         self._client = client
         self._scope = scope
 
@@ -55,7 +81,7 @@ class View(Generic[V]):
 
     def view(self, prefix: Data, codec: Codec[T]) -> "View[T]":
         """See `Client.view`. The prefix is appended to this view's."""
-        return self._client.view(self.key(prefix), codec)
+        return View(self._client, Scope(self.key(prefix), codec))
 
     async def get(self, key: Data, *, timeout: Seconds | None = None) -> ViewEntry[V]:
         """See `Client.get`."""

@@ -1,7 +1,7 @@
 """Watches, as a view sees them."""
 
 from collections import deque
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import Generic, Protocol, Self, TypeVar
 
 from paxoskv.client.arguments import Seconds
 from paxoskv.client.store import Event
@@ -9,14 +9,31 @@ from paxoskv.client.view.scope import Scope, ViewItem
 from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import DecodeError
 
-if TYPE_CHECKING:
-    from paxoskv.client.blocking.watch import BlockingWatch
-
 V = TypeVar("V")
-Source = TypeVar("Source", Watch, "BlockingWatch")
 
 
-class _Events(Generic[V, Source]):
+class _Source(Protocol):
+    """A watch of either client."""
+
+    @property
+    def is_complete(self) -> bool: ...
+    @property
+    def is_connected(self) -> bool: ...
+    @property
+    def is_current(self) -> bool: ...
+    @property
+    def is_closed(self) -> bool: ...
+    @property
+    def error(self) -> BaseException | None: ...
+    def close(self) -> None: ...
+
+
+Source = TypeVar("Source", bound=_Source)
+
+
+class WatchEvents(Generic[V, Source]):
+    """The part of a watch that both clients share."""
+
     def __init__(self, scope: Scope[V], watch: Source) -> None:
         self._scope = scope
         self._watch: Source = watch
@@ -68,7 +85,7 @@ class _Events(Generic[V, Source]):
         return items
 
 
-class ViewWatch(_Events[V, Watch]):
+class ViewWatch(WatchEvents[V, Watch]):
     """A `Watch` that yields each `ViewItem`, from `View.watch()`. Use it with `async with` and `async for`.
 
     A value that cannot be decoded raises `DecodeError` in place of its event. The watch goes on, and loses no other.
@@ -99,29 +116,3 @@ class ViewWatch(_Events[V, Watch]):
 
     async def __aexit__(self, *details: object) -> None:
         await self.aclose()
-
-
-class BlockingViewWatch(_Events[V, "BlockingWatch"]):
-    """From `BlockingView.watch()`. See `ViewWatch`. Use it with `with` and `for`, in one thread at a time."""
-
-    def next(self, timeout: Seconds | None = None) -> ViewItem[V | None] | None:
-        """See `Watch.next`."""
-        event = self._take_kept() or self._watch.next(timeout)
-        return None if event is None else self._scope.item(event)
-
-    def first_state(self, timeout: Seconds | None = None) -> list[ViewItem[V | None]] | None:
-        """See `Watch.first_state`."""
-        return self._decode_first_state(self._watch.first_state(timeout))
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> ViewItem[V | None]:
-        return self._scope.item(self._take_kept() or next(self._watch))
-
-    def __enter__(self) -> Self:
-        self._watch.__enter__()
-        return self
-
-    def __exit__(self, *details: object) -> None:
-        self.close()
