@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxoskv.core import errors, operations
-from paxoskv.core.errors import OutcomeUnknown, PaxosKVError
+from paxoskv.core.errors import FAILURES, OutcomeUnknown, PaxosKVError
 from paxoskv.core.operations import Argument
 
 Answered = tuple[int, Argument, int] | tuple[int, Argument, int, int, int]
@@ -41,15 +41,6 @@ MALFORMED: Final = {
     operations.EXPIRE: "expire takes a time to live in seconds; use persist to remove one",
 }
 """The error message for invalid arguments, by operation kind."""
-FAILURES: Final = {
-    operations.CONDITION_FAILED: "the condition does not hold",
-    operations.NOT_AN_INTEGER: "the value is not a signed 64-bit decimal number",
-    operations.INTEGER_OVERFLOW: "the number would leave the signed 64-bit range",
-    operations.VALUE_TOO_LARGE: "the value would become longer than the cluster allows",
-    operations.NOT_A_NUMBER: "the value is not a valid floating-point number",
-    operations.NUMBER_OVERFLOW: "the number would become infinite",
-}
-"""The statuses of operations that were evaluated and changed nothing, with their messages."""
 
 
 def error_of(status: int, value: Argument, version: int, address: str) -> PaxosKVError:

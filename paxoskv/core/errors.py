@@ -4,7 +4,7 @@ After a `definite` error it has not and never will. The client retries `retryabl
 and the descriptions in docs/reference/errors.md are generated from these classes.
 """
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from paxoskv.core import operations
 
@@ -254,3 +254,12 @@ def all_errors() -> list[type[PaxosKVError]]:
 
 
 BY_STATUS: dict[int, type[PaxosKVError]] = {cls.status: cls for cls in all_errors() if cls.status}
+FAILURES: Final = {
+    operations.CONDITION_FAILED: "the condition does not hold",
+    operations.NOT_AN_INTEGER: "the value is not a signed 64-bit decimal number",
+    operations.INTEGER_OVERFLOW: "the number would leave the signed 64-bit range",
+    operations.VALUE_TOO_LARGE: "the value would become longer than the cluster allows",
+    operations.NOT_A_NUMBER: "the value is not a valid floating-point number",
+    operations.NUMBER_OVERFLOW: "the number would become infinite",
+}
+"""The statuses of operations that were evaluated and changed nothing, with their messages."""

@@ -58,6 +58,7 @@ class NodeConfig:
     tls_setting: DataSetting | None = None
     listen_http: Address | None = None
     cache_bytes: int | None = None
+    listen_api: Address | None = None
 
     @property
     def tls_dir(self) -> Path | None:
@@ -126,6 +127,10 @@ class Options:
     listen_http: Address | None = None
     http_tls: bool = False
     """Serve the HTTP port over TLS, with the node's certificate."""
+    listen_api: Address | None = None
+    """Serves keys over HTTP. It is never implied by `listen_http`, which clusters expose without a login."""
+    api_hosts: tuple[str, ...] = ()
+    """Further names that a request to the API may have in its Host header."""
     rejoin: bool = False
     """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
     peer_routes: dict[str, str] = field(default_factory=dict)
@@ -142,7 +147,8 @@ class Options:
     def with_entry(self, node: NodeConfig) -> "Options":
         """Fill in the options that were not given from the node's entry in cluster.toml."""
         cache_bytes = self.cache_bytes if self.is_cache_given else node.cache_bytes or self.cache_bytes
-        return replace(self, cache_bytes=cache_bytes, listen_http=self.listen_http or node.listen_http)
+        http, api = self.listen_http or node.listen_http, self.listen_api or node.listen_api
+        return replace(self, cache_bytes=cache_bytes, listen_http=http, listen_api=api)
 
     @property
     def capacity(self) -> Capacity:
@@ -220,6 +226,7 @@ def _node(table: NodeTable, path: Path) -> NodeConfig:
         DataSetting(table.tls_dir, path.parent, f"{path}: 'tls_dir' of node {table.id}") if table.tls_dir else None,
         None if table.listen_http is None else address("listen_http", table.listen_http),
         None if cache is None else _size(f"'cache_bytes' of node {table.id}", cache, 1, _CACHE_BYTES_CEILING),
+        None if table.listen_api is None else address("listen_api", table.listen_api),
     )
 
 
@@ -248,6 +255,7 @@ def _address(text: str, what: str) -> Address:
 _OPTIONS = {
     "client": "advertise-client",
     "peer": "advertise-peer",
+    "listen_api": "listen-api",
     "listen_client": "listen-client",
     "listen_http": "listen-http",
     "listen_peer": "listen-peer",

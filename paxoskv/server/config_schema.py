@@ -48,6 +48,7 @@ class NodeTable(Struct, forbid_unknown_fields=True):
     listen_client: str | None = None
     listen_peer: str | None = None
     listen_http: str | None = None
+    listen_api: str | None = None
     cache_bytes: int | str | None = None
     tls_dir: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
     data: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
@@ -69,6 +70,7 @@ _EXPECTED = {
     "listen_client": 'an address, such as listen_client = "0.0.0.0:7401"',
     "listen_peer": 'an address, such as listen_peer = "0.0.0.0:7501"',
     "listen_http": 'an address, such as listen_http = "127.0.0.1:7601"',
+    "listen_api": 'an address, such as listen_api = "10.0.0.1:7701"',
     "cache_bytes": 'a size, such as "512m" or "1.5Gi"',
     "tls_dir": 'a directory, such as tls_dir = "/etc/paxoskv/tls"',
     "data": 'a directory, such as data = "/var/lib/paxoskv"',

@@ -180,7 +180,7 @@ def _check_ids(last_id: int) -> None:
 def _moved(table: Table, host: str, zone: str) -> Table:
     """Return a node's table for the same ports on another host."""
     moved, old = table | ({"zone": zone} if zone else {}), host_of(table)
-    for name in ("client", "peer", "listen_client", "listen_peer", "listen_http") if host != old else ():
+    for name in ("client", "peer", "listen_client", "listen_peer", "listen_http", "listen_api") if host != old else ():
         address = Address.parse(table[name]) if name in table else None
         if address and address.host.lower() == old:
             moved[name] = str(Address(host, address.port))

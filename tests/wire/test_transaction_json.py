@@ -6,7 +6,6 @@ import math
 
 import pytest
 
-from paxoskv.client import arguments
 from paxoskv.client.transactions.atomic import Actions
 from paxoskv.core import units
 from paxoskv.core.errors import BadRequest, OutOfLimits
@@ -37,9 +36,6 @@ def test_an_action_is_the_same_as_the_builders(op, fields):
     [action] = read_actions(json.dumps([{"op": op, "key": "k", **fields}]).encode())
     assert [action] == getattr(Actions(), op)("k", **fields)._actions
     assert op_of(action) == op
-
-
-def test_the_longest_ttl_is_the_clients():
 
 
 @pytest.mark.parametrize("number", [b"5", b"1.50", b"1e400", pytest.param(b"9" * 100_000, id="huge")])

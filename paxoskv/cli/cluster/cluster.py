@@ -68,6 +68,7 @@ _UNSET_CREDENTIALS = "unset PAXOSKV_TLS_CA PAXOSKV_USER PAXOSKV_PASSWORD"
     help="Replace a node whose data is lost. May be repeated, but a majority must remain.",
 )
 @click.option("--http", is_flag=True, envvar="PAXOSKV_HTTP", help="Serve node i's dashboard and metrics on PORT+200+i.")
+@click.option("--api", is_flag=True, envvar="PAXOSKV_API", help="Serve node i's HTTP API for keys on PORT+300+i.")
 @click.option(
     "--secure",
     is_flag=True,
@@ -102,6 +103,7 @@ def cluster(
     replicas: int | None,
     replace: tuple[int, ...],
     http: bool,
+    api: bool,
     secure: bool,
     cache_bytes: int | None,
     fault_injection: bool,
@@ -140,7 +142,7 @@ def cluster(
             )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
     local = launcher.LocalCluster(
-        launcher.prepare(folder, nodes, base_port, mode, replicas, secure), options, http=http
+        launcher.prepare(folder, nodes, base_port, mode, replicas, secure), options, http=http, api=api
     )
     for settings in local.config.nodes.values():
         if warning := settings.data_setting.expand().warning:
@@ -261,6 +263,10 @@ def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: 
     if local.http:
         url = f"http://{launcher.http_address(next(iter(local.config.nodes.values())))}/"
         _report(as_json, f"dashboard: {url}", event="dashboard", url=url)
+    if local.api:
+        first = next(iter(local.config.nodes.values()))
+        url = f"{'https' if first.tls_dir else 'http'}://{launcher.api_address(first)}/v1/"
+        _report(as_json, f"HTTP API: {url}", event="api", url=url)
     endpoints = ",".join(local.endpoints)
     export = f". {shlex.quote(str(environment.absolute()))}" if environment else f"export PAXOSKV_ENDPOINTS={endpoints}"
     if not any(node.tls_dir for node in local.config.nodes.values()):

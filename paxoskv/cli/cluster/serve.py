@@ -105,6 +105,21 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     help="Serve HTTPS on the --listen-http address, with the certificate in --tls-dir.",
 )
 @click.option(
+    "--listen-api",
+    envvar="PAXOSKV_LISTEN_API",
+    metavar="HOST:PORT",
+    help="Serve the HTTP API for keys on this address, with the client port's TLS and users.  [default: from "
+    "cluster.toml, or off]",
+)
+@click.option(
+    "--api-host",
+    "api_hosts",
+    envvar="PAXOSKV_API_HOST",
+    metavar="NAME",
+    multiple=True,
+    help="Another host name by which clients may call the API, such as a load balancer's. May be repeated.",
+)
+@click.option(
     "--advertise-client",
     envvar="PAXOSKV_ADVERTISE_CLIENT",
     metavar="HOST:PORT",
@@ -222,6 +237,8 @@ def serve(
     listen_peer: str | None,
     listen_http: str | None,
     http_tls: bool,
+    listen_api: str | None,
+    api_hosts: tuple[str, ...],
     advertise_client: str | None,
     advertise_peer: str | None,
     tls_dir: Path | None,
@@ -279,6 +296,8 @@ def serve(
         raise click.UsageError("--rejoin needs --config or --join to find the cluster")
     if no_tls and tls_dir:
         raise click.UsageError("give either --tls-dir or --no-tls")
+    if any([":" in name or "*" in name for name in api_hosts]):
+        raise click.UsageError("--api-host takes a whole host name, without a scheme, port or wildcard")
     file = config.load(config_path) if config_path else None
     host = ""
     try:
@@ -314,6 +333,8 @@ def serve(
         redis_serial,
         listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         http_tls=http_tls,
+        listen_api=config.flag_address("listen_api", listen_api) if listen_api else None,
+        api_hosts=tuple([name for text in api_hosts for name in text.replace(",", " ").split()]),
         rejoin=startup.may_give_up_id,
         base_capacity=Capacity(log_bytes=raft_log_bytes),
         peer_routes=dict(peer_route),

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from paxoskv.client.answers import FAILURES, TYPES, Answered
+from paxoskv.client.answers import TYPES, Answered
 from paxoskv.client.deadlines import after
 from paxoskv.client.nodes.connection import Connection
 from paxoskv.client.nodes.hedging import READ, SAMPLE_EVERY, SMALL_BYTES, WRITE, transfer_s
@@ -21,6 +21,7 @@ from paxoskv.client.nodes.probes import Probe
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.kinds import KeyRequest
 from paxoskv.client.requests.retry import RetryingRequest
+from paxoskv.core.errors import FAILURES
 from paxoskv.core.operations import ABSENT, GET, OK, Argument, Expiry
 from paxoskv.core.retry import WriteIds
 from paxoskv.wire.client import PING_KEYS_MAX

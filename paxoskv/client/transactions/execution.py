@@ -8,7 +8,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from paxoskv.client import answers
 from paxoskv.client.arguments import key_text
 from paxoskv.client.fence import Fence
 from paxoskv.client.nodes.link import Link, node_timeout_ms
@@ -182,7 +181,7 @@ def _decode(request: Request, status: int, encoded: bytes) -> Answer | None:
     if answer.failed is None:
         fits = status == OK and len(answer.results) == (len(request.actions) if request.wants_results else 0)
     else:
-        fits = status in answers.FAILURES and len(answer.results) == 1 and 0 <= answer.failed < len(request.actions)
+        fits = status in errors.FAILURES and len(answer.results) == 1 and 0 <= answer.failed < len(request.actions)
     return answer if fits else None
 
 
@@ -192,7 +191,7 @@ def _error_of(status: int, position: int, action: Action, result: Result) -> Pax
     name = "check" if action.kind == CHECK else operations.KIND_NAMES[action.kind]
     state = f"has version {result.version}" if result.version else "is absent"
     message = (
-        f"action {position} ({name} of {key_text(action.key)}) failed: {answers.FAILURES[status]}; "
+        f"action {position} ({name} of {key_text(action.key)}) failed: {errors.FAILURES[status]}; "
         f"the key {state}, and the transaction changed nothing"
     )
     return kind(message, result.value if type(result.value) is bytes else None, result.version, action.key, position)

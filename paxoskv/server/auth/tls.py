@@ -63,11 +63,13 @@ class NodeTls:
         """The context for connecting to a peer port."""
         return self._certificate.dial if self._certificate else None
 
-    def accept_client(self, factory: Factory, free_connections: int) -> asyncio.Protocol:
-        """Create the protocol for a connection to the client port."""
+    def accept_client(self, factory: Factory, free_connections: int, is_http: bool = False) -> asyncio.Protocol:
+        """Create the protocol for a connection to the client port, or to the HTTP API."""
         if self._certificate is None:
             return factory()
-        stream = TlsStream(self._certificate.client_port, factory, _reply_to_plain_client)
+        stream = TlsStream(
+            self._certificate.client_port, factory, _reply_to_plain_http if is_http else _reply_to_plain_client
+        )
         return self._client_handshakes.add(stream, min(free_connections, _CLIENT_HANDSHAKES_MAX))
 
     def accept_peer(self, factory: Factory) -> asyncio.Protocol:

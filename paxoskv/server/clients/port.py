@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from paxoskv.core.errors import Overloaded
 from paxoskv.server.auth.login import LOGIN_S_MAX
@@ -22,11 +22,22 @@ _EXCESS_MAX: Final = 32
 _DISCONNECT_S_MAX: Final = 1.0
 
 
+class HttpConnection(Protocol):
+    """A connection of the HTTP API."""
+
+    def leave(self) -> "asyncio.Future[None]":
+        """Answer the request that has begun, and disconnect. The future resolves when that is done."""
+
+    def abort(self) -> None:
+        """Close at once."""
+
+
 class Clients:
-    """Tracks all connections on the client port."""
+    """Tracks all connections on the client port, and those of the HTTP API, which share its limit."""
 
     def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
         self.undetected: dict[ProtocolDetector, None] = {}
+        self.http: dict[HttpConnection, None] = {}
         self._context = context
         self._dispatcher = dispatcher
         self._native: dict[ClientConnection, None] = {}
@@ -37,7 +48,7 @@ class Clients:
     @property
     def count(self) -> int:
         """The number of open connections."""
-        return len(self.undetected) + len(self._native) + len(self._redis.connections)
+        return len(self.undetected) + len(self._native) + len(self._redis.connections) + len(self.http)
 
     @property
     def free_connections(self) -> int:
@@ -87,6 +98,7 @@ class Clients:
     async def wait_disconnected(self) -> None:
         """Give clients time to disconnect. Closing first would leave the outcome of unread requests unknown."""
         leaving = [connection.leave() for connection in list(self._redis.connections)]
+        leaving += [each.leave() for each in list(self.http)]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DISCONNECT_S_MAX):
                 while self._native:
@@ -102,6 +114,8 @@ class Clients:
             detector.close()
         for redis in list(self._redis.connections):
             redis.close()
+        for http in list(self.http):
+            http.abort()
         await self._redis.executor.close()
 
 

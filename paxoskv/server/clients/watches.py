@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from paxoskv.core import errors
 from paxoskv.core.interests import Interest
@@ -11,7 +11,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
-from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WATCH_CALL, Poll, WatchBatch
+from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WAIT, WATCH_CALL, Poll, WatchBatch
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import error_of
@@ -51,6 +51,15 @@ class Watches:
     def count(self) -> int:
         """The number of open watches."""
         return self._polling + len(self._idle)
+
+    async def wait_for_change(self, caller: Session, key: bytes, version: int) -> None:
+        """Return once a read has found the key with another version. Raises PaxosKVError."""
+        poll = Poll(self._context.machine.rng.randbytes(16), key, False, WAIT)
+        try:
+            while all([item[2] == version for item in cast(WatchBatch, await self._poll(caller, poll)).items]):
+                pass
+        finally:
+            await self._poll(caller, poll._replace(action=CLOSE))
 
     async def _poll(self, caller: Session, poll: Poll) -> object:
         name = poll.watch_id, poll.key, poll.is_prefix

@@ -1,4 +1,4 @@
-"""The operating system's process around a node: signals, standard error, CPU time, memory and the HTTP port."""
+"""The operating system's process around a node: signals, standard error, CPU time, memory and the HTTP ports."""
 
 import asyncio
 import os
@@ -67,6 +67,10 @@ class _RealProcess:
 
             assert isinstance(storage, SqliteStorage)
             await start_http(node, storage, options.listen_http)
+        if options.listen_api is not None:
+            from paxoskv.server.api.connection import start_api
+
+            await start_api(node, options.listen_api)
         context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
         context.spawn(_trim_heap())
         context.spawn(_charge_cpu_time(engine.scan_budget))

@@ -35,9 +35,10 @@ from paxoskv.wire.security import tls
 BASE_PORT: Final = 7400
 PEER_PORT_OFFSET: Final = 100
 HTTP_PORT_OFFSET: Final = 200
+API_PORT_OFFSET: Final = 300
 # Below the ephemeral port range.
 FREE_BASE_PORTS = range(20_000, 31_000)
-_CLUSTER_SPAN: Final = HTTP_PORT_OFFSET + PEER_PORT_OFFSET
+_CLUSTER_SPAN: Final = API_PORT_OFFSET + PEER_PORT_OFFSET
 """A cluster's ports lie within this distance above its base port."""
 _WORKER_VARIABLES: Final = ("PYTEST_XDIST_WORKER", "PYTEST_XDIST_WORKER_COUNT")
 READY_S_MAX: Final = 180.0
@@ -56,6 +57,7 @@ _ONE_NODE_VARIABLES: Final = frozenset(
         "LISTEN_CLIENT",
         "LISTEN_PEER",
         "LISTEN_HTTP",
+        "LISTEN_API",
         "HTTP_TLS",
         "ADVERTISE_CLIENT",
         "ADVERTISE_PEER",
@@ -300,7 +302,7 @@ def free_base_port(nodes: int) -> int:
     first = random.Random().randrange(len(bases))
     for base in itertools.chain(bases[first:], bases[:first]):
         with contextlib.suppress(OSError):
-            for offset, number in itertools.product((0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET), range(1, nodes + 1)):
+            for offset, number in itertools.product(range(0, _CLUSTER_SPAN, PEER_PORT_OFFSET), range(1, nodes + 1)):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", base + offset + number))
             return base
@@ -316,6 +318,11 @@ def free_ports(count: int) -> list[int]:
 def http_address(node: NodeConfig) -> Address:
     """Return the address of a local node's dashboard."""
     return Address(node.listen_client.host, node.listen_client.port + HTTP_PORT_OFFSET)
+
+
+def api_address(node: NodeConfig) -> Address:
+    """Return the address of a local node's HTTP API."""
+    return Address(node.listen_client.host, node.listen_client.port + API_PORT_OFFSET)
 
 
 def own_python() -> list[str]:
@@ -348,10 +355,12 @@ class LocalCluster:
         options: Sequence[str] = (),
         routes: Mapping[tuple[int, int], str] | None = None,
         http: bool = False,
+        api: bool = False,
     ) -> None:
         """`routes` has, by pair of nodes, the address that the first dials to reach the second, such as a proxy."""
         self.config = configuration
         self.http = http
+        self.api = api
         self._options = list(options)
         self._routes = routes or {}
         self._joined: dict[int, tuple[NodeConfig, list[str]]] = {}
@@ -368,6 +377,7 @@ class LocalCluster:
         """Raise ConfigurationError for the first port that is taken, before anything is started."""
         for node in self.config.nodes.values():
             http = [("HTTP", http_address(node))] if self.http else []
+            http += [("API", api_address(node))] if self.api else []
             for what, address in [("client", node.listen_client), ("peer", node.listen_peer), *http]:
                 with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -412,6 +422,8 @@ class LocalCluster:
         options = list(self._options)
         if self.http:
             options += ["--listen-http", str(http_address(node))]
+        if self.api:
+            options += ["--listen-api", str(api_address(node))]
         for (source, target), route in self._routes.items():
             if source == number:
                 options += ["--peer-route", str(self.config.node(target).peer), route]

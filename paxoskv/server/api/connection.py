@@ -1,0 +1,271 @@
+"""The API's port and its connections: who may send a request, and how large and slow it may be."""
+
+import asyncio
+import base64
+import ipaddress
+import logging
+import re
+import traceback
+from functools import lru_cache, partial
+from typing import Final, cast
+
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+
+from paxoskv.core import errors
+from paxoskv.core.address import Address
+from paxoskv.server.api.request import Request
+from paxoskv.server.api.responses import HttpError
+from paxoskv.server.api.routes import Routes
+from paxoskv.server.clients.calls import Access
+from paxoskv.server.clients.connection import BACKLOG_S_MAX
+from paxoskv.server.clients.request_policy import STOPPING, error_of
+from paxoskv.server.lifecycle.listening import Port
+from paxoskv.server.node import Node
+from paxoskv.wire.net.output_backlog import OutputBacklog
+
+TICK_S = 1.0
+"""Limits are counted in ticks, so that a pause of this node does not count against its clients."""
+_IDLE_TICKS: Final = 120
+_REQUEST_TICKS: Final = 10
+# This much of a body earns its sender another tick.
+_BYTES_PER_TICK: Final = 1024
+_HOST: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]*)?")
+_SLOW: Final = HttpError(errors.BadRequest("the request has arrived too slowly"), 408)
+_LOGIN: Final = "give a user name and password with Basic authentication, as with curl --user"
+# aiohttp would write a traceback for each malformed request, and block the node if the log is blocked.
+_SILENT: Final = logging.Logger(__name__, logging.CRITICAL + 1)
+
+
+async def start_api(node: Node, address: Address) -> None:
+    """Serve the API until the node stops. It uses TLS whenever the client port does. Raises ConfigurationError."""
+    context, clients, own = node.context, node.clients, node.context.config.node(node.context.id)
+    names = ["localhost", address.host, own.client.host, own.peer.host, *context.options.api_hosts]
+    accept = partial(Connection, node, Routes(node), frozenset([name.lower() for name in names]))
+
+    def warn_if_exposed(*addresses: Address) -> None:
+        context.tls.warn_if_exposed(addresses, "login" in node.cluster.features)
+
+    port = Port(
+        address,
+        lambda: context.tls.accept_client(accept, clients.free_connections, is_http=True),
+        "api",
+        context.log,
+        warn_if_exposed,
+    )
+
+    async def run() -> None:
+        try:
+            while True:
+                await asyncio.sleep(TICK_S)
+                for connection in list(clients.http):
+                    cast(Connection, connection).tick()
+        finally:
+            port.close()
+
+    await port.open()
+    warn_if_exposed(*port.bound)
+    context.spawn(run())
+    context.log.info("serving api", url=f"{'https' if own.tls_setting else 'http'}://{address}/v1/")
+
+
+@lru_cache(maxsize=64)
+def _is_own_host(header: str, names: frozenset[str]) -> bool:
+    """A web page can point its own domain at this node (DNS rebinding), but cannot make a browser send another name."""
+    if (match := _HOST.fullmatch(header.lower())) is None:
+        return False
+    try:
+        return match[2] in names or bool(ipaddress.ip_address(match[1] or match[2]))
+    except ValueError:
+        return False
+
+
+class Connection(web.RequestHandler):
+    """Serves one request at a time. Implements `clients.port.HttpConnection`."""
+
+    def __init__(self, node: Node, routes: Routes, hosts: frozenset[str]) -> None:
+        # A listing has two keys in its URL, at up to three characters for each byte.
+        line_bytes_max = 6 * node.dispatcher.key_bytes_max + 2048
+        super().__init__(
+            web.Server(self._respond, handler_cancellation=True),
+            loop=node.context.loop,
+            logger=_SILENT,
+            access_log=None,  # type: ignore[arg-type]
+            auto_decompress=False,
+            max_line_size=line_bytes_max,
+            max_headers=64,
+        )
+        self._clients, self._dispatcher, self._routes, self._hosts = node.clients, node.dispatcher, routes, hosts
+        self._session = node.dispatcher.open_session("")
+        self._authorization: str | None = None
+        """The header with which the session has logged in."""
+        self._ticks_left: float = _REQUEST_TICKS
+        self._is_idle = True
+        self._is_handling = False
+        self._reading: asyncio.Timeout | None = None
+        """Ends a read, which may be a long wait, when the node stops."""
+        self._closed: asyncio.Future[None] = node.context.loop.create_future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._socket = cast(asyncio.Transport, transport)
+        self._backlog: OutputBacklog | None = OutputBacklog(
+            self._socket, BACKLOG_S_MAX, self._socket.abort, self._dispatcher.backlogs
+        )
+        self._session.address = (transport.get_extra_info("peername") or [""])[0]
+        self._clients.http[self] = None
+        self._is_excess = self._clients.count > self._dispatcher.clients_max
+        if self._is_excess:
+            self._ticks_left = 2
+            self._dispatcher.count_request("connection", errors.Overloaded.status)
+        if self._clients.free_connections < 0:
+            self._socket.abort()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        super().connection_lost(exc)
+        self._clients.http.pop(self, None)
+        if self._backlog is not None:
+            self._backlog.unwatch()
+        self._backlog = None
+        if not self._closed.done():
+            self._closed.set_result(None)
+
+    def data_received(self, data: bytes) -> None:
+        if data and self._is_idle:
+            self._is_idle, self._ticks_left = False, min(self._ticks_left, _REQUEST_TICKS)
+        super().data_received(data)
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        if self._backlog is not None:
+            self._backlog.watch()
+
+    def resume_writing(self) -> None:
+        super().resume_writing()
+        if self._backlog is not None:
+            self._backlog.unwatch()
+
+    def tick(self) -> None:
+        """Close the connection if it has been idle for long, or if its request is too slow."""
+        if self._backlog not in self._dispatcher.backlogs:
+            self._ticks_left -= 1
+            if self._ticks_left <= 0:
+                self._end(None if self._is_idle else _SLOW)
+
+    def _end(self, error: HttpError | None) -> None:
+        if error is not None and not self._socket.is_closing():
+            self._socket.write(error.encode())
+        # Closing would wait for a client that does not read.
+        self._socket.abort() if self._socket.get_write_buffer_size() else self._socket.close()
+
+    def leave(self) -> "asyncio.Future[None]":
+        """Answer the request that has begun, and disconnect. The future resolves when that is done."""
+        if self._reading is not None and not self._reading.expired():
+            self._reading.reschedule(0)
+        elif self._is_idle and not self._is_handling:
+            self._socket.close()
+        return self._closed
+
+    def abort(self) -> None:
+        """Close at once."""
+        self._end(None)
+
+    def handle_error(
+        self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
+    ) -> web.StreamResponse:
+        """Answer malformed HTTP, or a request that has met a bug."""
+        if status == 400:
+            response = HttpError(
+                errors.BadRequest(f"malformed or oversized request: {(message or '')[:100]}")
+            ).response()
+        else:
+            self._dispatcher.log.error("call failed", call="http", traceback="".join(traceback.format_exception(exc)))
+            response = HttpError(errors.OutcomeUnknown("internal error; see the node's log")).response()
+        response.force_close()
+        return response
+
+    async def _respond(self, http: web.BaseRequest) -> web.Response:
+        self._is_idle, self._is_handling, self._ticks_left = False, True, float("inf")
+        try:
+            response = await self._handle(http)
+        except errors.PaxosKVError as error:
+            response = HttpError(error).response()
+        except HttpError as error:
+            response = error.response()
+        finally:
+            self._is_idle, self._is_handling, self._ticks_left, self._reading = True, False, _IDLE_TICKS, None
+        # The rest of a refused body must not be taken for the next request.
+        if self._is_excess or self._dispatcher.stopping or not http.content.is_eof():
+            response.force_close()
+        return response
+
+    async def _handle(self, http: web.BaseRequest) -> web.Response:
+        self._check_sender(http)
+        request = Request(http, self._session, partial(self._read_body, http))
+        await self._log_in(http.headers.get("Authorization"))
+        if not request.route.takes and http.body_exists:
+            raise errors.BadRequest("this request takes no body; give its parameters in the URL")
+        handler = getattr(self._routes, request.route.name)
+        if "changed_from" not in request.query:
+            return cast(web.Response, await handler(request))
+        try:
+            async with asyncio.timeout(None) as self._reading:
+                return cast(web.Response, await handler(request))
+        except TimeoutError:
+            raise error_of(STOPPING) from None
+
+    def _check_sender(self, http: web.BaseRequest) -> None:
+        if self._is_excess:
+            raise errors.Overloaded(f"this node accepts at most {self._dispatcher.clients_max} connections")
+        # A browser adds one of these to each request of a page, which cannot remove them. "none" is the address bar.
+        if "Origin" in http.headers or http.headers.get("Sec-Fetch-Site", "none") != "none":
+            raise errors.PermissionDenied("web pages may not use this API; call it from your server")
+        if not _is_own_host(http.headers.get("Host", "localhost"), self._hosts):
+            raise HttpError(errors.BadRequest("this node has another host name; to allow one, give it --api-host"), 421)
+
+    async def _log_in(self, authorization: str | None) -> None:
+        """A proxy may send several users' requests over one connection, so a login lasts only for the same header."""
+        session = self._session
+        if authorization != self._authorization or (authorization is not None and not session.user):
+            self._authorization = None
+            session.log_out()
+            if authorization is not None:
+                scheme, _, encoded = authorization.partition(" ")
+                try:
+                    user, password = base64.b64decode(encoded.strip(), validate=True).split(b":", 1)
+                except ValueError:
+                    scheme = ""
+                if scheme.lower() != "basic":
+                    raise errors.AuthenticationFailed(_LOGIN)
+                await self._dispatcher.log_in(session, user.decode(errors="replace"), password)
+                self._authorization = authorization
+        if (refusal := self._dispatcher.policy.check_session(session, Access.USER)) is not None:
+            self._dispatcher.count_request("login", refusal.status)
+            is_anonymous = refusal.status == errors.AuthenticationFailed.status
+            raise errors.AuthenticationFailed(_LOGIN) if is_anonymous else error_of(refusal)
+
+    async def _read_body(self, http: web.BaseRequest, bytes_max: int) -> bytes:
+        if http.headers.get("Content-Encoding", "identity").lower() != "identity":
+            raise HttpError(errors.BadRequest("a body is stored as it is, so it cannot have a Content-Encoding"), 415)
+        if "Content-Range" in http.headers:
+            raise errors.BadRequest("a value is written as a whole, so it cannot have a Content-Range")
+        body, partial_requests = bytearray(), self._dispatcher.partial_requests
+        self._ticks_left = _REQUEST_TICKS
+        try:
+            if (http.content_length or 0) <= bytes_max and http.headers.get("Expect", "").lower() == "100-continue":
+                self._socket.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            while max(http.content_length or 0, len(body)) <= bytes_max:
+                if not (chunk := await http.content.readany()):
+                    return bytes(body)
+                body += chunk
+                self._ticks_left = min(self._ticks_left + len(chunk) / _BYTES_PER_TICK, _REQUEST_TICKS)
+                partial_requests.record(self._evict, len(body))
+        except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
+            raise errors.BadRequest("the body is malformed or incomplete") from None
+        finally:
+            self._ticks_left = float("inf")
+            partial_requests.record(self._evict, 0)
+        raise errors.OutOfLimits(f"the body has more than {bytes_max} bytes")
+
+    def _evict(self) -> None:
+        self._end(HttpError(errors.Overloaded(self._dispatcher.partial_requests.reason)))

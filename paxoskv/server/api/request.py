@@ -1,0 +1,128 @@
+"""Finds a request's route, and reads its parameters. Every mistake raises BadRequest or HttpError.
+
+The key is the rest of the path, percent-decoded once and never normalized. Rights are checked on those very bytes, so
+no spelling of a path can reach another key than the one that was checked.
+"""
+
+import re
+from collections.abc import Awaitable, Callable
+from typing import Final
+from urllib.parse import unquote_to_bytes
+
+from aiohttp import web
+
+from paxoskv.core import operations
+from paxoskv.core.errors import BadRequest
+from paxoskv.core.units import DURATION_EXAMPLES, TTL_S_MAX, parse_duration
+from paxoskv.server.api.responses import HttpError
+from paxoskv.server.api.schema import ID, KEY, ROUTES, Route
+from paxoskv.server.auth.session import Session
+from paxoskv.wire.client import TIMEOUT_MS_MAX
+
+_TIMEOUT_S_DEFAULT: Final = 5.0
+_WAIT_S_MAX: Final = TIMEOUT_MS_MAX / 1000
+_BAD_ESCAPE: Final = re.compile(r"%(?![0-9a-fA-F]{2})")
+_INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+_UUID7: Final = re.compile(r"[0-9a-f]{12}7[0-9a-f]{19}")
+_BY_PREFIX: Final = {path.removesuffix(KEY): routes for path, routes in ROUTES.items()}
+_CONDITIONS: Final = ("If-Match", "If-None-Match")
+
+
+class Request:
+    """A request whose route exists, and has all of its query parameters."""
+
+    def __init__(self, http: web.BaseRequest, session: Session, read_body: Callable[[int], Awaitable[bytes]]) -> None:
+        self.session, self.read_body, self._headers = session, read_body, http.headers
+        path, _, query = http.raw_path.partition("?")
+        parts = path.split("/", 3)
+        has_key, rest = len(parts) == 4, parts[-1]
+        self.route = _find_route(path[: len(path) - len(rest)] if has_key else path, http.method)
+        self.query: dict[str, bytes] = {}
+        for pair in filter(None, query.split("&")):
+            name, _, value = pair.replace("+", " ").partition("=")
+            # Clients remove the path segments "." and "..", even if they are encoded, so the key may be given here too.
+            known = [each for each in self.route.parameters if each.islower()] + ["key"] * (has_key and not rest)
+            if name not in known or name in self.query:
+                problem = "is given twice" if name in known else f"is unknown; this takes {', '.join(known) or 'none'}"
+                raise BadRequest(f"the parameter {name[:40]!r} {problem}")
+            self.query[name] = _decode(value)
+        self.key = self.query.get("key") or _decode(rest if has_key else "")
+        for name in (*_CONDITIONS, ID) if http.method not in ("GET", "HEAD") else ():
+            if name in self._headers and name not in self.route.parameters:
+                raise BadRequest(f"this route cannot honour {name}; use a check action")
+
+    def _text(self, name: str) -> str | None:
+        if name.islower():
+            return self.query[name].decode(errors="replace") if name in self.query else None
+        return ", ".join(self._headers.getall(name)) if name in self._headers else None
+
+    def flag(self, name: str) -> bool:
+        """Read a parameter that is false by default."""
+        if (text := self._text(name)) not in (None, "true", "false"):
+            raise BadRequest(f"{name} must be true or false")
+        return text == "true"
+
+    def integer(self, name: str, low: int, high: int, default: int) -> int:
+        """Read an integer."""
+        text = self._text(name)
+        if text is not None and not (_INTEGER.fullmatch(text) and low <= int(text) <= high):
+            raise BadRequest(f"{name} must be an integer from {low} to {high}")
+        return default if text is None else int(text)
+
+    def seconds(self, name: str, default: float, high: float = _WAIT_S_MAX) -> float:
+        """Read a duration."""
+        text = self._text(name)
+        seconds = default if text is None else parse_duration(text)
+        if seconds is None or (text is not None and not 0 < seconds <= high):
+            raise BadRequest(f"{name} must be a duration such as {DURATION_EXAMPLES}, above 0 and up to {high:.0f} s")
+        return seconds
+
+    def timeout_s(self) -> float:
+        """Read the time limit for one operation."""
+        return self.seconds("timeout", _TIMEOUT_S_DEFAULT)
+
+    def lifetime_ms(self) -> int | None:
+        """Read the TTL, if there is one."""
+        return max(1, round(1000 * self.seconds("ttl", 0, TTL_S_MAX))) if "ttl" in self.query else None
+
+    def version(self, name: str) -> int | None:
+        """Read a version, with or without the quotes of an entity tag. A * is `EXISTS`."""
+        if (text := self._text(name)) is None or (text == "*" and name in _CONDITIONS):
+            return None if text is None else operations.EXISTS
+        digits = text[1:-1] if text.startswith('"') and text.endswith('"') else text
+        if not (_INTEGER.fullmatch(digits) and 0 <= int(digits) <= operations.CONDITION_MAX):
+            raise BadRequest(f'{name} must be one version, such as "42", and not a list or a weak tag')
+        return int(digits)
+
+    def condition(self) -> int | None:
+        """Read the precondition of a write."""
+        match, none_match = map(self.version, _CONDITIONS)
+        if none_match is not None and (none_match != operations.EXISTS or match is not None):
+            raise BadRequest("a write takes either If-Match, or If-None-Match: *")
+        return match if none_match is None else 0
+
+    def retry(self) -> bytes:
+        """Read the operation id. A UUIDv7 has its layout: 48 bits of Unix milliseconds, and 80 others.
+
+        The node cannot know whether it has the first copy of a write, so it marks every copy as resent (R1).
+        """
+        if (text := self._text(ID)) is None:
+            return b""
+        if not _UUID7.fullmatch(digits := text.strip('"').replace("-", "").lower()):
+            raise BadRequest(f"{ID} must be a UUID of version 7, which has a timestamp; GET /v1/id returns one")
+        return bytes.fromhex(digits) + b"\1"
+
+
+def _find_route(prefix: str, method: str) -> Route:
+    if (routes := _BY_PREFIX.get(prefix)) is None:
+        raise HttpError(BadRequest(f"there is no such route; the routes are {', '.join(ROUTES)}"), 404)
+    if (route := routes.get("GET" if method == "HEAD" else method)) is None:
+        allowed = ", ".join([*routes, "HEAD"] if "GET" in routes else routes)
+        raise HttpError(BadRequest(f"this route takes {allowed}"), 405, {"Allow": allowed})
+    return route
+
+
+def _decode(text: str) -> bytes:
+    if _BAD_ESCAPE.search(text):
+        raise BadRequest("a % in a URL must begin an escape; write a literal one as %25")
+    return unquote_to_bytes(text.encode(errors="surrogateescape"))

@@ -1,0 +1,201 @@
+"""Turns requests into operations of the dispatcher, and their results into responses."""
+
+import asyncio
+import contextlib
+import uuid
+from collections.abc import Callable
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from aiohttp import web
+
+from paxoskv.core import errors, operations, retry, transaction
+from paxoskv.core.context import TIME_UNKNOWN
+from paxoskv.core.errors import FAILURES
+from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
+from paxoskv.core.operations import ABSENT, CONDITION_FAILED, DELETE, EXISTS, GET, INCR, OK, PUT, TRANSACTION, Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation, after, next_limit, prefix_end
+from paxoskv.core.text import value_fields
+from paxoskv.server.api import schema
+from paxoskv.server.api.request import Request
+from paxoskv.server.api.responses import TTL, Absent, HttpError, respond, respond_json, version_headers
+from paxoskv.server.clients.request_policy import error_of, refusal
+from paxoskv.server.future_target import FutureTarget, raise_if_error
+from paxoskv.server.node import Node
+from paxoskv.wire import transaction_json
+
+_WAIT_S_DEFAULT: Final = 60.0
+_FUTURES: Final = FutureTarget()
+_TIME_UNKNOWN: Final = refusal(errors.Unavailable, TIME_UNKNOWN)
+_REUSED_ID: Final = f"this {schema.ID} was used for another write; give each write its own"
+_OLD_ID: Final = (
+    f"the {schema.ID} is too old: if an earlier request with it took effect, its result is no longer kept; "
+    "read the key before you write again"
+)
+
+
+class Routes:
+    """Has a method for each `schema.Route`. They raise PaxosKVError and HttpError."""
+
+    def __init__(self, node: Node) -> None:
+        self._context, self._dispatcher, self._watches = node.context, node.dispatcher, node.watches
+
+    async def get(self, request: Request) -> web.Response:
+        """Read a key. After a wait it is read again, so every answer is an ordinary linearizable read."""
+        match, none_match, seen = map(request.version, ("If-Match", "If-None-Match", "changed_from"))
+        wait_s = request.seconds("wait", _WAIT_S_DEFAULT)
+        if seen is None and "wait" in request.query:
+            raise errors.BadRequest("wait needs changed_from, the version that you have")
+        result = await self._run(request, Operation(GET, request.key))
+        if result.version == seen:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._watches.wait_for_change(request.session, request.key, seen)
+            result = await self._run(request, Operation(GET, request.key))
+        version, headers = result.version, version_headers(result.version)
+        if not isinstance(result.value, bytes):
+            raise _failure(Result(ABSENT, None, 0))
+        if match not in (None, EXISTS, version):
+            raise _failure(Result(CONDITION_FAILED, None, version))
+        if result.expires_at:
+            headers[TTL] = f"{self._seconds_until(result.expires_at):.3f}"
+        return respond(304, headers) if none_match in (EXISTS, version) else respond(200, headers, result.value)
+
+    async def put(self, request: Request) -> web.Response:
+        """Set a key. Only its condition tells whether that has created the key."""
+        operation = Operation(PUT, request.key, b"", request.condition(), retry=request.retry())
+        if request.flag("keep_ttl"):
+            if "ttl" in request.query:
+                raise errors.BadRequest("give ttl or keep_ttl, not both")
+            operation.expiry = operations.KEEP
+        lifetime_ms = request.lifetime_ms()
+        if self._dispatcher.check(operation, request.session) is None:  # Otherwise it is refused without its body.
+            operation.argument = await request.read_body(self._dispatcher.value_bytes_max)
+        else:
+            await self._refuse(request, operation, _TIME_UNKNOWN)
+        result = await self._run(request, operation, lifetime_ms)
+        return respond(201 if operation.condition == 0 else 204, version_headers(result.version))
+
+    async def delete(self, request: Request) -> web.Response:
+        """Delete a key."""
+        await self._run(request, Operation(DELETE, request.key, None, request.condition(), retry=request.retry()))
+        return respond(204, version_headers(0))
+
+    async def incr(self, request: Request) -> web.Response:
+        """Add to a counter."""
+        by = request.integer("by", INTEGER_MIN, INTEGER_MAX, 1)
+        operation = Operation(INCR, request.key, by, request.condition(), retry=request.retry())
+        result = await self._run(request, operation, request.lifetime_ms())
+        return respond(200, version_headers(result.version), str(result.value).encode())
+
+    async def list(self, request: Request) -> web.Response:
+        """Return one page. It is empty before the end only if skipping deleted keys has taken too long."""
+        prefix, keys_only = request.query.get("prefix", b""), request.flag("keys_only")
+        limit = wanted = request.integer("limit", 1, PAGE_KEYS_MAX, schema.LIMIT_DEFAULT)
+        start: bytes | None = max(prefix, request.query.get("start", b""))
+        if max(len(prefix), len(start or b"")) > self._dispatcher.key_bytes_max + 1:
+            raise errors.BadRequest("prefix and start cannot be longer than a key")
+        items: list[Item] = []
+        give_up_at = self._dispatcher.now() + request.timeout_s()
+        while start is not None:
+            page = ScanOperation(start, prefix_end(prefix), keys_only, limit=wanted)
+            raise_if_error(await self._submit(request, page, lambda: self._dispatcher.scan(page, request.session)))  # noqa: B023
+            items, wanted = page.items[:limit], next_limit(wanted, 0, limit)
+            start = after(items[-1].key) if len(page.items) > limit else page.following
+            if items or self._dispatcher.now() > give_up_at:
+                break
+        following = None if start is None else "/v1/keys?" + urlencode(request.query | {"start": start})
+        return respond_json({"items": [self._describe(item) for item in items], "next": following})
+
+    def _describe(self, item: Item) -> dict[str, object]:
+        # A version is text, because it may exceed the 53 bits that JavaScript and jq keep of a number.
+        fields = value_fields(item.key, "key") | {"version": str(item.version)}
+        fields |= {} if item.value is None else value_fields(item.value)
+        return fields | ({"ttl": self._seconds_until(item.expires_at)} if item.expires_at else {})
+
+    async def txn(self, request: Request) -> web.Response:
+        """Run a transaction."""
+        write_id, limit = request.retry(), transaction.bytes_max(self._dispatcher.value_bytes_max)
+        actions = transaction_json.read_actions(await request.read_body(2 * limit))
+        if not actions:
+            return respond_json({"results": []})
+        carried, writes = transaction.Request(actions), any([action.writes for action in actions])
+        operation = Operation(TRANSACTION, carried.keys()[0], transaction.encode_request(carried))
+        operation.retry = write_id if writes else b""
+        begin = self._dispatcher.submit_transaction
+        result = await self._submit(request, operation, lambda: begin(operation, request.session))
+        _raise_if_error(result, operation, writes)
+        try:
+            answer = transaction.decode_answer(result.value)  # type: ignore[arg-type]
+            if answer.failed is not None:
+                key = value_fields(actions[answer.failed].key, "key")
+                raise _failure(answer.results[0], 409, action=answer.failed, **key)
+            described: Any = transaction_json.describe_results(actions, answer.results)
+        except (ValueError, TypeError, LookupError, AssertionError):
+            raise HttpError(errors.BadRequest(_REUSED_ID), 422) from None
+        return respond_json({"results": [each | {"version": str(each["version"])} for each in described["results"]]})
+
+    async def id(self, request: Request) -> web.Response:
+        """Return an operation id with the cluster's time, so that the client's clock does not matter."""
+        bits = self._context.clocks.estimate_ms() << 80 | self._context.machine.rng.getrandbits(80)
+        bits = bits & ~(0xF << 76 | 0x3 << 62) | 7 << 76 | 0x2 << 62  # The version and the variant.
+        return respond(200, {}, str(uuid.UUID(int=bits)).encode(), "text/plain")
+
+    async def openapi(self, request: Request) -> web.Response:
+        """Describe the API."""
+        return respond_json(schema.openapi_document())
+
+    def _seconds_until(self, expires_at: int) -> float:
+        return max(expires_at - self._context.clocks.estimate_ms(), 0) / 1000
+
+    def _submit(self, request: Request, operation: Operation, send: Callable[[], None]) -> "asyncio.Future[Result]":
+        future: asyncio.Future[Result] = self._context.loop.create_future()
+        operation.deadline, operation.reply = self._dispatcher.now() + request.timeout_s(), (_FUTURES, future)
+        send()
+        return future
+
+    async def _refuse(self, request: Request, operation: Operation, error: Result) -> None:
+        """Raise the error of an ordinary check, or else this one. The dispatcher counts it."""
+        refuse = self._dispatcher.refuse
+        raise_if_error(await self._submit(request, operation, lambda: refuse(operation, request.session, error)))
+
+    async def _run(self, request: Request, operation: Operation, lifetime_ms: int | None = None) -> Result:
+        """Return the result of an operation on one key, if it has succeeded."""
+        dispatcher = self._dispatcher
+        if lifetime_ms is not None:
+            if not dispatcher.knows_time():
+                await self._refuse(request, operation, _TIME_UNKNOWN)
+            operation.expiry = dispatcher.wall_ms() + lifetime_ms
+        result = await self._submit(request, operation, lambda: dispatcher.submit([operation], request.session))
+        _raise_if_error(result, operation, operation.kind != GET)
+        if result.status != OK:
+            raise _failure(result)
+        if not operations.is_answer(operation.kind, result):
+            raise HttpError(errors.BadRequest(_REUSED_ID), 422)
+        return result
+
+
+def _raise_if_error(result: Result, operation: Operation, writes: bool) -> None:
+    status = result.status
+    if status == retry.VALUE_UNAVAILABLE and isinstance(result.value, bytes):
+        if result.value[0] != OK:  # The first copy has changed nothing, and only the key's value was not kept.
+            raise _failure(Result(result.value[0], None, result.version), 409 * (operation.kind == TRANSACTION))
+        raise errors.ValueUnavailable("the write took effect once, but its results were too large to be kept")
+    if status == retry.REFUSED and operation.retry and result.version >= retry.timestamp_of(operation.retry):
+        raise errors.OutcomeUnknown(_OLD_ID)
+    if status >= operations.ERROR_STATUS_MIN:
+        error = error_of(result)
+        raise error if writes or error.definite else errors.Unavailable(str(error))
+
+
+def _failure(result: Result, status: int = 0, **details: object) -> HttpError:
+    """Return the error for an operation that was evaluated and has changed nothing."""
+    headers, version = version_headers(result.version), str(result.version)
+    if result.status == ABSENT:
+        return HttpError(Absent("the key is absent"), 404, headers, version=version)
+    if result.status not in FAILURES:
+        return HttpError(errors.BadRequest(_REUSED_ID), 422)
+    error = errors.BY_STATUS[result.status](FAILURES[result.status])
+    is_precondition = result.status == CONDITION_FAILED
+    return HttpError(error, status or (412 if is_precondition else 409), headers, version=version, **details)
