@@ -39,9 +39,6 @@ def test_an_action_is_the_same_as_the_builders(op, fields):
     assert op_of(action) == op
 
 
-def test_the_longest_ttl_is_the_clients():
-
-
 @pytest.mark.parametrize("number", [b"5", b"1.50", b"1e400", pytest.param(b"9" * 100_000, id="huge")])
 def test_a_number_is_stored_as_it_is_written(number):
     assert read_actions(b'[{"op": "put", "key": 1, "value": %s}]' % number)[0].argument == number
