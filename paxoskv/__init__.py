@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from paxoskv import sync as sync
+    from paxoskv.client.calls import Call
     from paxoskv.client.client import Client, connect
     from paxoskv.client.leases.lease import Lease
     from paxoskv.client.leases.loss import LeaseLoss
@@ -70,6 +71,7 @@ __all__ = [
     "Atomic",
     "AuthenticationFailed",
     "BadRequest",
+    "Call",
     "Client",
     "ClientClosed",
     "Codec",
@@ -127,6 +129,7 @@ __all__ = [
 # The client is imported on first use, because nodes, `paxoskv --help` and the pytest plugin import this package too.
 _EXPORTS = {
     "paxoskv.client.client": ("Client", "connect"),
+    "paxoskv.client.calls": ("Call",),
     "paxoskv.client.leases.lease": ("Lease",),
     "paxoskv.client.leases.loss": ("LeaseLoss",),
     "paxoskv.client.locks.election": ("Election",),

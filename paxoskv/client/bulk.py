@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 from paxoskv.client.arguments import Data, Value
+from paxoskv.client.direct_writes import helper_context
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
 ItemT = TypeVar("ItemT")
@@ -44,7 +45,7 @@ async def run_each(items: Iterator[ItemT], run: Callable[[ItemT], Awaitable[Resu
 
     try:
         async with asyncio.TaskGroup() as workers:
-            workers.create_task(work())
+            workers.create_task(work(), context=helper_context())
     except ExceptionGroup as group:
         raise group.exceptions[0] from None  # The caller's iterator has failed.
     return results

@@ -2,28 +2,32 @@
 
 import asyncio
 import contextlib
+import copy
 import os
 import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
 from types import TracebackType
-from typing import Any, Final, Literal, TypeVar, overload
+from typing import Any, Final, Literal, Self, TypeVar, overload
 
-from paxoskv.client import bulk
+from paxoskv.client import bulk, direct_writes
 from paxoskv.client.answers import Answered, error_of
 from paxoskv.client.arguments import Data, Seconds, Value, range_of, seconds_of
 from paxoskv.client.background import Background
+from paxoskv.client.calls import Call, Report, checked_hook
+from paxoskv.client.direct_writes import RUNS
 from paxoskv.client.fence import Holder
 from paxoskv.client.key_operations import KeyOperations
 from paxoskv.client.leases.lease import Lease
 from paxoskv.client.locks.election import Election
 from paxoskv.client.locks.lock import Lock, Semaphore
 from paxoskv.client.locks.strays import Strays
+from paxoskv.client.mistakes import Unpicklable
 from paxoskv.client.nodes.credentials import Credentials, Tls
 from paxoskv.client.nodes.endpoints import given_or_configured
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.prefix_deletion import PrefixDeletion
 from paxoskv.client.requests.first_attempt import FirstAttempts, Operands, new_call
-from paxoskv.client.requests.kinds import Request, ScanPage
+from paxoskv.client.requests.kinds import ScanPage
 from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.client.results import Entry, Found
 from paxoskv.client.transactions.atomic import Atomic
@@ -40,15 +44,16 @@ from paxoskv.core.errors import (
     ClientClosed,
     PaxosKVError,
 )
-from paxoskv.core.operations import CONDITION_FAILED
+from paxoskv.core.operations import CONDITION_FAILED, KIND_NAMES
 from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit
+from paxoskv.core.transaction import Action
 
 T = TypeVar("T")
 
 FORKED: Final = "this client was used before the process was forked; connect another one in the child"
 
 
-class Client(KeyOperations):
+class Client(KeyOperations, Unpicklable):
     """An asyncio client of one cluster, from `connect()`.
 
     A client belongs to the event loop and process that first use it, and all tasks of that loop may share it.
@@ -89,9 +94,11 @@ class Client(KeyOperations):
         tls: Tls = None,
         user: str | None = None,
         password: str | None = None,
+        on_call: Callable[[Call], object] | None = None,
     ) -> None:
         self._router = Router(endpoints, prefer, discover, Credentials.resolve(tls, user, password), retry_writes)
         self._timeout = seconds_of(timeout)
+        self._on_call = checked_hook(on_call)
         self._background = Background()
         self._strays = Strays(self._background)
         # The event loop and process that own the connections, set on first use.
@@ -131,6 +138,14 @@ class Client(KeyOperations):
 
     async def __aenter__(self) -> "Client":
         return await self._open()
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        if self._loop is not None:
+            self.__reduce__()
+        # An unused client has no connections yet, and may be part of settings that a framework copies.
+        copied = memo[id(self)] = copy.copy(self)
+        copied.__dict__.update(copy.deepcopy(self.__dict__, memo))
+        return copied
 
     def __del__(self) -> None:
         loop = getattr(self, "_loop", None)  # Missing if __init__ raised.
@@ -224,7 +239,7 @@ class Client(KeyOperations):
         left = limit
         wanted = None if limit is None else min(limit, PAGE_KEYS_MAX)
         while True:
-            _, _, items, cursor = await self._send(ScanPage(first, last, cursor, keys_only, wanted), timeout)
+            _, _, items, cursor = await self._fetch_page(ScanPage(first, last, cursor, keys_only, wanted), timeout)
             for key, value, version, _ in items[:left]:
                 yield Found(key, value, version)
             if cursor is None:
@@ -422,10 +437,12 @@ class Client(KeyOperations):
             The result of the function's last run.
 
         Raises:
-            Contended: Other writers kept changing the keys for `timeout` seconds. Nothing changed.
-            LockNotHeld: `lock` or `lease` is not held, or was lost or released before the commit. Nothing changed.
+            Contended: Other writers kept changing the keys for `timeout` seconds. Nothing was committed.
+            LockNotHeld: `lock` or `lease` is not held, or was lost or released before the commit. Nothing was
+                committed.
             OutOfLimits: The transaction has more than 1,000 keys, or is too large for one request.
-            BadRequest: A plain function read a key that is not in `keys`.
+            BadRequest: A plain function read a key that is not in `keys`, or the function is a generator. Also raised
+                if a second run is about to write through the client, not `tx`, to a key that the function reads.
             OutcomeUnknown: The commit may have taken effect. The function does not run again.
         """
         return await run_async(Transact(self, keys, lock, lease, timeout), function)
@@ -539,13 +556,21 @@ class Client(KeyOperations):
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
 
-    async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
+    async def _call(self, operands: Operands, timeout: Seconds | None, report: Report | None = None) -> Answered:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         loop = self._start()
+        if (self._on_call is not None or RUNS.get()) and report is None:
+            with self._begin_report(operands) as report:
+                return await self._call(operands, seconds, report)
         waiter: asyncio.Future[Answered | RetryingRequest] = loop.create_future()
         attempt = self._first_attempts.send(operands, seconds, waiter)
         if attempt is None:
-            return await new_call(self._router, loop, operands, seconds).run()
+            call = new_call(self._router, loop, operands, seconds)
+            if report is not None:
+                report.request = call
+            return await call.run()
+        if report is not None:
+            report.request = attempt
         try:
             outcome = await waiter
         except BaseException:
@@ -557,9 +582,18 @@ class Client(KeyOperations):
             raise error_of(*outcome[:3], attempt.link.address)
         return outcome
 
-    def _send(self, request: Request, timeout: Seconds | None) -> Awaitable[tuple[Any, ...]]:
+    def _begin_report(self, operands: Operands) -> Report:
+        """Prepare an operation that the hook or an enclosing `transact` must know of. Any thread may call this."""
+        if RUNS.get():
+            direct_writes.check(self, [Action(*operands)])
+        return Report(self._on_call, KIND_NAMES[operands[0]], operands[1])
+
+    async def _fetch_page(self, page: ScanPage, timeout: Seconds | None) -> tuple[Any, ...]:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
-        return RetryingRequest(self._router, self._start(), request, seconds).run()
+        call = RetryingRequest(self._router, self._start(), page, seconds)
+        with Report(self._on_call, "scan", page.start) as report:
+            report.request = call
+            return await call.run()
 
 
 def connect(
@@ -573,6 +607,7 @@ def connect(
     tls: Tls = None,
     user: str | None = None,
     password: str | None = None,
+    on_call: Callable[[Call], object] | None = None,
 ) -> Client:
     """Create an asyncio client.
 
@@ -599,6 +634,9 @@ def connect(
             uses the file that `PAXOSKV_TLS_CA` names, or plain text if that variable is not set.
         user: The user to log in as. `None` uses `PAXOSKV_USER`.
         password: The user's password. `None` uses `PAXOSKV_PASSWORD`.
+        on_call: A plain function that gets a `Call` at the end of each request on a key, page of a scan and
+            transaction, including those of locks and leases. It runs in the caller's `contextvars` context, and must
+            not block or use the client. An exception from it is logged, and does not affect the call.
 
     Raises:
         BadRequest: An argument is invalid or, on connecting, the endpoints belong to different clusters.
@@ -616,4 +654,5 @@ def connect(
         tls=tls,
         user=user,
         password=password,
+        on_call=on_call,
     )

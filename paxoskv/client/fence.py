@@ -57,7 +57,7 @@ class Fence:
 
     def error(self) -> LockNotHeld:
         """Return the error for a transaction whose tenure has ended."""
-        return LockNotHeld(f"{self.shown} is not held, or was lost or released meanwhile; nothing was changed")
+        return LockNotHeld(f"{self.shown} is not held, or was lost or released meanwhile; nothing was committed")
 
 
 def fence_of_lock(lock: Holder) -> Fence:

@@ -3,6 +3,10 @@
 An event loop in a greenlet would look like the running loop of the application's thread. That breaks a second client,
 and libraries that refuse to run inside a loop, such as Django's ORM. So the loop gets a real thread, and wakes its
 callers through a socket, because green locks cannot be released from another thread.
+
+If threads are left unpatched, a call blocks all greenlets of its thread. A wait for a lock or an event would then never
+end if another greenlet has to end it, so such waits poll instead. Other calls must not switch greenlets, because the
+application may hold an unpatched lock around them.
 """
 
 import _thread
@@ -15,7 +19,10 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
+
+_POLL_S_MIN: Final = 0.001
+_POLL_S_MAX: Final = 0.02
 
 
 def native_thread_starter() -> Any:
@@ -37,6 +44,19 @@ def _unpatched(name: str) -> Any:
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         return getattr(eventlet.original("_thread"), name)
     return None
+
+
+def _green_sleep() -> Callable[[float], object] | None:
+    """Return the function that lets other greenlets run, if sockets are patched or the caller is gevent's greenlet."""
+    gevent, monkey, eventlet = [sys.modules.get(name) for name in ("gevent", "gevent.monkey", "eventlet.patcher")]
+    sleep: Callable[[float], object] | None = None
+    if eventlet is not None and eventlet.is_monkey_patched("socket"):
+        sleep = sys.modules["eventlet"].sleep
+    elif gevent is not None and (
+        (monkey is not None and monkey.is_module_patched("socket")) or isinstance(gevent.getcurrent(), gevent.Greenlet)
+    ):
+        sleep = gevent.sleep
+    return sleep
 
 
 class _Relay:
@@ -70,14 +90,21 @@ def _thread_state(process: int) -> Any:
 class Signal:
     """A one-time event for the thread or greenlet that creates it. Any thread may set it, without blocking."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_open_ended: bool = False) -> None:
         self._relay = None if native_thread_starter() is None else _own_relay()
+        self._sleep = _green_sleep() if is_open_ended and self._relay is None else None
         self._lock = threading.Lock()
         self._lock.acquire()
 
     def wait(self) -> None:
         """Block until the signal is set."""
-        self._lock.acquire()
+        if self._sleep is None:
+            self._lock.acquire()
+            return
+        seconds = _POLL_S_MIN
+        while not self._lock.acquire(False):
+            self._sleep(seconds)
+            seconds = min(2 * seconds, _POLL_S_MAX)
 
     def set(self) -> None:
         """Wake the waiter."""

@@ -1,5 +1,6 @@
 """Result types of the client API."""
 
+import warnings
 from typing import Any, Generic, NamedTuple, TypeVar
 
 Value_co = TypeVar("Value_co", bound=bytes | None, covariant=True)
@@ -8,6 +9,9 @@ Value_co = TypeVar("Value_co", bound=bytes | None, covariant=True)
 class Entry(NamedTuple):
     """A key's state.
 
+    Like any tuple with fields, it is true even if the key is absent. Testing the truth of such an entry gives a
+    `RuntimeWarning`. Test `entry.value is None` instead.
+
     Attributes:
         value: The value, or `None` if the key is absent.
         version: The version, or 0 if the key is absent.
@@ -15,6 +19,12 @@ class Entry(NamedTuple):
 
     value: bytes | None
     version: int
+
+    def __bool__(self) -> bool:
+        if self.value is None:
+            message = "an Entry is true even though its key is absent; test `entry.value is not None` instead"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)
+        return True
 
 
 class Found(NamedTuple, Generic[Value_co]):

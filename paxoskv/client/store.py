@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol, Self
 
 from paxoskv.client.answers import Answered
 from paxoskv.client.background import Background
+from paxoskv.client.calls import Hook
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.first_attempt import Operands
 from paxoskv.client.results import Entry
@@ -74,6 +75,7 @@ class Owner(Store, Protocol):
     _router: Router
     _background: Background
     _timeout: float
+    _on_call: Hook | None
 
     def _start(self) -> asyncio.AbstractEventLoop: ...
 

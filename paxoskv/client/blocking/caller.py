@@ -9,7 +9,6 @@ import select
 import socket
 import sys
 import threading
-import time
 from collections import deque
 from functools import partial
 from types import BuiltinFunctionType
@@ -19,6 +18,8 @@ from paxoskv.client.answers import Answered, error_of, unknown_outcome
 from paxoskv.client.arguments import Seconds, seconds_of
 from paxoskv.client.blocking.loan import TERM_S, LentConnection, Loan
 from paxoskv.client.blocking.loop_thread import LoopThread
+from paxoskv.client.calls import Report
+from paxoskv.client.direct_writes import RUNS
 from paxoskv.client.green import native_thread_starter
 from paxoskv.client.key_operations import KeyOperations
 from paxoskv.client.nodes.connection import Connection
@@ -26,6 +27,7 @@ from paxoskv.client.requests.first_attempt import FirstAttempt, Operands
 from paxoskv.core.errors import ClientClosed
 from paxoskv.core.operations import CONDITION_FAILED, GET
 from paxoskv.core.retry import WriteIds
+from paxoskv.wire.net.machine import real_monotonic
 
 LONE_CALLS: Final = 8
 """A loan costs about as much as a queued call, so it takes this many in a row that no other call has overlapped."""
@@ -88,33 +90,37 @@ class BlockingCaller(KeyOperations):
     def __init__(self, thread: LoopThread) -> None:
         self.thread = thread
         self._timeout = thread.client._timeout
+        self._has_hook = thread.client._on_call is not None
         self._resends_writes = thread.client._router.key_window is not None
         self._ids: deque[WriteIds] = deque(maxlen=1)
         """The borrower's own source of operation ids. It takes it out for each call, so no two calls share it (R1)."""
         self._clock_offset_s = 0.0
-        """The loop's clock minus `time.monotonic`."""
+        """The loop's clock minus `real_monotonic`."""
         self._called_at = 0.0
         """When the latest call began."""
         self._lone_calls = 0
 
-    async def _call(self, operands: Operands, timeout: Seconds | None) -> Answered:
+    async def _call(self, operands: Operands, timeout: Seconds | None, report: Report | None = None) -> Answered:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         thread = self.thread
-        now = time.monotonic()
+        if (self._has_hook or RUNS.get()) and report is None:
+            with thread.client._begin_report(operands) as report:
+                return await self._call(operands, seconds, report)
+        now = real_monotonic()
         paused_s, self._called_at = now - self._called_at, now
         reply = None
         if self._resends_writes or operands[0] == GET:
             loan = thread.loan
             if loan is None or loan.has_ended:
-                loan, now = self._borrow(loan, paused_s), time.monotonic()
+                loan, now = self._borrow(loan, paused_s), real_monotonic()
             if loan is not None:
-                reply = self._call_directly(loan, operands, seconds, now)
+                reply = self._call_directly(loan, operands, seconds, now, report)
         else:
             self._lone_calls = 0
         if reply is None:
             thread.check_caller()
             called_at = self._called_at
-            reply = thread.run_operation(operands, seconds)
+            reply = thread.run_operation(operands, seconds, None, report)
             self._lone_calls = self._lone_calls + 1 if self._called_at == called_at else 0
         if reply[0] >= CONDITION_FAILED:
             raise error_of(reply[0], reply[1], reply[2], "")
@@ -137,14 +143,16 @@ class BlockingCaller(KeyOperations):
         first_attempts = self.thread.client._first_attempts
         if not self._ids:
             self._ids.append(first_attempts.router._new_write_ids())
-        self._clock_offset_s = first_attempts.loop.time() - time.monotonic()
+        self._clock_offset_s = first_attempts.loop.time() - real_monotonic()
         loan = self.thread.loan
         if loan is None or loan.has_ended:
             bell = _Bell()
             loan = self.thread.loan = Loan(first_attempts, partial(_Socket, bell), bell.ring)
         return loan
 
-    def _call_directly(self, loan: Loan[_Socket], operands: Operands, seconds: float, now: float) -> Answered | None:
+    def _call_directly(
+        self, loan: Loan[_Socket], operands: Operands, seconds: float, now: float, report: Report | None
+    ) -> Answered | None:
         """Make the call on a lent connection. Returns None if nothing was sent."""
         thread, ident = self.thread, threading.get_ident()
         if ident == thread.ident or sys.is_finalizing():
@@ -161,12 +169,14 @@ class BlockingCaller(KeyOperations):
                 if (prepared := loan.prepare(operands, seconds, ids, now)) is None:
                     return None
                 lent, attempt = prepared
+                if report is not None:
+                    report.request = attempt
                 if not lent.send(attempt):
                     return None
                 while not lent.needs_loop and now < attempt.due_at and lent.channel.wait(attempt.due_at - now):
                     if os.getpid() != thread.process:
                         break  # A signal handler has forked, and the reply is the parent's.
-                    now = time.monotonic() + offset_s
+                    now = real_monotonic() + offset_s
                     if (reply := lent.receive(ids, now)) is not None:
                         return reply
             finally:

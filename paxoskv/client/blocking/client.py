@@ -18,7 +18,9 @@ from paxoskv.client.blocking.lease import BlockingLease
 from paxoskv.client.blocking.locks import BlockingElection, BlockingLock, BlockingSemaphore
 from paxoskv.client.blocking.loop_thread import LoopThread
 from paxoskv.client.blocking.watch import BlockingWatch
+from paxoskv.client.calls import Call
 from paxoskv.client.fence import Holder
+from paxoskv.client.mistakes import Unpicklable
 from paxoskv.client.nodes.credentials import Credentials, Tls
 from paxoskv.client.nodes.endpoints import given_or_configured, parse_endpoints
 from paxoskv.client.nodes.routing import CLOSED
@@ -38,7 +40,7 @@ _SCAN_BATCH = 64
 _BULK_BATCH = 1024
 
 
-class BlockingClient:
+class BlockingClient(Unpicklable):
     """A blocking client of one cluster, from `connect()`. See `Client`, which lists the errors of every call.
 
     Any thread may call it, and so may greenlets under gevent or eventlet. A forked child connects anew on first use.
@@ -56,6 +58,7 @@ class BlockingClient:
         tls: Tls = None,
         user: str | None = None,
         password: str | None = None,
+        on_call: Callable[[Call], object] | None = None,
         wait: bool = True,
     ) -> None:
         endpoints = [str(address) for address in parse_endpoints(endpoints)]
@@ -72,6 +75,7 @@ class BlockingClient:
             tls=tls,
             user=user,
             password=password,
+            on_call=on_call,
         )
         self._callers = {os.getpid(): BlockingCaller(LoopThread(self._new_client()))}
         """By process. A child keeps its parent's entry, because finalizing it could disturb the shared sockets."""
@@ -387,6 +391,7 @@ def connect(
     tls: Tls = None,
     user: str | None = None,
     password: str | None = None,
+    on_call: Callable[[Call], object] | None = None,
     wait: bool = True,
 ) -> BlockingClient:
     """Create a blocking client and connect it. See `paxoskv.connect`.
@@ -394,6 +399,8 @@ def connect(
     Use the client in a `with` statement, or call `BlockingClient.close()`.
 
     Args:
+        on_call: It runs on the calling thread or on the client's own, so it must be thread-safe. On either, it has the
+            caller's `contextvars` context.
         wait: Wait until a node has answered, and raise the errors of connecting. If false, the first call connects, so
             the client can be created while the cluster is down.
     """
@@ -407,6 +414,7 @@ def connect(
         tls=tls,
         user=user,
         password=password,
+        on_call=on_call,
         wait=wait,
     )
 
@@ -418,7 +426,9 @@ def _run_transaction(thread: LoopThread, steps: Transact, function: Callable[[Bl
         while True:
             workspace = thread.run(steps.begin())
             try:
-                result = function(BlockingTransaction(workspace, lambda key: thread.run(steps.read(key))))
+                with steps.running(None):
+                    result = function(BlockingTransaction(workspace, lambda key: thread.run(steps.read(key))))
+                steps.check_result(result)
             except Exception as error:
                 if thread.run(steps.validate(error)):
                     raise

@@ -45,7 +45,7 @@ class BlockingLease:
 
     def wait_lost(self, timeout: Seconds | None = None) -> LeaseLoss | None:
         """See `Lease.wait_lost`."""
-        return self._thread.run(self._lease.wait_lost(timeout))
+        return self._thread.run(self._lease.wait_lost(timeout), is_open_ended=True)
 
     def close(self, *, timeout: Seconds | None = None) -> bool:
         """See `Lease.close`."""

@@ -16,10 +16,12 @@ from paxoskv.core.errors import ClientClosed, LockLost, PaxosKVError
 T = TypeVar("T")
 
 
-def _run_or_abandon(thread: LoopThread, call: Coroutine[Any, Any, T], abandon: Callable[[], object]) -> T:
+def _run_or_abandon(
+    thread: LoopThread, call: Coroutine[Any, Any, T], abandon: Callable[[], object], is_open_ended: bool = False
+) -> T:
     """Run a call. An interrupt may come before it has begun or after it has ended, when cancelling it does nothing."""
     try:
-        return thread.run(call)
+        return thread.run(call, is_open_ended)
     except PaxosKVError:
         raise
     except BaseException:
@@ -68,11 +70,11 @@ class BlockingLock:
     def acquire(self) -> int:
         """See `Lock.acquire`."""
         self._is_released = False
-        return _run_or_abandon(self._thread, self._lock.acquire(), self._lock._abandon)
+        return _run_or_abandon(self._thread, self._lock.acquire(), self._lock._abandon, is_open_ended=True)
 
     def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """See `Lock.wait_lost`."""
-        return self._thread.run(self._lock.wait_lost(timeout))
+        return self._thread.run(self._lock.wait_lost(timeout), is_open_ended=True)
 
     def release(self) -> bool:
         """See `Lock.release`."""
@@ -123,7 +125,9 @@ class BlockingElection:
         """See `Election.campaign`."""
         campaign = self._election.campaign(value, timeout=timeout)
         return BlockingLock(
-            self._thread, _run_or_abandon(self._thread, campaign, self._election._abandon), self._client
+            self._thread,
+            _run_or_abandon(self._thread, campaign, self._election._abandon, is_open_ended=True),
+            self._client,
         )
 
     def resign(self) -> None:

@@ -6,17 +6,21 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextvars import Context, copy_context
 from typing import Any, Generic, TypeVar
 
 from paxoskv.client import client as asynchronous
 from paxoskv.client.answers import Answered
 from paxoskv.client.blocking.loan import Loan
+from paxoskv.client.calls import Report
 from paxoskv.client.green import Signal, native_thread_starter
 from paxoskv.client.locks.claim import RENEWER_NAME
+from paxoskv.client.mistakes import Unpicklable
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.requests.first_attempt import FirstAttempt, Operands, Waiter, new_call
 from paxoskv.client.requests.retry import RetryingRequest
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
+from paxoskv.wire.net.machine import real_monotonic
 
 T = TypeVar("T")
 Resume = Callable[[Waiter], FirstAttempt]
@@ -36,9 +40,12 @@ class _LoopWork(Generic[T]):
     _has_begun = False
     _given_up = False
 
-    def __init__(self, coroutine: Coroutine[Any, Any, T] | None) -> None:
+    def __init__(
+        self, coroutine: Coroutine[Any, Any, T] | None, context: Context | None = None, is_open_ended: bool = False
+    ) -> None:
         self._coroutine = coroutine
-        self._done = Signal()
+        self._context = context
+        self._done = Signal(is_open_ended)
 
     def wait(self) -> None:
         """Block until there is an outcome."""
@@ -86,7 +93,7 @@ class _LoopWork(Generic[T]):
         self._start_task(self._coroutine)
 
     def _start_task(self, coroutine: Coroutine[Any, Any, T]) -> None:
-        self._task = asyncio.get_running_loop().create_task(coroutine)
+        self._task = asyncio.get_running_loop().create_task(coroutine, context=self._context)
         self._task.add_done_callback(self._finished)
 
     def _finished(self, task: asyncio.Task[T]) -> None:
@@ -105,12 +112,20 @@ class _Operation(_LoopWork[Answered]):
 
     _attempt: FirstAttempt | None = None
 
-    def __init__(self, client: asynchronous.Client, operands: Operands, timeout: float, resume: Resume | None) -> None:
+    def __init__(
+        self,
+        client: asynchronous.Client,
+        operands: Operands,
+        timeout: float,
+        resume: Resume | None,
+        report: Report | None,
+    ) -> None:
         super().__init__(None)
         self._client = client
         self._operands = operands
         self._timeout = timeout
         self._resume = resume
+        self._report = report
 
     def give_up(self) -> None:
         super().give_up()
@@ -123,8 +138,13 @@ class _Operation(_LoopWork[Answered]):
             self._attempt, self._resume = self._resume(self), None
         elif (attempt := first.send(self._operands, self._timeout, self)) is not None:
             self._attempt = attempt
+            if self._report is not None:
+                self._report.request = attempt
         else:
-            self.set_result(new_call(first.router, first.loop, self._operands, self._timeout))
+            call = new_call(first.router, first.loop, self._operands, self._timeout)
+            if self._report is not None:
+                self._report.request = call
+            self.set_result(call)
 
     def done(self) -> bool:
         return self._given_up
@@ -147,7 +167,7 @@ class _Wakeup:
     is_requested = False
 
 
-class LoopThread:
+class LoopThread(Unpicklable):
     """Serves one process. It holds no reference to the blocking client, so that can be collected.
 
     No locks are used: a signal handler or finalizer that re-enters the client would deadlock on them.
@@ -185,6 +205,9 @@ class LoopThread:
         self._thread_id, self.ident = threading.get_native_id(), threading.get_ident()
         try:
             self._loop = asyncio.new_event_loop()  # Green sockets belong to the thread that creates them.
+            if isinstance(self._loop, asyncio.BaseEventLoop):
+                # An application's test may fake `time.monotonic`, which would stop this loop's timers.
+                self._loop.time = real_monotonic  # type: ignore[method-assign]
             self._loop.call_soon(self.client._start)
         except OSError as error:
             self._failure = error
@@ -199,21 +222,26 @@ class LoopThread:
         for joiner in self._joiners:
             joiner.set()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop and wait for it."""
+    def run(self, coroutine: Coroutine[Any, Any, T], is_open_ended: bool = False) -> T:
+        """Run a coroutine on the loop, in a copy of the caller's context, and wait for it.
+
+        `is_open_ended` marks a wait that other code of the application may have to end, such as one for a lock.
+        """
         try:
             self.check_caller()
         except PaxosKVError:
             coroutine.close()
             raise
-        return self._run(_LoopWork(coroutine))
+        return self._run(_LoopWork(coroutine, copy_context(), is_open_ended))
 
-    def run_operation(self, operands: Operands, timeout: float, resume: Resume | None = None) -> Answered:
+    def run_operation(
+        self, operands: Operands, timeout: float, resume: Resume | None = None, report: Report | None = None
+    ) -> Answered:
         """Run an operation, or `resume` it, and wait for it. The reply may be a failed condition.
 
         Call `check_caller` first.
         """
-        return self._run(_Operation(self.client, operands, timeout, resume))
+        return self._run(_Operation(self.client, operands, timeout, resume, report))
 
     def _run(self, call: _LoopWork[T]) -> T:
         self._calls.add(call)

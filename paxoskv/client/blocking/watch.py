@@ -112,7 +112,7 @@ class BlockingWatch(Generator[Event, None, None]):
     def _run(self, hand: Callable[[Seconds | None], Coroutine[Any, Any, bool]], timeout: Seconds | None) -> bool:
         """Return whether events were handed over. A closed watch stays quiet even if its client is closed too."""
         try:
-            return not self.is_closed and self._thread.run(hand(timeout))
+            return not self.is_closed and self._thread.run(hand(timeout), is_open_ended=True)
         except ClientClosed:
             if not self.is_closed:
                 raise

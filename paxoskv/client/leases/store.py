@@ -66,7 +66,7 @@ class LeaseStore:
         if not (connections := self._connections()):
             return 0.0
         latest = max(connections, key=lambda connection: connection.clock_read_at)
-        return latest.clock_offset_ms + 1000 * asyncio.get_running_loop().time()
+        return latest.time_ms(asyncio.get_running_loop().time())
 
     async def read_time_ms(self, key: bytes) -> float:
         """Ask for the cluster time. `key` is any key that the user may read."""

@@ -97,6 +97,11 @@ def label_of(value: bytes) -> bytes:
     return value.partition(b" ")[2]
 
 
+def is_foreign(value: bytes | None) -> bool:
+    """Whether a key has a value that no claim has written."""
+    return value is not None and not _VALUE.match(value)
+
+
 class Claim:
     """Takes one of `keys`, and keeps it until `end`."""
 
@@ -241,7 +246,7 @@ class Claim:
             self._search, self._turn.is_blocked = None, False
 
     def _record_holder(self, value: bytes | None) -> None:
-        self.is_foreign = value is not None and not _VALUE.match(value)
+        self.is_foreign = is_foreign(value)
         self.has_seen_holder, self.error = True, None
         self._turn.steps_aside, self._turn.is_blocked = False, self._search is not None
 

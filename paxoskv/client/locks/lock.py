@@ -1,15 +1,17 @@
 """Locks and semaphores as an application sees them. Each acquisition is a `claim.Claim`."""
 
 import asyncio
+import contextlib
 import math
 from types import TracebackType
 from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
-from paxoskv.client.locks.claim import Claim, ClaimPhase, LockStore
+from paxoskv.client.locks.claim import Claim, ClaimPhase, LockStore, is_foreign
+from paxoskv.client.mistakes import log_mistake
 from paxoskv.client.nodes.routing import CLOSED
-from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, Unavailable
+from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, PaxosKVError, Unavailable
 
 LIMIT_MAX: Final = 1024
 
@@ -23,6 +25,9 @@ _SINGLE_ATTEMPT_S_MIN: Final = 1.0
 _ATTEMPT_PARTS: Final = 4
 # A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
 _CLEANUP_S: Final = 0.1
+# A waiter first looks for data in its key after this long, and then at doubling intervals.
+_INSPECT_S_MIN: Final = 5.0
+_INSPECT_S_MAX: Final = 60.0
 
 
 class LockUnavailable(LockTimeout, Unavailable):
@@ -89,6 +94,9 @@ class Lock:
         Waiters are served in order of arrival while no node fails. An outage is waited out like another holder. An
         attempt on a lock that may be free is not cut short, so a very short timeout can be exceeded.
 
+        Any value in the key counts as a holder, since it may be a Redis client's lock. If no lock of this library has
+        written the value, a wait of over 5 s logs a warning.
+
         Returns:
             The fencing token, which is also stored in `token`.
 
@@ -127,7 +135,14 @@ class Lock:
             await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
         if not contending.done():
             left_s = began + self._timeout - loop.time()
-            await asyncio.wait([contending], timeout=None if left_s == math.inf else left_s)
+            if left_s > _INSPECT_S_MIN:
+                await asyncio.wait([contending], timeout=_INSPECT_S_MIN)
+                left_s = began + self._timeout - loop.time()
+                if not contending.done():
+                    inspection = self._store._background.start(self._warn_of_data(claim))
+                    contending.add_done_callback(lambda _: inspection.cancel())
+            if not contending.done():
+                await asyncio.wait([contending], timeout=None if left_s == math.inf else left_s)
         is_taken = contending.done() and not contending.cancelled() and contending.result()
         if self._store._background.is_closing:
             raise ClientClosed(CLOSED)
@@ -135,6 +150,21 @@ class Lock:
             raise LockTimeout(f"the wait for {self._shown} was given up")
         if not is_taken:
             raise self._timeout_error(claim, max(self._timeout, loop.time() - began)) from claim.obstacle
+
+    async def _warn_of_data(self, claim: Claim) -> None:
+        """Log a warning once the key is seen to hold data. Only a waiter that is first in the queue watches the key."""
+        seconds = _INSPECT_S_MIN
+        while not claim.is_foreign:
+            if claim.was_behind and not claim.has_seen_holder:
+                with contextlib.suppress(PaxosKVError):
+                    if is_foreign((await self._store.get(self.name)).value):
+                        break
+            await asyncio.sleep(seconds)
+            seconds = min(2 * seconds, _INSPECT_S_MAX)
+        log_mistake(
+            f"still waiting for {self._shown}: its key has a value that no paxoskv lock has written. The wait lasts "
+            f"until that key is deleted or expires. If the key holds data, give the {self._noun} a key of its own"
+        )
 
     def _timeout_error(self, claim: Claim, seconds: float) -> LockTimeout:
         failed = f"{self._shown} was not acquired within {round(seconds, 1) or self._timeout:g} s"

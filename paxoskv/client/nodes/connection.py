@@ -312,9 +312,16 @@ class Connection(NodeStream):
         keys = [list(probe.moved_at)] if probe.moved_at else []
         self.send_frame((wire.STATUS if self._is_legacy else wire.PING, probe.identifier, *keys))
 
+    def time_ms(self, now: float) -> int:
+        """Estimate the node's wall clock at this loop time (R12), but never as earlier than its last report.
+
+        The loop's clock steps back when an application's test stops faking the time.
+        """
+        return int(1000 * (now if now > self.clock_read_at else self.clock_read_at) + self.clock_offset_ms)
+
     def refresh_clock(self) -> None:
         """Ask for the node's time if the connection has been in use for long since the last report."""
-        if self.heard_at > self.clock_read_at + _CLOCK_S and not self.probes.unanswered:
+        if abs(self.heard_at - self.clock_read_at) > _CLOCK_S and not self.probes.unanswered:
             self.probe()
 
     def next_id(self) -> int:

@@ -157,7 +157,7 @@ def prepare(
     retry, wait_s = b"", wait_s / 2
     if kind != GET:
         if ids is not None and connection.takes_ids:
-            retry = ids.issue(key, int(1000 * now + connection.clock_offset_ms))
+            retry = ids.issue(key, connection.time_ms(now))
         else:
             wait_s = timeout
     return FirstAttempt(router, link, connection, operands, retry, timeout, now, now + wait_s)

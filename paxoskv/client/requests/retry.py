@@ -64,6 +64,10 @@ class RetryingRequest:
     """Whether the call holds a place in the key window."""
     answered_by: Link | None = None
     """The link that has delivered the result."""
+    last_link: Link | None = None
+    """The link of the latest attempt."""
+    sent = 0
+    """The number of attempts so far."""
 
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop, request: Request, timeout: float) -> None:
         self._router = router
@@ -94,6 +98,7 @@ class RetryingRequest:
         if identifier in connection.in_flight:
             connection.in_flight[identifier] = attempt.on_reply
         self._attempts.append(attempt)
+        self.last_link, self.sent = link, 1
         self._first, self._deadline = first, sent_at + self._timeout
         self._is_in_window = not self._is_read
         self.wake()
@@ -174,9 +179,10 @@ class RetryingRequest:
         if self._first:
             copy = self._write_copies().resend()
         elif not self._is_read and connection.takes_ids and router.write_ids is not None:
-            timestamp = self._timestamp or int(1000 * now + connection.clock_offset_ms)
+            timestamp = self._timestamp or connection.time_ms(now)
             copy = self._first = router.write_ids.issue(request.key, timestamp)
         router.has_sent = True
+        self.last_link, self.sent = link, self.sent + 1
         attempt = Attempt(self.wake, link, connection, now, self._limits(self._deadline - now))
         self._attempts.append(attempt)
         attempt.identifier = request.submit(connection, node_timeout_ms(self._deadline - now), attempt.on_reply, copy)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Coroutine
 from enum import Enum
 from typing import Any, Final, Self
 
-from paxoskv.client import answers
+from paxoskv.client import answers, direct_writes
 from paxoskv.client.arguments import (
     Data,
     Seconds,
@@ -167,6 +167,7 @@ class Actions:
     async def _commit(self, client: Owner, timeout: Seconds | None) -> list[ActionResult]:
         seconds = client._timeout if timeout is None else seconds_of(timeout)
         self._check_uncommitted()
+        direct_writes.check(client, self._actions)
         self._is_committed = True
         try:
             results = await execute(client, self._actions, self._fences, seconds)

@@ -10,6 +10,7 @@ import msgspec
 
 from paxoskv.client import answers
 from paxoskv.client.arguments import key_text
+from paxoskv.client.calls import Report
 from paxoskv.client.fence import Fence
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.requests.kinds import TransactionRequest
@@ -110,7 +111,7 @@ async def _wait_for_renewal(fence: Fence, failed: bytes | int | None, value: byt
         if not (is_renewed or fence.tenure.may_have_written(value)):
             raise fence.error()
         if asyncio.get_running_loop().time() >= deadline:
-            raise Unavailable(f"could not confirm in time that {fence.shown} is still held; nothing was changed")
+            raise Unavailable(f"could not confirm in time that {fence.shown} is still held; nothing was committed")
         if is_renewed:
             return
         await asyncio.sleep(_RENEWAL_POLL_S)
@@ -163,13 +164,15 @@ async def _send(client: Owner, request: Request, link: Link | None, timeout: flo
     if request.begins_hold:
         carried.on_late_reply = functools.partial(_release_unused_hold, request)
     call = RetryingRequest(client._router, client._start(), carried, timeout)
-    status, encoded, *_ = await call.run(link)
-    assert call.answered_by is not None
-    if (answer := _decode(request, status, encoded)) is None:
-        kind = ProtocolError if carried.is_read else OutcomeUnknown
-        raise kind(f"{call.answered_by.address} sent a malformed answer to the transaction")
-    if answer.failed is not None:
-        raise _error_of(status, answer.failed, request.actions[answer.failed], answer.results[0])
+    with Report(client._on_call, "transaction", carried.key) as report:
+        report.request = call
+        status, encoded, *_ = await call.run(link)
+        assert call.answered_by is not None
+        if (answer := _decode(request, status, encoded)) is None:
+            kind = ProtocolError if carried.is_read else OutcomeUnknown
+            raise kind(f"{call.answered_by.address} sent a malformed answer to the transaction")
+        if answer.failed is not None:
+            raise _error_of(status, answer.failed, request.actions[answer.failed], answer.results[0])
     return answer, call.answered_by
 
 

@@ -8,9 +8,11 @@ key too, although it has no version: whether it existed in between makes no diff
 import asyncio
 import inspect
 from collections.abc import Callable, Iterable, Set
+from contextlib import AbstractContextManager
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
 
-from paxoskv.client import bulk
+from paxoskv.client import bulk, direct_writes
 from paxoskv.client.arguments import Data, Seconds, bytes_of, key_text, seconds_of
 from paxoskv.client.fence import Fence, Holder, KeysHolder, fence_of_lease, fence_of_lock
 from paxoskv.client.results import Entry
@@ -67,6 +69,7 @@ class Transact:
         self._conflicts = 0
         self._backoff_s = _BACKOFF_S_MIN
         self._workspace = Workspace({})
+        self._direct_writes = direct_writes.DirectWrites(client)
         self._hold: Hold | None = None
         self._hold_ms = HOLD_MS_MIN
         self._run_began_at = 0.0
@@ -127,6 +130,18 @@ class Transact:
                 entries[key] = await self._client.get(key, timeout=self._timeout)
                 room -= len(entries[key].value or b"")
 
+    def running(self, task: asyncio.Task[Any] | None) -> AbstractContextManager[None]:
+        """Enclose the function's run. `task` runs it, or is None in the blocking client."""
+        return self._direct_writes.watching(self._workspace.snapshot, self._workspace.reads, task)
+
+    def check_result(self, result: object) -> None:
+        """Raise BadRequest if the function has returned without doing its work."""
+        # The result tells more than the function, which may be wrapped. One that did its work may return a generator.
+        if isinstance(result, GeneratorType | AsyncGeneratorType) and not self._workspace.keys:
+            raise BadRequest("the function of transact is a generator, so its body has not run; use return, not yield")
+        if self._direct_writes.refusal:  # The function has caught the error, or a bulk call has returned it.
+            raise BadRequest(self._direct_writes.refusal)
+
     async def read(self, key: bytes) -> Entry:
         """Read a key outside the snapshot."""
         try:
@@ -138,8 +153,10 @@ class Transact:
 
     async def commit(self) -> bool:
         """Apply the function's writes. Returns False if it must run again."""
+        writes = list(self._workspace.writes.values())
+        direct_writes.check(self._client, writes, are_checks_fresh=True)  # This may be inside another's function.
         try:
-            return await self._finish(list(self._workspace.writes.values()), self._fences)
+            return await self._finish(writes, self._fences)
         except _REFUSALS as refusal:
             if await self.validate(refusal):
                 raise
@@ -185,9 +202,12 @@ class Transact:
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
         if self._machine.monotonic() >= self._deadline:
             assert conflict.key is not None
+            outcome = "nothing was changed; make its function faster or its timeout longer"
+            if self._direct_writes.has_any:
+                outcome = "nothing was committed, but its function also wrote through the client, which is not undone"
             reason = (
                 f"other writers kept changing the transaction's keys for {self._timeout:g} s, last "
-                f"{key_text(conflict.key)}; nothing was changed; make its function faster or its timeout longer"
+                f"{key_text(conflict.key)}; {outcome}"
             )
             raise Contended(reason, conflict.value, conflict.version, conflict.key) from None
 
@@ -208,10 +228,12 @@ async def run_async(steps: Transact, function: Callable[[Any], Any]) -> Any:
         while True:
             transaction = Transaction(await steps.begin(), steps.read)
             try:
-                result = function(transaction)
-                if inspect.isawaitable(result):
-                    transaction._is_awaited = True
-                    result = await result
+                with steps.running(asyncio.current_task()):
+                    result = function(transaction)
+                    if inspect.isawaitable(result):
+                        transaction._is_awaited = True
+                        result = await result
+                steps.check_result(result)
             except Exception as error:
                 if await steps.validate(error):
                     raise

@@ -20,18 +20,18 @@ class Workspace:
         self.keys: dict[bytes, None] = {}
         """The keys that were read or written, in order."""
         self.is_open = True
-        self._snapshot = snapshot
+        self.snapshot = snapshot
         self._is_one_state = is_one_state
 
     @property
     def has_read_one_state(self) -> bool:
         """Whether the reads are known to show the keys at one moment."""
-        return len(self.reads) <= 1 or (self._is_one_state and self.reads.keys() <= self._snapshot.keys())
+        return len(self.reads) <= 1 or (self._is_one_state and self.reads.keys() <= self.snapshot.keys())
 
     def needs_read(self, key: bytes) -> bool:
         """Whether `record_read` must come before `value_of`."""
         self._check(key)
-        return key not in self.writes and key not in self.reads and key not in self._snapshot
+        return key not in self.writes and key not in self.reads and key not in self.snapshot
 
     def record_read(self, key: bytes, entry: Entry) -> None:
         """Keep a key's state, unless a concurrent read of it was first."""
@@ -44,7 +44,7 @@ class Workspace:
             assert not isinstance(write.argument, int)
             return write.argument
         if key not in self.reads:
-            self.record_read(key, self._snapshot[key])
+            self.record_read(key, self.snapshot[key])
         return self.reads[key].value
 
     def write(self, action: Action) -> None:

@@ -118,7 +118,8 @@ class Watch(AsyncGenerator[Event, None]):
             await asyncio.wait([reader.task])
 
     def __del__(self) -> None:
-        self.close()
+        if hasattr(self, "_reader"):  # Missing in a deep copy that has failed.
+            self.close()
 
     async def __aenter__(self) -> "Watch":
         self._start()

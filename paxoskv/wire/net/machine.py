@@ -5,9 +5,16 @@ Nodes and clients get timers and sockets from their event loop, and everything e
 """
 
 import asyncio
+import functools
 import random
 import time
+from collections.abc import Callable
 from typing import Final
+
+real_monotonic: Final[Callable[[], float]] = functools.partial(
+    time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
+)
+"""The clock of `time.monotonic`. freezegun replaces that function, which would keep an expired lock valid."""
 
 
 class Machine:
@@ -18,7 +25,7 @@ class Machine:
 
     def monotonic(self) -> float:
         """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""
-        return time.monotonic()
+        return real_monotonic()
 
     def cpu_s(self) -> float:
         """Return the CPU time that the calling thread has used."""
