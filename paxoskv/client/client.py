@@ -239,7 +239,7 @@ class Client(KeyOperations, Unpicklable):
         left = limit
         wanted = None if limit is None else min(limit, PAGE_KEYS_MAX)
         while True:
-            _, _, items, cursor = await self._fetch_page(ScanPage(first, last, cursor, keys_only, wanted), timeout)
+            _, _, items, cursor = await self._send(ScanPage(first, last, cursor, keys_only, wanted), timeout)
             for key, value, version, _ in items[:left]:
                 yield Found(key, value, version)
             if cursor is None:
@@ -588,7 +588,7 @@ class Client(KeyOperations, Unpicklable):
             direct_writes.check(self, [Action(*operands)])
         return Report(self._on_call, KIND_NAMES[operands[0]], operands[1])
 
-    async def _fetch_page(self, page: ScanPage, timeout: Seconds | None) -> tuple[Any, ...]:
+    async def _send(self, page: ScanPage, timeout: Seconds | None) -> tuple[Any, ...]:
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         call = RetryingRequest(self._router, self._start(), page, seconds)
         with Report(self._on_call, "scan", page.start) as report:

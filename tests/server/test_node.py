@@ -9,7 +9,6 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from harness.waiting import eventually_async
@@ -144,7 +143,7 @@ async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
     node: Node, monkeypatch: pytest.MonkeyPatch, offset_s: float
 ) -> None:
     """On macOS, uvloop's clock and time.monotonic() diverge during sleep."""
-    monkeypatch.setattr("paxoskv.wire.net.machine.time", SimpleNamespace(monotonic=lambda: time.monotonic() + offset_s))
+    monkeypatch.setattr("paxoskv.wire.net.machine.real_monotonic", lambda: time.monotonic() + offset_s)
     monkeypatch.setattr(PaxosEngine, "deadline", lambda _: node.context.now() + 1000)
     node.driver._set_timer()
     assert node.driver._timer is not None

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-real_monotonic: Final[Callable[[], float]] = functools.partial(
+real_monotonic: Callable[[], float] = functools.partial(
     time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
 )
 """The clock of `time.monotonic`. freezegun replaces that function, which would keep an expired lock valid."""

@@ -75,7 +75,7 @@ def test_an_interrupt_just_before_or_after_a_call_runs_leaves_the_lock_free(kv, 
     elif call == "resign":
         election.campaign()
 
-    def interrupted(coroutine):
+    def interrupted(coroutine, is_open_ended):
         monkeypatch.undo()
         coroutine.close() if moment == "before" else kv._thread.run(coroutine)
         raise KeyboardInterrupt
