@@ -322,7 +322,7 @@ def test_a_hold_is_released_however_the_function_ends(ending):
         async def function(tx):
             runs.append([await tx.get(key) for key in ("a", *large)])
             if len(runs) < 3:
-                tx.put("b", str(await kv.incr("a")))
+                tx.put("b", str(await asyncio.create_task(kv.incr("a"))))  # A task counts as another writer.
             elif ending == "cancelled":
                 asyncio.current_task().cancel()
                 await asyncio.sleep(1)
