@@ -28,7 +28,7 @@ def methods(names):
 COMPACT = ["View", "ViewTransaction", "ViewAtomic", "ViewWatch", "ViewLease"]
 COMPACT += ["Codec", "JsonCodec", "MsgpackCodec", "TextCodec"]
 GROUPS = {
-    "connecting": ["connect", "Client", "Client.close"],
+    "connecting": ["connect", "Client", "Client.close", "Call"],
     "operations": [*methods("get put delete cas swap incr append update"), "Entry", "Swapped", "Counter", "Appended"],
     "expiry": methods("expire persist ttl"),
     "bulk": [*methods("scan get_many put_many delete_many delete_prefix"), "Found"],

@@ -6,7 +6,6 @@ import math
 
 import pytest
 
-from paxoskv.client import arguments
 from paxoskv.client.transactions.atomic import Actions
 from paxoskv.core import units
 from paxoskv.core.errors import BadRequest, OutOfLimits
