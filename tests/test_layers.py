@@ -51,6 +51,7 @@ ALLOWED = {
     "sim": {*ENGINES, *WIRE, *SERVER, "core.watch", "check", "storage", "sim.history", "sim.workload", "client"},
     "sim.history": {"core", "check", "client", "sim.workload"},
     "sim.workload": {"core"},
+    "testing": {"core", "client", "sim", "tools.local", "wire"},
     "tools": set(),
     "backup": {*ENGINES, "client", "wire", "storage", "server"},
     "tools.host_layout": {"core", "core.cluster", "server", "wire"},

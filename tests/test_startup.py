@@ -4,6 +4,7 @@ import ast
 import importlib
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -29,11 +30,11 @@ def within(modules: set[str], *packages: str) -> set[str]:
 
 @pytest.mark.extended
 def test_the_pytest_plugin_imports_neither_the_client_nor_the_checker() -> None:
-    modules = modules_after(
-        "from importlib.metadata import distribution\n"
-        "for entry in distribution('paxoskv').entry_points.select(group='pytest11'): entry.load()"
-    )
-    assert within(modules, "paxoskv", "msgspec", "msgpack") == {*LAZY_PACKAGES, "paxoskv.check.pytest_plugin"}
+    project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())["project"]
+    plugins = project["entry-points"]["pytest11"].values()
+    modules = modules_after(f"import {', '.join(plugins)}")
+    assert within(modules, "paxoskv", "msgspec", "msgpack") == {*LAZY_PACKAGES, *plugins}
+    assert "pytest_asyncio" not in modules
 
 
 @pytest.mark.extended

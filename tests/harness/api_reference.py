@@ -26,7 +26,7 @@ class ApiFinder(griffe.ModuleFinder):
 
     def submodules(self, module):
         found = super().submodules(module)
-        return [(parts, path) for parts, path in found if parts[0] in ("check", "client", "core", "sync")]
+        return [(parts, path) for parts, path in found if parts[0] in ("check", "client", "core", "sync", "testing")]
 
 
 @functools.cache
@@ -71,7 +71,7 @@ def public_members(cls):
 
 
 def is_exported(item):
-    modules = (load_package(), load_package()["sync"], load_package()["check"])
+    modules = (load_package(), load_package()["sync"], load_package()["check"], load_package()["testing"])
     return any(item.name in module.exports and resolve(module[item.name]) is item for module in modules)
 
 

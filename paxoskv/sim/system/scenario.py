@@ -65,6 +65,18 @@ _THRASHING_SHARE: Final = 0.25
 OPERATIONS: Final = 60
 TRANSACTION_OPERATIONS: Final = 12
 _TRANSACTION_DURATIONS_S: Final = (0.3, 0.5, 0.5, 1.0)
+# A fast network and ordinary limits, for runs that follow a script.
+ROOMY: Final[dict[str, Any]] = {
+    "latency_s": 0.0005,
+    "disk_s": 0.001,
+    "batch_s": 0.00002,
+    "cache_bytes": 1 << 24,
+    "journal_bytes": 1 << 24,
+    "operations_max": 65_536,
+    "capacity": Capacity(),
+    "page_rows": 64,
+    "window_bytes": 1 << 20,
+}
 _NO_WORKLOADS: Final[dict[str, Any]] = dict.fromkeys(
     ("clients", "redis_clients", "watchers", "lockers", "expirers", "leases"), 0
 )

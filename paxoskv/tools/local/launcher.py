@@ -330,9 +330,12 @@ def own_python() -> list[str]:
 class NodeProcess(Child):
     """A node's current or most recent process."""
 
-    def __init__(self, node: NodeConfig, command: Sequence[str], log_path: Path) -> None:
+    def __init__(self, node: NodeConfig, command: Sequence[str], log_path: Path, ignores_settings: bool) -> None:
         self.config = node
-        environment = {name: value for name, value in os.environ.items() if name not in _ONE_NODE_VARIABLES}
+        hidden = set(_ONE_NODE_VARIABLES)
+        if ignores_settings:  # PAXOSKV_IO_URING describes the machine, not a cluster.
+            hidden |= {name for name in os.environ if name.startswith("PAXOSKV_")} - {"PAXOSKV_IO_URING"}
+        environment = {name: value for name, value in os.environ.items() if name not in hidden}
         super().__init__(command, log_path, environment)
 
 
@@ -348,8 +351,13 @@ class LocalCluster:
         options: Sequence[str] = (),
         routes: Mapping[tuple[int, int], str] | None = None,
         http: bool = False,
+        ignores_settings: bool = False,
     ) -> None:
-        """`routes` has, by pair of nodes, the address that the first dials to reach the second, such as a proxy."""
+        """`routes` has, by pair of nodes, the address that the first dials to reach the second, such as a proxy.
+
+        With `ignores_settings`, the nodes take no options from the environment.
+        """
+        self._ignores_settings = ignores_settings
         self.config = configuration
         self.http = http
         self._options = list(options)
@@ -423,7 +431,7 @@ class LocalCluster:
         node, identity = self._joined.get(number) or (self.config.node(number), from_file)
         command = [*own_python(), "-m", "paxoskv", "serve", *(arguments or identity), "--stop-with-stdin"]
         command += self.options_for(number, node)
-        self.nodes[number] = NodeProcess(node, command, _log_path(self.config, number))
+        self.nodes[number] = NodeProcess(node, command, _log_path(self.config, number), self._ignores_settings)
         return self.nodes[number]
 
     def wait_ready(

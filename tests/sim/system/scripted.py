@@ -8,22 +8,10 @@ from dataclasses import replace
 from harness.waiting import eventually_async
 
 from paxoskv.core.address import Address
-from paxoskv.core.limits import Capacity
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.sim.system.scenario import draw
+from paxoskv.sim.system.scenario import ROOMY, draw
 from paxoskv.sim.system.world import World, new_client
 
-ROOMY = {
-    "latency_s": 0.0005,
-    "disk_s": 0.001,
-    "batch_s": 0.00002,
-    "cache_bytes": 1 << 24,
-    "journal_bytes": 1 << 24,
-    "operations_max": 65_536,
-    "capacity": Capacity(),
-    "page_rows": 64,
-    "window_bytes": 1 << 20,
-}
 _SCRIPT_S_MAX = 600
 
 

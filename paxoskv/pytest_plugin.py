@@ -1,0 +1,90 @@
+"""The pytest fixtures that give a test a real, empty cluster. See docs/guides/test.md.
+
+Every pytest run loads this module, so it imports the rest of the package only when a test asks for a fixture.
+"""
+
+from collections.abc import AsyncIterator, Generator, Iterator
+from typing import TYPE_CHECKING, Final
+
+import pytest
+
+if TYPE_CHECKING:
+    from paxoskv.client.blocking.client import BlockingClient
+    from paxoskv.client.client import Client
+    from paxoskv.testing.real import Pool, RealCluster
+
+_CLUSTER: Final = pytest.StashKey["RealCluster"]()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the marker, and the client's fixture for pytest-asyncio if that plugin is active."""
+    config.addinivalue_line("markers", "paxoskv(mode='paxos', nodes=3): the settings of the test's paxoskv cluster")
+    if config.pluginmanager.hasplugin("asyncio") or config.pluginmanager.hasplugin("pytest_asyncio.plugin"):
+        import pytest_asyncio
+
+        class AsyncioFixtures:
+            @pytest_asyncio.fixture
+            async def _paxoskv_asyncio_client(self, paxoskv_cluster: "RealCluster") -> "AsyncIterator[Client]":
+                async with paxoskv_cluster.connect() as kv:
+                    yield kv
+
+        config.pluginmanager.register(AsyncioFixtures(), "paxoskv-asyncio")
+
+
+# Each plugin must run the fixture in the loop of its own tests, so they cannot share one.
+@pytest.fixture
+async def _paxoskv_anyio_client(paxoskv_cluster: "RealCluster") -> "AsyncIterator[Client]":
+    async with paxoskv_cluster.connect() as kv:
+        yield kv
+
+
+@pytest.fixture(scope="session")
+def _paxoskv_pool() -> "Iterator[Pool]":
+    from paxoskv.testing.real import Pool
+
+    pool = Pool()
+    yield pool
+    pool.close()
+
+
+@pytest.fixture
+def paxoskv_cluster(request: pytest.FixtureRequest, _paxoskv_pool: "Pool") -> "Iterator[RealCluster]":
+    """An empty and healthy `paxoskv.testing.RealCluster`, which `PAXOSKV_ENDPOINTS` names during the test."""
+    from paxoskv.testing.cluster import as_default
+
+    marker = request.node.get_closest_marker("paxoskv")
+    cluster = _paxoskv_pool.take(*marker.args, **marker.kwargs) if marker else _paxoskv_pool.take()
+    request.node.stash[_CLUSTER] = cluster
+    with as_default(cluster):
+        yield cluster
+    del request.node.stash[_CLUSTER]
+
+
+@pytest.fixture
+def paxoskv_sync_client(paxoskv_cluster: "RealCluster") -> "Iterator[BlockingClient]":
+    """A blocking client that is connected to `paxoskv_cluster`."""
+    with paxoskv_cluster.connect_sync() as kv:
+        yield kv
+
+
+@pytest.fixture
+def paxoskv_client(request: pytest.FixtureRequest, paxoskv_cluster: "RealCluster") -> "Client":
+    """An asyncio client that is connected to `paxoskv_cluster`. It needs pytest-asyncio or anyio's plugin."""
+    plugin = "anyio" if "anyio_backend" in request.fixturenames else "asyncio"
+    if plugin == "asyncio" and not request.node.get_closest_marker("asyncio"):
+        pytest.fail(
+            "paxoskv_client is for `async def` tests that pytest-asyncio or anyio runs: mark the test with "
+            "pytest.mark.asyncio or pytest.mark.anyio, or use paxoskv_sync_client",
+            pytrace=False,
+        )
+    client: Client = request.getfixturevalue(f"_paxoskv_{plugin}_client")
+    return client
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the nodes' logs to the report of a failed test."""
+    report = yield
+    if report.failed and (cluster := item.stash.get(_CLUSTER, None)) and (logs := cluster._log_tails()):
+        report.sections.append(("paxoskv node logs", logs))
+    return report

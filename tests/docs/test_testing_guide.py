@@ -1,0 +1,60 @@
+"""The examples of docs/guides/test.md run as described, and the reference of `paxoskv.testing` is current."""
+
+import re
+
+import pytest
+from harness.api_reference import Reference
+from harness.manual import assert_generated, example
+
+from paxoskv.testing import start_cluster
+
+GUIDE = "docs/guides/test.md"
+DEPOSIT_TEST = example(GUIDE, "def test_each_deposit_counts_once")
+
+
+def load(*blocks):
+    names = {}
+    exec("\n".join(blocks), names)
+    return names
+
+
+def test_the_reference_is_current():
+    names = ["simulate", "start_cluster", "Cluster", "RealCluster", "SimulationError"]
+    reference = Reference("paxoskv.testing", {"testing": names}, level=2)
+    assert_generated("docs/reference/testing-api.md", "testing", reference.render("testing"))
+
+
+def test_the_default_seeds_find_the_planted_bug():
+    with pytest.raises(AssertionError) as failure:
+        load(example(GUIDE, "return await kv.incr"), DEPOSIT_TEST)["test_each_deposit_counts_once"]()
+    [note] = failure.value.__notes__
+    shown = example(GUIDE, "To replay it")
+    # Any change to the nodes or the client moves the times, and may move the seed.
+    first, *_, last = re.sub(r"\d+", "0", shown).splitlines()
+    assert re.sub(r"\d+", "0", note).startswith(first)
+    assert re.sub(r"\d+", "0", note).endswith(last)
+
+
+@pytest.mark.extended
+def test_the_fixed_service_passes_the_default_seeds():
+    load(example(GUIDE, "kv.transact(apply)"), DEPOSIT_TEST)["test_each_deposit_counts_once"]()
+
+
+def test_the_lease_example_passes():
+    load(example(GUIDE, "worker.lease"))["test_a_lease_outlasts_a_short_outage_but_not_its_client"]()
+
+
+@pytest.mark.extended
+def test_the_fastapi_example_passes_on_both_kinds_of_cluster():
+    names = load(example(GUIDE, "FastAPI(lifespan"))
+    names["test_simulated"]()
+    with start_cluster() as cluster:
+        names["test_real"](cluster)
+
+
+@pytest.mark.extended
+def test_the_examples_of_a_real_cluster_pass():
+    load(example(GUIDE, "with start_cluster()"))
+    test = load(example(GUIDE, "paxoskv_sync_client.put"))["test_a_value_survives_the_loss_of_a_node"]
+    with start_cluster() as cluster, cluster.connect_sync() as kv:
+        test(cluster, kv)

@@ -1,0 +1,208 @@
+"""`simulate` runs an application deterministically, and ends every run with a result or a clear error."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import os
+import random
+import secrets
+import socket
+import subprocess
+import sys
+import threading
+import time
+import traceback
+import uuid
+from functools import partial
+
+import anyio
+import pytest
+
+import paxoskv
+from paxoskv.testing import SimulationError, simulate
+
+once = partial(simulate, seeds=1, faults=False)
+
+
+def record_runs(**options):
+    runs = []
+
+    async def scenario(cluster):
+        seen = [random.random(), uuid.uuid4(), secrets.token_hex()]
+        async with paxoskv.connect() as kv:
+            for _ in range(5):
+                with contextlib.suppress(paxoskv.PaxosKVError):
+                    seen.append(await kv.incr("count"))
+                seen += [time.time(), time.monotonic()]
+        runs.append((seen, cluster.logs()))
+
+    simulate(scenario, **options)
+    return runs
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_seed_replays_alone_by_argument_and_by_variable(mode, monkeypatch):
+    runs = record_runs(seeds=3, mode=mode)
+    assert runs[1][0] != runs[2][0]
+    assert record_runs(seeds=[2], mode=mode) == runs[2:]
+    monkeypatch.setenv("PAXOSKV_TEST_SEED", "1")
+    assert record_runs(mode=mode) == runs[1:2]
+
+
+def test_the_clocks_are_virtual_and_everything_is_restored(monkeypatch):
+    monkeypatch.setenv("PAXOSKV_TLS_CA", "/missing")
+    monkeypatch.setenv("PAXOSKV_ENDPOINTS", "127.0.0.1:1")
+
+    def state():
+        return time.time, os.urandom, random.getstate(), dict(os.environ), sys.get_asyncgen_hooks()
+
+    async def scenario(cluster):
+        clocks = (time.time, time.monotonic, time.perf_counter)
+        async with paxoskv.connect():
+            began = [clock() for clock in clocks]
+            await asyncio.sleep(3)
+        assert [clock() - then for clock, then in zip(clocks, began, strict=True)] == pytest.approx([3] * 3, abs=0.1)
+
+    before = state()
+    once(scenario)
+    assert state() == before
+
+
+@pytest.mark.parametrize("error", [KeyError("mine"), pytest.fail.Exception("mine")])
+def test_a_failure_is_the_applications_own_exception_with_its_seed(error):
+    async def scenario(cluster):
+        raise error
+
+    with pytest.raises(type(error)) as failure:
+        simulate(scenario, seeds=[7])
+    assert failure.value is error
+    assert traceback.extract_tb(error.__traceback__)[-1].name == "scenario"
+    assert "seeds=[7]" in error.__notes__[0]
+    assert "PAXOSKV_TEST_SEED=7" in error.__notes__[0]
+
+
+def test_a_background_task_that_dies_unnoticed_fails_the_run():
+    async def job():
+        raise KeyError("background")
+
+    async def scenario(cluster):
+        task = asyncio.create_task(job())
+        await asyncio.sleep(1)
+        assert task.done()
+
+    with pytest.raises(KeyError, match="background"):
+        once(scenario)
+
+
+def connect_a_socket():
+    with socket.socket() as own:
+        own.connect(("127.0.0.1", 1))
+
+
+def poll_the_clock():
+    end = time.monotonic() + 1
+    while time.monotonic() < end:
+        pass
+
+
+@pytest.mark.parametrize(
+    ("action", "word"),
+    [
+        (lambda: asyncio.to_thread(int), "threads"),
+        (lambda: anyio.to_thread.run_sync(int), "threads"),
+        (lambda: threading.Thread(target=int).start(), "threads"),
+        (lambda: concurrent.futures.ThreadPoolExecutor().submit(int), "threads"),
+        (lambda: paxoskv.sync.connect(), "asyncio client"),
+        (lambda: time.sleep(1), "asyncio.sleep"),
+        (lambda: subprocess.run(["true"]), "subprocesses"),
+        (lambda: asyncio.create_subprocess_exec("true"), "subprocesses"),
+        (lambda: asyncio.open_connection("127.0.0.1", 1), "cluster.endpoints"),
+        (lambda: paxoskv.connect("127.0.0.1:1"), "cluster.endpoints"),
+        (lambda: asyncio.start_server(print, "127.0.0.1", 0), "ports"),
+        (connect_a_socket, "network"),
+        (poll_the_clock, "polls the clock"),
+    ],
+)
+@pytest.mark.extended  # The guard against unmarked tests sees the refused attempts to start a process.
+def test_real_io_is_refused_even_if_the_application_retries(action, word):
+    async def scenario(cluster):
+        while True:
+            with contextlib.suppress(Exception):
+                await action()
+
+    with pytest.raises(SimulationError, match=word):
+        once(scenario)
+
+
+def test_a_deadlock_says_where_the_tasks_wait():
+    async def stuck():
+        await asyncio.Event().wait()
+
+    async def scenario(cluster):
+        await asyncio.gather(stuck())
+
+    with pytest.raises(SimulationError, match=r"(?s)time_limit.*in scenario.*in stuck \(.*test_simulate.py"):
+        once(scenario, time_limit=2)
+
+
+@pytest.mark.extended
+def test_a_busy_loop_is_ended():
+    async def scenario(cluster):
+        while True:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+
+    with pytest.raises(SimulationError, match="spins"):
+        once(scenario)
+
+
+def test_an_abandoned_generator_is_closed_in_a_task():
+    closed = []
+
+    async def numbers():
+        try:
+            yield 1
+        finally:
+            await asyncio.sleep(0.1)
+            closed.append(True)
+
+    async def scenario(cluster):
+        async for _ in numbers():
+            break
+        await asyncio.sleep(1)
+
+    once(scenario)
+    assert closed
+
+
+async def test_a_call_inside_an_event_loop_is_refused():
+    with pytest.raises(SimulationError, match="plain `def`"):
+        simulate(asyncio.sleep)
+
+
+@pytest.mark.parametrize("options", [{"seeds": 0}, {"seeds": []}, {"mode": "zab"}, {"nodes": 0}, {"time_limit": 0}])
+def test_bad_settings_are_refused(options):
+    with pytest.raises(ValueError, match=next(iter(options))):
+        simulate(asyncio.sleep, **options)
+
+
+def test_a_plain_function_does_not_pass():
+    with pytest.raises(TypeError, match="async def"):
+        once(lambda cluster: None)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("mode", "nodes"), [("paxos", 1), ("paxos", 5), ("raft", 3)])
+def test_random_faults_spare_the_first_connection_and_end_with_heal(mode, nodes):
+    async def scenario(cluster):
+        async with cluster.connect() as kv:
+            for _ in range(5):
+                with contextlib.suppress(paxoskv.PaxosKVError):
+                    await kv.incr("count", timeout=0.1)
+            cluster.heal()
+            faults = cluster.logs().count("nemesis: begins")
+            for _ in range(20):
+                await kv.incr("count")
+            assert cluster.logs().count("nemesis: begins") == faults
+
+    simulate(scenario, mode=mode, nodes=nodes, seeds=10)
