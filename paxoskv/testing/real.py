@@ -7,6 +7,7 @@ import shutil
 import signal
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -26,8 +27,9 @@ T = TypeVar("T")
 _PORT_ATTEMPTS: Final = 3
 _READY_S_MAX: Final = 60.0
 _RESET_S_MAX: Final = 10.0
-_POLL_S: Final = 0.005
-_DRAIN_POLLS: Final = 40
+_POLL_S: Final = 0.01
+_DISCONNECT_S_MAX: Final = 0.3
+_DRAIN_S_MAX: Final = 3.0
 _LOG_LINES: Final = 40
 # Cleans up if this process is killed, which closes the pipe. A paused node could not notice that by itself.
 _JANITOR: Final = 'while read -r line; do pids=$line; done; kill -9 $pids; rm -rf "$0" || { sleep 1; rm -rf "$0"; }'
@@ -65,7 +67,7 @@ class RealCluster(Cluster):
             self._local.check_ports()
             self._start(list(configuration.nodes))
             self._settings = self._run(self._wait_until_formed())
-        except (PaxosKVError, TimeoutError) as error:
+        except PaxosKVError as error:
             error.add_note(self._log_tails())
             raise
 
@@ -160,11 +162,11 @@ class RealCluster(Cluster):
 
     async def _wait_until_formed(self) -> object:
         """Wait until every node votes and has enabled all features. Return the cluster's settings."""
-        async with asyncio.timeout(_READY_S_MAX), self._own_client(_READY_S_MAX) as kv:
-            while not all(map(_is_ready, statuses := await kv.status())):  # noqa: ASYNC110
-                await asyncio.sleep(4 * _POLL_S)
+        async with self._own_client(_READY_S_MAX) as kv:
+            if not await _poll(kv, _is_ready, _READY_S_MAX):
+                raise ConfigurationError(f"the nodes have not formed a cluster after {_READY_S_MAX:.0f} s")
             await kv.get("ready")  # In Raft mode, this waits for a leader.
-            return _settings(statuses)
+            return await _settings(kv)
 
     def _reset(self) -> bool:
         """Empty the cluster for another test. Return False if that test could still notice the previous one."""
@@ -180,14 +182,10 @@ class RealCluster(Cluster):
     async def _empty(self) -> bool:
         async with self._own_client(_RESET_S_MAX) as kv:
             # A client that is still connected may write again, as a lease does when it renews.
-            for _ in range(_DRAIN_POLLS):
-                if all(map(_is_idle, statuses := await kv.status())):
-                    break
-                await asyncio.sleep(_POLL_S)
-            else:
+            if not (await _poll(kv, _has_one_client, _DISCONNECT_S_MAX) and await _poll(kv, _is_idle, _DRAIN_S_MAX)):
                 return False
             rights = await call(kv, users.LIST, None, dict[str, users.ListedRights])
-            if rights or _settings(statuses) != self._settings:
+            if rights or await _settings(kv) != self._settings:
                 return False
             results = await kv.delete_many([found.key async for found in kv.scan(keys_only=True)])
             return not any([isinstance(result, Exception) for result in results])
@@ -203,17 +201,31 @@ def _is_ready(status: dict[str, Any]) -> bool:
     )
 
 
+def _has_one_client(status: dict[str, Any]) -> bool:
+    """Whether a node is healthy, and has no connection but the one that asks."""
+    return _is_ready(status) and status["clients"] == 1
+
+
 def _is_idle(status: dict[str, Any]) -> bool:
-    """Whether a node is healthy, and serves nothing but the connection that asks."""
-    return (
-        _is_ready(status)
-        and status["clients"] == 1
-        and not (status["operations_in_flight"] or status["lock_waiters"] or status["transactions"]["in_flight"])
+    return _has_one_client(status) and not (
+        status["operations_in_flight"] or status["lock_waiters"] or status["transactions"]["in_flight"]
     )
 
 
-def _settings(statuses: list[dict[str, Any]]) -> object:
-    return [(status["membership"]["epoch"], status["membership"].get("routing")) for status in statuses]
+async def _poll(kv: Client, holds: Callable[[dict[str, Any]], bool], seconds: float) -> bool:
+    """Wait until something holds for the status of every node. Return False if it does not in time."""
+    deadline, is_late = time.monotonic() + seconds, False
+    while not all(map(holds, await kv.status())):
+        if is_late:
+            return False
+        is_late = time.monotonic() > deadline  # Ask once more, in case this process was the slow one.
+        await asyncio.sleep(_POLL_S)
+    return True
+
+
+async def _settings(kv: Client) -> object:
+    maps = [status.get("membership", {}) for status in await kv.status()]
+    return [(each.get("epoch"), each.get("routing")) for each in maps]
 
 
 def launch(mode: str, nodes: int) -> tuple[RealCluster, contextlib.ExitStack]:

@@ -109,7 +109,7 @@ class _Run(Cluster):
             except BaseException as error:  # pytest's outcomes are not Exceptions.
                 if application.is_alive:
                     self._fail(error)
-            world.scheduler.is_stopped = True
+            self._stop()
 
         async def direct(loop: ProcessLoop) -> None:
             self._faults.heal()
@@ -137,7 +137,11 @@ class _Run(Cluster):
     def _fail(self, error: BaseException) -> None:
         if not any([error is known for known in self._errors]):
             self._errors.append(error)
-        self._world.scheduler.is_stopped = True
+        self._stop()
+
+    def _stop(self) -> None:
+        if not self._world.is_over:  # Afterwards the scheduler must go on, so that all tasks unwind.
+            self._world.scheduler.is_stopped = True
 
     def _describe_failure(self) -> str:
         seed = self._world.scenario.seed

@@ -18,6 +18,7 @@ def load(*blocks):
     return names
 
 
+@pytest.mark.extended
 def test_the_reference_is_current():
     names = ["simulate", "start_cluster", "Cluster", "RealCluster", "SimulationError"]
     reference = Reference("paxoskv.testing", {"testing": names}, level=2)

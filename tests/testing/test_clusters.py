@@ -8,6 +8,7 @@ import subprocess
 import sys
 
 import pytest
+import redis
 from click.testing import CliRunner
 from harness.waiting import eventually
 
@@ -60,12 +61,18 @@ def test_a_cluster_is_reused_without_its_keys_and_locks(mode):
 
 def test_a_cluster_is_replaced_after_a_leaked_client_a_fault_or_a_user():
     def add_user(cluster):
-        arguments = ["user", "add", "root", "--admin", "--allow-anonymous", "--password-stdin"]
+        arguments = ["user", "add", "root", "--admin", "--allow-anonymous"]
         result = CliRunner().invoke(main, [*arguments, "--endpoints", cluster.endpoints[0]], input="a long password\n")
         assert result.exit_code == 0, result.output
 
+    def leak_client(cluster):
+        leaked.enter_context(cluster.connect_sync())
+
+    def leak_redis_client(cluster):
+        leaked.enter_context(redis.Redis.from_url(f"redis://{cluster.endpoints[0]}")).ping()
+
     with contextlib.closing(Pool()) as pool, contextlib.ExitStack() as leaked:
-        for spoil in (lambda each: leaked.enter_context(each.connect_sync()), lambda each: each.pause(1), add_user):
+        for spoil in (leak_client, leak_redis_client, lambda each: each.pause(1), add_user):
             cluster = pool.take(nodes=1)
             spoil(cluster)
             assert pool.take(nodes=1) is not cluster

@@ -47,11 +47,13 @@ def test_failing(paxoskv_cluster):
 )
 def test_each_test_gets_an_empty_cluster_and_a_failure_shows_the_logs(marker, options, tmp_path):
     (tmp_path / "test_app.py").write_text(TESTS.format(marker=marker))
-    (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\naddopts = --strict-markers\n")
+    settings = "" if "no:asyncio" in options else "asyncio_default_fixture_loop_scope = function\n"
+    (tmp_path / "pytest.ini").write_text(f"[pytest]\nfilterwarnings = error\naddopts = --strict-markers\n{settings}")
     (temporary := tmp_path / "tmp").mkdir()
     command = [sys.executable, "-m", "pytest", "-p", "paxoskv.pytest_plugin", *options.split()]
     environment = os.environ | {"TMPDIR": str(temporary)}
-    output = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200).stdout
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200)
+    output = done.stdout + done.stderr
     assert "1 failed, 3 passed, 1 error" in output, output
     assert "or use paxoskv_sync_client" in output
     assert "event=ready" in output.partition("paxoskv node logs")[2]
