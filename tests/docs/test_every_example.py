@@ -31,7 +31,7 @@ RUN_IN_FULL = [
     ("docs/reference/errors.md", "python generated", "tests/docs/test_api_reference.py"),
     ("docs/reference/cli.md", "generated", "tests/docs/test_cli_reference.py"),
     ("docs/reference/check-api.md", "python generated", "tests/docs/test_check_reference.py"),
-    ("docs/reference/testing-api.md", "python generated", "tests/docs/test_testing_guide.py"),
+    ("docs/reference/testing-api.md", "generated", "tests/docs/test_testing_guide.py"),
     ("docs/reference/wire-format.md", "python text", "tests/harness/wire_page.py"),
 ]
 
