@@ -1,18 +1,16 @@
 """Leases, as a view sees them."""
 
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from paxoskv.client.arguments import Data, Seconds
+from paxoskv.client.blocking.lease import BlockingLease
 from paxoskv.client.fence import Fence
 from paxoskv.client.leases.lease import Lease
 from paxoskv.client.leases.loss import LeaseLoss
 from paxoskv.client.view.scope import Scope
 
-if TYPE_CHECKING:
-    from paxoskv.client.blocking.lease import BlockingLease
-
 V = TypeVar("V")
-Source = TypeVar("Source", Lease, "BlockingLease")
+Source = TypeVar("Source", Lease, BlockingLease)
 
 
 class _Keys(Generic[V, Source]):
@@ -60,7 +58,7 @@ class ViewLease(_Keys[V, Lease]):
         await self.close()
 
 
-class BlockingViewLease(_Keys[V, "BlockingLease"]):
+class BlockingViewLease(_Keys[V, BlockingLease]):
     """From `BlockingView.lease()`. See `ViewLease`. Leaving `with` closes it."""
 
     def put(self, key: Data, value: V, *, timeout: Seconds | None = None) -> int:

@@ -1,19 +1,17 @@
 """Watches, as a view sees them."""
 
 from collections import deque
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from paxoskv.client.arguments import Seconds
+from paxoskv.client.blocking.watch import BlockingWatch
 from paxoskv.client.store import Event
 from paxoskv.client.view.scope import Scope, ViewItem
 from paxoskv.client.watches.watch import Watch
 from paxoskv.core.errors import DecodeError
 
-if TYPE_CHECKING:
-    from paxoskv.client.blocking.watch import BlockingWatch
-
 V = TypeVar("V")
-Source = TypeVar("Source", Watch, "BlockingWatch")
+Source = TypeVar("Source", Watch, BlockingWatch)
 
 
 class _Events(Generic[V, Source]):
@@ -101,7 +99,7 @@ class ViewWatch(_Events[V, Watch]):
         await self.aclose()
 
 
-class BlockingViewWatch(_Events[V, "BlockingWatch"]):
+class BlockingViewWatch(_Events[V, BlockingWatch]):
     """From `BlockingView.watch()`. See `ViewWatch`. Use it with `with` and `for`, in one thread at a time."""
 
     def next(self, timeout: Seconds | None = None) -> ViewItem[V | None] | None:
