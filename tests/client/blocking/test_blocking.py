@@ -45,7 +45,7 @@ def test_both_clients_have_the_same_signatures_apart_from_async(name: str) -> No
         assert (theirs[1].name, theirs[2:]) == (ours[1].name, ours[2:])
         return
     assert inspect.signature(theirs).parameters == inspect.signature(ours).parameters
-    if name in ("scan", "watch", "lock", "semaphore", "election", "lease", "atomic"):
+    if name in ("scan", "watch", "lock", "semaphore", "election", "lease", "atomic", "view"):
         assert inspect.signature(theirs).return_annotation != inspect.signature(ours).return_annotation
         return
     assert inspect.signature(theirs) == inspect.signature(ours)
@@ -55,7 +55,8 @@ def test_both_clients_have_the_same_signatures_apart_from_async(name: str) -> No
 
 def test_both_connect_functions_take_the_same_arguments() -> None:
     theirs, ours = inspect.signature(paxoskv.sync.connect), inspect.signature(paxoskv.connect)
-    assert theirs.parameters == ours.parameters
+    # The asyncio client waits only if it is awaited.
+    assert {name: each for name, each in theirs.parameters.items() if name != "wait"} == ours.parameters
 
 
 def test_every_operation_works_as_in_the_asyncio_client(threaded: ThreadedNodes) -> None:

@@ -133,7 +133,7 @@ with paxoskv.sync.connect({cluster.endpoints!r}) as kv, kv.lease(60) as lease:
         lambda kv: kv.lease(0.01),
         lambda kv: kv.lease(None),
         lambda kv: kv.lease(float("nan")),
-        lambda kv: kv.lease().put("k", 1),
+        lambda kv: kv.lease().put("k", 1.5),
         lambda kv: kv.lease().put("", "v"),
         lambda kv: kv.lease().put("k", "v", timeout=0),
         lambda kv: kv.lease().wait_lost(-1),
