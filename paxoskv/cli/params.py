@@ -41,44 +41,49 @@ class Keyword(click.Choice[str]):
         return self._aliases.get(word, word)
 
 
-def expand(value: str | os.PathLike[str], param: click.Parameter | None, ctx: click.Context | None) -> Path:
-    """Expand `~` and `$VARIABLE`. Shells leave `--dir=~/kv` as it is."""
-    # Imported here, so that a key command without a path loads nothing of the server.
-    from paxoskv.server.lifecycle.paths import expand_path
-
-    try:
-        path, warning = expand_path(os.fspath(value))
-    except ValueError as error:
-        raise click.BadParameter(f"{value!r}: {error}", ctx, param) from None
-    if warning:
-        warn(warning)
-    return path
-
-
 class UserPath(click.Path):
-    """A path that is expanded. The options are those of `click.Path`."""
+    """A path in which `~` and `$VARIABLE` are expanded. Shells leave `--dir=~/kv` as it is."""
+
+    def __init__(self, *, file_okay: bool = True, dir_okay: bool = True) -> None:
+        super().__init__(file_okay=file_okay, dir_okay=dir_okay, path_type=Path)
+
+    def convert(self, value: str | os.PathLike[str], param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        # Imported here, so that a key command loads nothing of the server.
+        from paxoskv.server.lifecycle.paths import expand_path
+
+        try:
+            path, warning = expand_path(os.fspath(value))
+        except ValueError as error:
+            self.fail(f"{value!r}: {error}", param, ctx)
+        if warning:
+            warn(warning)
+        return super().convert(path, param, ctx)
+
+
+def expand_home(value: Any) -> Any:
+    """Expand a leading `~`, unless a file has that literal name. A `$` is part of the name."""
+    is_home = isinstance(value, str) and value.startswith("~") and not os.path.lexists(value.partition("/")[0])
+    return os.path.expanduser(value) if is_home else value
+
+
+class FilePath(click.Path):
+    """A path in which only `~` is expanded. The options are those of `click.Path`."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"path_type": Path, **options})
 
     def convert(self, value: str | os.PathLike[str], param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return super().convert(_expand_to_text(value, param, ctx), param, ctx)
+        return super().convert(expand_home(value), param, ctx)
 
 
 class InputFile(click.File):
-    """A binary file to read, whose path is expanded, or - for standard input."""
+    """A binary file to read, or - for standard input."""
 
     def __init__(self) -> None:
         super().__init__("rb")
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return super().convert(_expand_to_text(value, param, ctx) if isinstance(value, str) else value, param, ctx)
-
-
-def _expand_to_text(value: str | os.PathLike[str], param: click.Parameter | None, ctx: click.Context | None) -> str:
-    """Keep the spelling of a path that needs no expansion. Reports repeat it, and ./- is not standard input."""
-    path = expand(value, param, ctx)
-    return os.fspath(value if path == Path(value) else path)
+        return super().convert(expand_home(value), param, ctx)
 
 
 class ListOption(click.Option):

@@ -442,7 +442,7 @@ class Client(KeyOperations, Unpicklable):
                 committed.
             OutOfLimits: The transaction has more than 1,000 keys, or is too large for one request.
             BadRequest: A plain function read a key that is not in `keys`, or the function is a generator. Also raised
-                if a second run is about to write through the client, not `tx`, to a key that the function reads.
+                if a second run's own task is about to write through the client, not `tx`, to a key that it reads.
             OutcomeUnknown: The commit may have taken effect. The function does not run again.
         """
         return await run_async(Transact(self, keys, lock, lease, timeout), function)

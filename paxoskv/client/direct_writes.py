@@ -39,11 +39,11 @@ class DirectWrites:
     ) -> Iterator[None]:
         """Enclose one run, which adds to `reads`. `task` runs the function, or is None in the blocking client."""
         run, self.refusal = _Run(self, snapshot, reads), ""
-        token = RUNS.set((*RUNS.get(), _Scope(run, task)))
+        token = RUNS.set((*[each for each in RUNS.get() if each.run.is_open], _Scope(run, task)))
         try:
             yield
         finally:
-            run.is_open = False
+            run.close()
             self._defeated |= run.changed & reads.keys()
             with contextlib.suppress(ValueError):  # The garbage collector closes a coroutine in any context.
                 RUNS.reset(token)
@@ -55,6 +55,10 @@ class _Run:
         self.is_open = True
         self.changed: set[bytes] = set()
         self._snapshot, self._reads = snapshot, reads
+
+    def close(self) -> None:
+        """End the run. A task that it started may keep this object for long, but must not keep its values."""
+        self.is_open, self._snapshot, self._reads = False, {}, {}
 
     def keys_changed_by(self, actions: Sequence[Action], are_checks_fresh: bool) -> list[bytes]:
         """Return the keys that the run has fetched and the actions change. Empty if a condition may fail."""

@@ -4,9 +4,8 @@ An event loop in a greenlet would look like the running loop of the application'
 and libraries that refuse to run inside a loop, such as Django's ORM. So the loop gets a real thread, and wakes its
 callers through a socket, because green locks cannot be released from another thread.
 
-If threads are left unpatched, a call blocks all greenlets of its thread. A wait for a lock or an event would then never
-end if another greenlet has to end it, so such waits poll instead. Other calls must not switch greenlets, because the
-application may hold an unpatched lock around them.
+If threads are left unpatched, a call blocks all greenlets of its thread. It must not switch to another, because the
+application may hold an unpatched lock around it. A long wait for a lock or an event therefore only logs the cause.
 """
 
 import _thread
@@ -21,8 +20,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-_POLL_S_MIN: Final = 0.001
-_POLL_S_MAX: Final = 0.02
+from paxoskv.client.mistakes import log_mistake
+
+_SILENT_WAIT_S: Final = 2.0
+_BLOCKS_GREENLETS: Final = (
+    "a wait for a lock or an event is blocking all greenlets, so none of them can end it; let gevent or eventlet "
+    "patch threads too, as monkey.patch_all() does by default"
+)
 
 
 def native_thread_starter() -> Any:
@@ -46,17 +50,19 @@ def _unpatched(name: str) -> Any:
     return None
 
 
-def _green_sleep() -> Callable[[float], object] | None:
-    """Return the function that lets other greenlets run, if sockets are patched or the caller is gevent's greenlet."""
+def _uses_greenlets() -> bool:
+    """Whether sockets are patched, or the caller is a greenlet of gevent."""
     gevent, monkey, eventlet = [sys.modules.get(name) for name in ("gevent", "gevent.monkey", "eventlet.patcher")]
-    sleep: Callable[[float], object] | None = None
-    if eventlet is not None and eventlet.is_monkey_patched("socket"):
-        sleep = sys.modules["eventlet"].sleep
-    elif gevent is not None and (
-        (monkey is not None and monkey.is_module_patched("socket")) or isinstance(gevent.getcurrent(), gevent.Greenlet)
-    ):
-        sleep = gevent.sleep
-    return sleep
+    return bool(
+        (eventlet and eventlet.is_monkey_patched("socket"))
+        or (monkey and monkey.is_module_patched("socket"))
+        or (gevent and isinstance(gevent.getcurrent(), gevent.Greenlet))
+    )
+
+
+@functools.cache
+def _warn_once() -> None:
+    log_mistake(_BLOCKS_GREENLETS)
 
 
 class _Relay:
@@ -92,19 +98,17 @@ class Signal:
 
     def __init__(self, is_open_ended: bool = False) -> None:
         self._relay = None if native_thread_starter() is None else _own_relay()
-        self._sleep = _green_sleep() if is_open_ended and self._relay is None else None
+        self._may_block_greenlets = is_open_ended and self._relay is None and _uses_greenlets()
         self._lock = threading.Lock()
         self._lock.acquire()
 
     def wait(self) -> None:
         """Block until the signal is set."""
-        if self._sleep is None:
-            self._lock.acquire()
-            return
-        seconds = _POLL_S_MIN
-        while not self._lock.acquire(False):
-            self._sleep(seconds)
-            seconds = min(2 * seconds, _POLL_S_MAX)
+        if self._may_block_greenlets:
+            if self._lock.acquire(timeout=_SILENT_WAIT_S):
+                return
+            _warn_once()
+        self._lock.acquire()
 
     def set(self) -> None:
         """Wake the waiter."""

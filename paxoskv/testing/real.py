@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from paxoskv.client.blocking.client import BlockingClient
 from paxoskv.client.blocking.client import connect as connect_blocking
-from paxoskv.client.client import Client
+from paxoskv.client.client import Client, connect
 from paxoskv.client.requests.rpc import call
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
 from paxoskv.testing.cluster import Cluster, as_default, check_settings
@@ -158,7 +158,8 @@ class RealCluster(Cluster):
     # Readiness and reuse.
 
     def _own_client(self, timeout_s: float) -> Client:
-        return self.connect(timeout=timeout_s, tls=False, user="", discover=False)
+        # Not through `endpoints`: a test may have changed them, and this client deletes all keys.
+        return connect(self._local.endpoints, timeout=timeout_s, tls=False, user="", discover=False)
 
     async def _wait_until_formed(self) -> object:
         """Wait until every node votes and has enabled all features. Return the cluster's settings."""
@@ -176,6 +177,7 @@ class RealCluster(Cluster):
             is_empty = self._run(self._empty())
         except PaxosKVError:
             return False
+        self.endpoints = self._local.endpoints
         self._log_offsets = {number: node.log_path.stat().st_size for number, node in self._local.nodes.items()}
         return is_empty
 
@@ -224,8 +226,8 @@ async def _poll(kv: Client, holds: Callable[[dict[str, Any]], bool], seconds: fl
 
 
 async def _settings(kv: Client) -> object:
-    maps = [status.get("membership", {}) for status in await kv.status()]
-    return [(each.get("epoch"), each.get("routing")) for each in maps]
+    maps = [(status.get("cluster_id"), status.get("membership", {})) for status in await kv.status()]
+    return [(cluster_id, each.get("epoch"), each.get("routing")) for cluster_id, each in maps]
 
 
 def launch(mode: str, nodes: int) -> tuple[RealCluster, contextlib.ExitStack]:

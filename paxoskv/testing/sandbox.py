@@ -8,6 +8,8 @@ import asyncio
 import contextlib
 import functools
 import gc
+import itertools
+import math
 import os
 import random
 import sys
@@ -43,12 +45,27 @@ class SimulationError(Exception):
     """The simulator cannot run this code, the test did not end, or a simulated node failed by itself."""
 
 
+class _OrderedTask(asyncio.Task[Any]):
+    """Hashes by order of creation. asyncio keeps tasks in sets, whose order would otherwise follow their addresses."""
+
+    def __init__(self, coroutine: Any, *, loop: Any, **options: Any) -> None:
+        self._number = next(loop.task_numbers)
+        super().__init__(coroutine, loop=loop, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class ApplicationLoop(ProcessLoop):
     """The loop of the application's process. `fail` gets each error that ends the run."""
+
+    retrieval_s = -math.inf
+    task_class = _OrderedTask
 
     def __init__(self, world: World, fail: Callable[[BaseException], None]) -> None:
         super().__init__(world.add_host("application"), world.network, world.scenario.batch_s, fail)
         self.rng = world.new_rng("urandom")
+        self.task_numbers = itertools.count()
         self._node_addresses = set(world.network.hosts) - {self.machine.address}
         self._busy_batches = self._clock_reads = self._refusals = 0
         self._thread = threading.get_ident()

@@ -132,6 +132,8 @@ class _Run(Cluster):
             world.shut_down()
         if failure is not None:
             return SimulationError(f"paxoskv itself has failed; please report this: {failure.message}")
+        # A skip, which is no Exception, must not hide a failure.
+        self._errors.sort(key=lambda error: not isinstance(error, Exception | KeyboardInterrupt))
         return self._errors[0] if self._errors else None
 
     def _fail(self, error: BaseException) -> None:

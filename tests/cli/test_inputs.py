@@ -8,7 +8,7 @@ from harness.cli_reference import commands
 
 from paxoskv.cli import Seconds, main
 from paxoskv.cli.data.keys import get
-from paxoskv.cli.params import InputFile, ListOption, UserPath
+from paxoskv.cli.params import FilePath, InputFile, ListOption, UserPath
 
 
 def parameters():
@@ -28,12 +28,13 @@ def test_a_bad_duration_is_refused(text, reason):
 
 def test_every_path_is_expanded(monkeypatch):
     paths = [each.type for _, each in parameters() if isinstance(each.type, click.Path | click.File)]
-    assert {type(each) for each in paths} == {UserPath, InputFile}
+    assert {type(each) for each in paths} == {UserPath, FilePath, InputFile}
     monkeypatch.setenv("HOME", "/home/ada")
     monkeypatch.setenv("PAXOSKV_TLS_CA", "")
     get.make_context("get", ["k", "--tls-ca=~/ca.crt"], **main.context_settings)
     assert os.environ["PAXOSKV_TLS_CA"] == "/home/ada/ca.crt"
-    assert UserPath(path_type=str).convert("./-", None, None) == "./-"
+    for name in ("./-", "db$nightly.backup", "x$HOME"):
+        assert FilePath(path_type=str).convert(name, None, None) == name
 
 
 def test_the_last_list_counts_with_a_warning(paxoskv, endpoints):

@@ -107,15 +107,17 @@ def test_the_asyncio_client_writes_once_after_its_loops_clock_has_stepped(endpoi
 
 
 GREENLETS = """
-import sys, paxoskv.sync
+import sys, threading, paxoskv.sync
 with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv, kv.watch(sys.argv[2]) as watch:
+    mutex = threading.Lock()
     def work():
-        with kv.lock(sys.argv[2] + "/lock", timeout=10):
-            green.sleep(0.05)
-            return kv.incr(sys.argv[2]).value
-    watch.next()
+        with mutex, kv.lock(sys.argv[2] + "/lock"):  # Switching greenlets here would deadlock.
+            return kv.incr(sys.argv[2] + "/count").value
     workers = [green.spawn(work) for _ in range(2)]
-    print(watch.next(10) is not None, sorted((getattr(each, "get", None) or each.wait)() for each in workers))
+    print(sorted((getattr(each, "get", None) or each.wait)() for each in workers))
+    watch.next()
+    green.spawn(kv.put, sys.argv[2], 1)
+    print(watch.next(2.5))
 """
 
 
@@ -127,7 +129,8 @@ with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv, kv.watch(sys.argv[2]) 
         "import eventlet as green; green.monkey_patch(thread=False)",
     ],
 )
-def test_greenlets_can_wait_for_each_other_although_threads_are_not_patched(endpoints, patch):
+def test_a_wait_that_blocks_the_other_greenlets_says_why(endpoints, patch):
     command = [sys.executable, "-W", "ignore", "-c", patch + GREENLETS, endpoints, patch]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert done.stdout == "True [1, 2]\n", done.stderr
+    assert done.stdout == "[1, 2]\nNone\n", done.stderr
+    assert done.stderr.count("patch threads too") == 1

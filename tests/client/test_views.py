@@ -152,6 +152,14 @@ async def test_a_value_that_does_not_fit_names_its_key_and_changes_nothing(kv):
         with pytest.raises(BadRequest, match="key 'p/b' cannot be encoded"):
             await points.put_many({"a": Point(1), "b": value})
     assert not await points.get("a")
+    with pytest.raises(BadRequest, match="no infinity"):
+        await kv.view("p/", JsonCodec()).put("a", float("inf"))
+    with pytest.raises(BadRequest, match="would misread"):
+        await kv.view("p/", MsgpackCodec(int)).incr("a")
+    await kv.put("p/bad", "null")
+    with pytest.raises(DecodeError, match="is null"):
+        await kv.view("p/", JsonCodec()).update("bad", lambda value: value)
+    assert list(await points.transact(lambda tx: (key for key in ()))) == []
 
     async def read(tx):
         tx.put("a", Point(1))

@@ -59,6 +59,16 @@ def test_a_cluster_is_reused_without_its_keys_and_locks(mode):
                 pass
 
 
+def test_emptying_a_cluster_ignores_endpoints_that_a_test_has_changed():
+    with contextlib.closing(Pool()) as pool, start_cluster(nodes=1) as other:
+        with other.connect_sync() as kv:
+            kv.put("precious", 1)
+        pool.take(nodes=1).endpoints = other.endpoints
+        assert pool.take(nodes=1).endpoints != other.endpoints
+        with other.connect_sync() as kv:
+            assert kv.get("precious").value == b"1"
+
+
 def test_a_cluster_is_replaced_after_a_leaked_client_a_fault_or_a_user():
     def add_user(cluster):
         arguments = ["user", "add", "root", "--admin", "--allow-anonymous"]

@@ -82,14 +82,16 @@ def test_a_failure_is_the_applications_own_exception_with_its_seed(error):
     assert "PAXOSKV_TEST_SEED=7" in error.__notes__[0]
 
 
-def test_a_background_task_that_dies_unnoticed_fails_the_run():
+@pytest.mark.parametrize(("seconds", "end"), [(1, bool), (0, bool), (1, pytest.skip)])
+def test_a_background_task_that_dies_unnoticed_fails_the_run(seconds, end):
     async def job():
         raise KeyError("background")
 
     async def scenario(cluster):
         task = asyncio.create_task(job())
-        await asyncio.sleep(1)
+        await asyncio.sleep(seconds)
         assert task.done()
+        end("a skip does not hide the failure")
 
     with pytest.raises(KeyError, match="background"):
         once(scenario)
@@ -133,6 +135,17 @@ def test_real_io_is_refused_even_if_the_application_retries(action, word):
 
     with pytest.raises(SimulationError, match=word):
         once(scenario)
+
+
+def test_the_order_of_asyncios_sets_of_tasks_replays():
+    orders = []
+
+    async def scenario(cluster):
+        tasks = [asyncio.create_task(asyncio.sleep(0)) for _ in range(20)]
+        orders.append([tasks.index(task) for task in (await asyncio.wait(tasks))[0]])
+
+    simulate(scenario, seeds=[0, 0], faults=False)
+    assert orders[0] == orders[1] == sorted(orders[0])
 
 
 def test_a_deadlock_says_where_the_tasks_wait():

@@ -22,10 +22,10 @@ from paxoskv.cli import Seconds, check_not_input, check_writable, json_option
 from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
 from paxoskv.cli.check.run import Options, check_file
-from paxoskv.cli.params import UserPath
+from paxoskv.cli.params import FilePath
 
 _MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN, *TRANSACTION_MODELS]) + ", file.py:Class or module:Class"
-_OUTPUT_FILE: Final = UserPath(dir_okay=False)
+_OUTPUT_FILE: Final = FilePath(dir_okay=False)
 
 
 def _validate_model(context: click.Context, parameter: click.Parameter, name: str) -> str:
@@ -46,7 +46,7 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     metavar="FILE...",
     nargs=-1,
     required=True,
-    type=UserPath(exists=True, dir_okay=False, allow_dash=True, path_type=str),
+    type=FilePath(exists=True, dir_okay=False, allow_dash=True, path_type=str),
 )
 @click.option("--format", type=click.Choice(FORMATS), default="auto", show_default=True, help="Input format.")
 @click.option(

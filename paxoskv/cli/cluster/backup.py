@@ -20,7 +20,7 @@ from paxoskv.cli.cluster.salvage_report import damage_fields, describe_slots, pr
 from paxoskv.cli.data.keys import endpoints_option, escaped, timeout_option
 from paxoskv.cli.data.progress import count_keys
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
-from paxoskv.cli.params import UserPath
+from paxoskv.cli.params import FilePath
 from paxoskv.cli.questions import can_ask, require_consent
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.requests.rpc import call
@@ -31,7 +31,7 @@ from paxoskv.wire import backup as wire
 _PROGRESS_INTERVAL_S: Final = 2.0
 _COMPACT_TIMEOUT_S: Final = 3600.0
 _NOT_ATOMIC: Final = "the backup is consistent per key only, and may hold part of a transaction"
-_FILE: Final = UserPath(dir_okay=False)
+_FILE: Final = FilePath(dir_okay=False)
 _json_option: Final = json_option("Print the result or error as JSON.")
 
 
@@ -134,7 +134,7 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
 
 
 @click.command(short_help="Load a backup into an empty cluster.")
-@click.argument("file", required=False, type=UserPath(exists=True, dir_okay=False), callback=_regular_file)
+@click.argument("file", required=False, type=FilePath(exists=True, dir_okay=False), callback=_regular_file)
 @click.option("--abandon", is_flag=True, help="End an unfinished restore, and keep its keys. Takes no FILE.")
 @click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
 @click.option("--require-atomic", is_flag=True, help="Refuse a FILE that may hold part of a transaction.")
@@ -235,7 +235,7 @@ def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
     metavar="DIR...",
     nargs=-1,
     required=True,
-    type=UserPath(exists=True, file_okay=False, readable=False),
+    type=FilePath(exists=True, file_okay=False, readable=False),
 )
 @click.option(
     "-o",

@@ -16,7 +16,7 @@ from paxoskv.cli import ABSENT_OR_CONFLICT, check_writable
 from paxoskv.cli.data.keys import connection_options, describe_no_keys
 from paxoskv.cli.data.progress import ProgressLine, count_keys
 from paxoskv.cli.ending import run_until_sigterm
-from paxoskv.cli.params import UserPath
+from paxoskv.cli.params import FilePath
 from paxoskv.cli.streams import ignore_output_errors, printing_result, say, write_all
 from paxoskv.client.bulk import run_each
 from paxoskv.client.client import Client, connect
@@ -42,7 +42,7 @@ def _output_file(context: click.Context, parameter: click.Parameter, path: Path 
 @click.option(
     "-o",
     "--out",
-    type=UserPath(dir_okay=False),
+    type=FilePath(dir_okay=False),
     callback=_output_file,
     help="File to create. It appears only once it is complete.  [default: standard output]",
 )

@@ -15,7 +15,7 @@ import click
 from paxoskv import sync
 from paxoskv.cli import ABSENT_OR_CONFLICT, Seconds, json_option
 from paxoskv.cli.data.delete_prefix import delete_prefix
-from paxoskv.cli.params import ListOption, expand
+from paxoskv.cli.params import ListOption, expand_home
 from paxoskv.cli.streams import printing_result, warn, write_all
 from paxoskv.client.blocking.client import BlockingClient
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
@@ -34,7 +34,7 @@ def _export(context: click.Context, parameter: click.Parameter, value: str | Non
     """Pass a login option on through its variable, to every client of the command and its worker processes."""
     if value is not None:
         if value and parameter.envvar == CA_VARIABLE:
-            value = str(expand(value, parameter, context))
+            value = str(expand_home(value))
         os.environ[str(parameter.envvar)] = value
 
 

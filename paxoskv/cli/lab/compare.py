@@ -10,7 +10,7 @@ import click
 from paxoskv.cli import DEFINITE_ERROR, INTERRUPTED, Seconds, check_writable, json_option, make_console, make_folder
 from paxoskv.cli.ending import interrupt_on_sigterm
 from paxoskv.cli.lab.workload import plan_of, workload_options
-from paxoskv.cli.params import Keyword, UserPath
+from paxoskv.cli.params import FilePath, Keyword
 from paxoskv.cli.streams import say
 from paxoskv.core.limits import Limits
 from paxoskv.tools.compare import runner, scenarios
@@ -27,7 +27,7 @@ _PARTIAL: Final = 1
 @click.option("--quick", is_flag=True, help="Run one round of short samples, in under two minutes.")
 @click.option(
     "--html",
-    type=UserPath(dir_okay=False),
+    type=FilePath(dir_okay=False),
     callback=check_writable,
     help="Also write a self-contained report with plots.",
 )
@@ -47,7 +47,7 @@ _PARTIAL: Final = 1
 @click.option(
     "--dir",
     "folder",
-    type=UserPath(file_okay=False),
+    type=FilePath(file_okay=False),
     default=".",
     help="Directory on the disk to measure. The nodes' data is removed afterwards.  [default: the current directory]",
 )

@@ -137,7 +137,8 @@ class Transact:
     def check_result(self, result: object) -> None:
         """Raise BadRequest if the function has returned without doing its work."""
         # The result tells more than the function, which may be wrapped. One that did its work may return a generator.
-        if isinstance(result, GeneratorType | AsyncGeneratorType) and not self._workspace.keys:
+        is_generator = isinstance(result, GeneratorType | AsyncGeneratorType) and result.__name__ != "<genexpr>"
+        if is_generator and not self._workspace.keys:
             raise BadRequest("the function of transact is a generator, so its body has not run; use return, not yield")
         if self._direct_writes.refusal:  # The function has caught the error, or a bulk call has returned it.
             raise BadRequest(self._direct_writes.refusal)

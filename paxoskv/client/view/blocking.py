@@ -155,7 +155,7 @@ class BlockingView(Generic[V]):
 
     def incr(self, key: Data, by: int = 1, *, ttl: Seconds | None = None, timeout: Seconds | None = None) -> Counter:
         """See `View.incr`."""
-        return self._client.incr(self.key(key), by, ttl=ttl, timeout=timeout)
+        return self._client.incr(self._scope.counter_key(key), by, ttl=ttl, timeout=timeout)
 
     def expire(self, key: Data, ttl: Seconds, *, if_version: int | None = None, timeout: Seconds | None = None) -> int:
         """See `View.expire`."""

@@ -1,6 +1,6 @@
 """Conversions between an application's values and stored bytes."""
 
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Generic, NoReturn, Protocol, TypeVar, overload
 
 import msgspec
 
@@ -51,6 +51,10 @@ class TextCodec:
         return data.decode()
 
 
+def _refuse(value: object) -> NoReturn:
+    raise TypeError(f"msgspec does not support {type(value).__name__}; use a dataclass, or write a codec of your own")
+
+
 class _MsgspecCodec(Generic[V]):
     def __init__(self, encoder: Any, decoder: Any) -> None:
         self._encode, self._decode, self._is_typed = encoder.encode, decoder.decode, decoder.type is not Any
@@ -58,6 +62,8 @@ class _MsgspecCodec(Generic[V]):
     def encode(self, value: V, /) -> bytes:
         """See `Codec.encode`."""
         data: bytes = self._encode(value)
+        if data == b"null":
+            raise ValueError("JSON has no infinity or NaN")
         if self._is_typed:
             self._decode(data)  # The encoder takes any type, and would store a value that no reader can decode.
         return data
@@ -82,11 +88,11 @@ class JsonCodec(_MsgspecCodec[V]):
     def __init__(self: "JsonCodec[Any]", type: Any = Any) -> None: ...
 
     def __init__(self, type: Any = Any) -> None:
-        super().__init__(msgspec.json.Encoder(), msgspec.json.Decoder(type))
+        super().__init__(msgspec.json.Encoder(enc_hook=_refuse), msgspec.json.Decoder(type))
 
 
 class MsgpackCodec(_MsgspecCodec[V]):
-    """Like `JsonCodec`, but stores MessagePack, which is smaller. It cannot decode a counter of `View.incr()`.
+    """Like `JsonCodec`, but stores MessagePack, which is smaller. `View.incr()` refuses it.
 
     Args:
         type: The values' type. By default it is any MessagePack value.
@@ -99,4 +105,4 @@ class MsgpackCodec(_MsgspecCodec[V]):
     def __init__(self: "MsgpackCodec[Any]", type: Any = Any) -> None: ...
 
     def __init__(self, type: Any = Any) -> None:
-        super().__init__(msgspec.msgpack.Encoder(), msgspec.msgpack.Decoder(type))
+        super().__init__(msgspec.msgpack.Encoder(enc_hook=_refuse), msgspec.msgpack.Decoder(type))

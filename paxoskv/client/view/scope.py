@@ -6,7 +6,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from paxoskv.client import bulk
 from paxoskv.client.arguments import Data, bytes_of, key_text
 from paxoskv.client.results import Entry
-from paxoskv.client.view.codecs import Codec
+from paxoskv.client.view.codecs import Codec, MsgpackCodec
 from paxoskv.core.errors import BadRequest, DecodeError, PaxosKVError
 
 V = TypeVar("V")
@@ -61,6 +61,12 @@ class Scope(Generic[V]):
         """Return the stored key."""
         return self.prefix + _name_of(key, "key")
 
+    def counter_key(self, key: Data) -> bytes:
+        """Return the stored key for `incr`. Raises BadRequest."""
+        if isinstance(self.codec, MsgpackCodec):  # It would read the counter b"1" as 49.
+            raise BadRequest("counters are stored in decimal, which MsgpackCodec would misread; use JsonCodec(int)")
+        return self.key(key)
+
     def optional_key(self, key: Data | None) -> bytes | None:
         """Return the stored key, or None for None."""
         return None if key is None else self.key(key)
@@ -90,7 +96,10 @@ class Scope(Generic[V]):
     def decode(self, stored_key: bytes, data: bytes | None) -> V | None:
         """Return the value, or None for an absent key. Raises DecodeError."""
         try:
-            return None if data is None else self.codec.decode(data)
+            value = None if data is None else self.codec.decode(data)
+            if value is None and data is not None:
+                raise ValueError("it is null, which would look like an absent key")
+            return value
         except Exception as error:
             message = f"the value of key {key_text(stored_key)} cannot be decoded: {error}"
             raise DecodeError(message, stored_key, data or b"") from error

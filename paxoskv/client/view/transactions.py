@@ -34,12 +34,12 @@ class _Writes(Generic[V]):
     def _get(self, key: Data) -> Any:
         """Return the value, or an awaitable if the underlying transaction does."""
 
-        async def decoded(read: Awaitable[bytes | None]) -> V | None:
+        async def get(read: Awaitable[bytes | None]) -> V | None:
             return self._scope.decode(stored_key, await read)
 
         stored_key = self._scope.key(key)
         found = self._tx.get(stored_key)
-        return decoded(found) if inspect.isawaitable(found) else self._scope.decode(stored_key, found)
+        return get(found) if inspect.isawaitable(found) else self._scope.decode(stored_key, found)
 
 
 class ViewTransaction(_Writes[V]):
@@ -97,7 +97,7 @@ class _Actions(Generic[V, Builder]):
 
     def incr(self, key: Data, by: int = 1, *, ttl: Seconds | None = None) -> Self:
         """See `Atomic.incr`."""
-        self._builder.incr(self._scope.key(key), by, ttl=ttl)
+        self._builder.incr(self._scope.counter_key(key), by, ttl=ttl)
         return self
 
     def expire(self, key: Data, ttl: Seconds, *, if_version: int | None = None) -> Self:

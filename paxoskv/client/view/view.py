@@ -12,7 +12,7 @@ from paxoskv.client.locks.lock import Lock, Semaphore
 from paxoskv.client.results import Counter, Entry, Found
 from paxoskv.client.transactions.atomic import Atomic
 from paxoskv.client.transactions.transact import LeaseAndKey
-from paxoskv.client.transactions.workspace import Transaction
+from paxoskv.client.transactions.workspace import BlockingTransaction, Transaction
 from paxoskv.client.view.codecs import Codec
 from paxoskv.client.view.leases import ViewLease
 from paxoskv.client.view.scope import Scope, Updater, ViewEntry, ViewItem
@@ -80,7 +80,7 @@ class View(Generic[V]):
         return self._scope.key(key)
 
     def view(self, prefix: Data, codec: Codec[T]) -> "View[T]":
-        """See `Client.view`. The prefix is appended to this view's."""
+        """See `Client.view`. The prefix is appended to this view's, and the codec is required."""
         return View(self._client, Scope(self.key(prefix), codec))
 
     async def get(self, key: Data, *, timeout: Seconds | None = None) -> ViewEntry[V]:
@@ -123,7 +123,7 @@ class View(Generic[V]):
         self, key: Data, by: int = 1, *, ttl: Seconds | None = None, timeout: Seconds | None = None
     ) -> Counter:
         """See `Client.incr`. The counter is stored in decimal, which `JsonCodec` and `TextCodec` can read."""
-        return await self._client.incr(self.key(key), by, ttl=ttl, timeout=timeout)
+        return await self._client.incr(self._scope.counter_key(key), by, ttl=ttl, timeout=timeout)
 
     async def expire(
         self, key: Data, ttl: Seconds, *, if_version: int | None = None, timeout: Seconds | None = None
@@ -148,7 +148,7 @@ class View(Generic[V]):
         limit: int | None = None,
         timeout: Seconds | None = None,
     ) -> AsyncGenerator[ViewItem[V], None]:
-        """See `Client.scan`. The prefix and the bounds are relative to the view, which the scan never leaves."""
+        """See `Client.scan`. Give the prefix and bounds without the view's prefix. For `keys_only`, see below."""
         first, last = self._scope.optional_key(start), self._scope.optional_key(end)
         scan = self._client.scan(self.key(prefix), start=first, end=last, limit=limit, timeout=timeout)
         async with contextlib.aclosing(scan):
@@ -242,7 +242,13 @@ class View(Generic[V]):
             lambda tx: function(self.within(tx)), keys=self._scope.keys(keys), lock=lock, lease=lease, timeout=timeout
         )
 
-    def within(self, tx: Transaction | ViewTransaction[Any]) -> ViewTransaction[V]:
+    @overload
+    def within(self, tx: Transaction | ViewTransaction[Any]) -> ViewTransaction[V]: ...
+
+    @overload
+    def within(self, tx: BlockingTransaction | BlockingViewTransaction[Any]) -> BlockingViewTransaction[V]: ...
+
+    def within(self, tx: Any) -> Any:
         """Use this view in a running transaction, so that one transaction can span several views.
 
         Args:

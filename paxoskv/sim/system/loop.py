@@ -18,7 +18,6 @@ from paxoskv.wire.net.machine import Machine
 
 _START_UNIX_MS: Final = 1_800_000_000_000
 _DRIFT_MAX: Final = 1e-4
-_RETRIEVAL_S: Final = 0.1
 _EXACT_TIMER_S_MAX: Final = 0.005
 _THREAD_S_MAX: Final = 0.002
 # Batches in which a killed process's tasks are cancelled, in case some catch the cancellation.
@@ -152,6 +151,10 @@ class ProcessLoop:
     `on_error` gets the exceptions that the process does not handle. A batch takes up to `batch_s`.
     """
 
+    retrieval_s = 0.1
+    """How long a task's exception may stay unretrieved before the process ends, without counting as ignored."""
+    task_class: type[asyncio.Task[Any]] = asyncio.Task
+
     def __init__(
         self, machine: Host, network: Sockets, batch_s: float, on_error: Callable[[BaseException], None]
     ) -> None:
@@ -209,8 +212,9 @@ class ProcessLoop:
 
     def _report_ignored_failures(self) -> None:
         """Report exceptions that no one has retrieved. asyncio does so only when the task is garbage collected."""
-        for failed_at, task in self._failed_tasks:
-            is_overdue = max(failed_at, self._resumes_at) + _RETRIEVAL_S < self._scheduler.now
+        just_ended = [(self._scheduler.now, task) for task in self._tasks if task.done()]
+        for failed_at, task in self._failed_tasks + just_ended:
+            is_overdue = max(failed_at, self._resumes_at) + self.retrieval_s < self._scheduler.now
             if is_overdue and task._log_traceback and (error := task.exception()) is not None:
                 self._on_error(error)
 
@@ -311,7 +315,7 @@ class ProcessLoop:
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> "asyncio.Task[Any]":
         options.pop("eager_start", None)
-        task = asyncio.Task(coroutine, loop=self, **options)  # type: ignore[arg-type]
+        task = self.task_class(coroutine, loop=self, **options)  # type: ignore[arg-type]
         self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
         return task
