@@ -49,7 +49,7 @@ class _OrderedTask(asyncio.Task[Any]):
     """Hashes by order of creation. asyncio keeps tasks in sets, whose order would otherwise follow their addresses."""
 
     def __init__(self, coroutine: Any, *, loop: Any, **options: Any) -> None:
-        self._number = next(loop.task_numbers)
+        self._number: int = next(loop.task_numbers)
         super().__init__(coroutine, loop=loop, **options)
 
     def __hash__(self) -> int:
