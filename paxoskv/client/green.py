@@ -3,6 +3,9 @@
 An event loop in a greenlet would look like the running loop of the application's thread. That breaks a second client,
 and libraries that refuse to run inside a loop, such as Django's ORM. So the loop gets a real thread, and wakes its
 callers through a socket, because green locks cannot be released from another thread.
+
+If threads are left unpatched, a call blocks all greenlets of its thread. It must not switch to another, because the
+application may hold an unpatched lock around it. A long wait for a lock or an event therefore only logs the cause.
 """
 
 import _thread
@@ -15,7 +18,15 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
+
+from paxoskv.client.mistakes import log_mistake
+
+_SILENT_WAIT_S: Final = 2.0
+_BLOCKS_GREENLETS: Final = (
+    "a wait for a lock or an event is blocking all greenlets, so none of them can end it; let gevent or eventlet "
+    "patch threads too, as monkey.patch_all() does by default"
+)
 
 
 def native_thread_starter() -> Any:
@@ -37,6 +48,21 @@ def _unpatched(name: str) -> Any:
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         return getattr(eventlet.original("_thread"), name)
     return None
+
+
+def _uses_greenlets() -> bool:
+    """Whether sockets are patched, or the caller is a greenlet of gevent."""
+    gevent, monkey, eventlet = [sys.modules.get(name) for name in ("gevent", "gevent.monkey", "eventlet.patcher")]
+    return bool(
+        (eventlet and eventlet.is_monkey_patched("socket"))
+        or (monkey and monkey.is_module_patched("socket"))
+        or (gevent and isinstance(gevent.getcurrent(), gevent.Greenlet))
+    )
+
+
+@functools.cache
+def _warn_once() -> None:
+    log_mistake(_BLOCKS_GREENLETS)
 
 
 class _Relay:
@@ -70,13 +96,18 @@ def _thread_state(process: int) -> Any:
 class Signal:
     """A one-time event for the thread or greenlet that creates it. Any thread may set it, without blocking."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_open_ended: bool = False) -> None:
         self._relay = None if native_thread_starter() is None else _own_relay()
+        self._may_block_greenlets = is_open_ended and self._relay is None and _uses_greenlets()
         self._lock = threading.Lock()
         self._lock.acquire()
 
     def wait(self) -> None:
         """Block until the signal is set."""
+        if self._may_block_greenlets:
+            if self._lock.acquire(timeout=_SILENT_WAIT_S):
+                return
+            _warn_once()
         self._lock.acquire()
 
     def set(self) -> None:
