@@ -1,4 +1,4 @@
-"""The single entry point for client requests, native and Redis alike, and the way back for their results.
+"""The single entry point for client requests, native, Redis and HTTP alike, and the way back for their results.
 
 Connections parse requests and encode replies. They reach the node only through the dispatcher, so a policy that applies
 to all requests belongs here.

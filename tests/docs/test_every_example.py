@@ -25,6 +25,7 @@ RUN_IN_FULL = [
     ("docs/reference/configuration.md", "toml", "tests/docs/test_reference.py"),
     ("docs/tutorial.md", "console python", "tests/docs/test_tutorial.py"),
     ("docs/guides/from-etcd.md", "console python", "tests/docs/test_from_etcd.py"),
+    ("docs/guides/http.md", "console", "tests/docs/test_http_guide.py"),
     ("docs/how-it-works.md", "python", "tests/docs/test_how_it_works.py"),
     ("docs/reference/python-api.md", "python generated", "tests/docs/test_api_reference.py"),
     ("docs/reference/sync-api.md", "python generated", "tests/docs/test_api_reference.py"),

@@ -122,7 +122,7 @@ BAD: dict[str, tuple[str | bytes, str, str]] = {
     "an unknown name of a node": (
         TEXT + 'listen = "127.0.0.1:1"\n',
         "table 1 has an unknown setting 'listen'",
-        "it takes cache_bytes, client, data, id, listen_client",
+        "it takes cache_bytes, client, data, id, listen_api, listen_client",
     ),
     "an unknown limit": (
         TEXT + "[limits]\nkeys = 1\n",

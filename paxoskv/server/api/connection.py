@@ -10,7 +10,7 @@ from functools import lru_cache, partial
 from typing import Final, cast
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
+from aiohttp.http import HttpProcessingError, HttpVersion11
 
 from paxoskv.core import errors
 from paxoskv.core.address import Address
@@ -86,8 +86,9 @@ class Connection(web.RequestHandler):
     def __init__(self, node: Node, routes: Routes, hosts: frozenset[str]) -> None:
         # A listing has two keys in its URL, at up to three characters for each byte.
         line_bytes_max = 6 * node.dispatcher.key_bytes_max + 2048
+        self._server = web.Server(self._respond, handler_cancellation=True)
         super().__init__(
-            web.Server(self._respond, handler_cancellation=True),
+            self._server,
             loop=node.context.loop,
             logger=_SILENT,
             access_log=None,  # type: ignore[arg-type]
@@ -124,6 +125,7 @@ class Connection(web.RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         super().connection_lost(exc)
         self._clients.http.pop(self, None)
+        del self._server.request_factory, self._server.request_handler  # Both are reference cycles.
         if self._backlog is not None:
             self._backlog.unwatch()
         self._backlog = None
@@ -132,8 +134,11 @@ class Connection(web.RequestHandler):
 
     def data_received(self, data: bytes) -> None:
         if data and self._is_idle:
-            self._is_idle, self._ticks_left = False, min(self._ticks_left, _REQUEST_TICKS)
-        super().data_received(data)
+            self._is_idle, self._ticks_left = False, self._ticks_left if self._is_excess else _REQUEST_TICKS
+        try:
+            super().data_received(data)
+        except Exception:  # A fault in the parser must not end the node.
+            self._socket.abort()
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -194,8 +199,9 @@ class Connection(web.RequestHandler):
             response = error.response()
         finally:
             self._is_idle, self._is_handling, self._ticks_left, self._reading = True, False, _IDLE_TICKS, None
-        # The rest of a refused body must not be taken for the next request.
-        if self._is_excess or self._dispatcher.stopping or not http.content.is_eof():
+        # A client without a login must not keep its place, and the rest of a refused body is no next request.
+        is_unwanted = self._is_excess or self._dispatcher.stopping or not self._session.is_authenticated
+        if is_unwanted or not http.content.is_eof():
             response.force_close()
         return response
 
@@ -203,6 +209,7 @@ class Connection(web.RequestHandler):
         self._check_sender(http)
         request = Request(http, self._session, partial(self._read_body, http))
         await self._log_in(http.headers.get("Authorization"))
+        self._check_open()
         if not request.route.takes and http.body_exists:
             raise errors.BadRequest("this request takes no body; give its parameters in the URL")
         handler = getattr(self._routes, request.route.name)
@@ -214,10 +221,16 @@ class Connection(web.RequestHandler):
         except TimeoutError:
             raise error_of(STOPPING) from None
 
+    def _check_open(self) -> None:
+        """After `_end` has reported that a request changed nothing, it must not run, even if it is now complete."""
+        if self._socket.is_closing():
+            raise errors.BadRequest("the connection is closed")
+
     def _check_sender(self, http: web.BaseRequest) -> None:
         if self._is_excess:
             raise errors.Overloaded(f"this node accepts at most {self._dispatcher.clients_max} connections")
-        # A browser adds one of these to each request of a page, which cannot remove them. "none" is the address bar.
+        # A browser adds Origin to every write of a page, and to every read whose answer the page could see. A page that
+        # embeds a value instead is stopped by the response's headers. "none" stands for the address bar.
         if "Origin" in http.headers or http.headers.get("Sec-Fetch-Site", "none") != "none":
             raise errors.PermissionDenied("web pages may not use this API; call it from your server")
         if not _is_own_host(http.headers.get("Host", "localhost"), self._hosts):
@@ -245,17 +258,22 @@ class Connection(web.RequestHandler):
             raise errors.AuthenticationFailed(_LOGIN) if is_anonymous else error_of(refusal)
 
     async def _read_body(self, http: web.BaseRequest, bytes_max: int) -> bytes:
-        if http.headers.get("Content-Encoding", "identity").lower() != "identity":
-            raise HttpError(errors.BadRequest("a body is stored as it is, so it cannot have a Content-Encoding"), 415)
+        codings = {*http.headers.getall("Content-Encoding", ()), *http.headers.getall("Transfer-Encoding", ())}
+        if {coding.lower() for coding in codings} - {"identity", "chunked"}:
+            raise HttpError(errors.BadRequest("a body is stored as it is, so it cannot be compressed"), 415)
         if "Content-Range" in http.headers:
             raise errors.BadRequest("a value is written as a whole, so it cannot have a Content-Range")
         body, partial_requests = bytearray(), self._dispatcher.partial_requests
         self._ticks_left = _REQUEST_TICKS
         try:
-            if (http.content_length or 0) <= bytes_max and http.headers.get("Expect", "").lower() == "100-continue":
+            is_waiting = http.version >= HttpVersion11 and http.headers.get("Expect", "").lower() == "100-continue"
+            if is_waiting and (http.content_length or 0) <= bytes_max:
                 self._socket.write(b"HTTP/1.1 100 Continue\r\n\r\n")
             while max(http.content_length or 0, len(body)) <= bytes_max:
                 if not (chunk := await http.content.readany()):
+                    self._check_open()
+                    if http.content_length not in (None, len(body)):
+                        raise ConnectionError
                     return bytes(body)
                 body += chunk
                 self._ticks_left = min(self._ticks_left + len(chunk) / _BYTES_PER_TICK, _REQUEST_TICKS)

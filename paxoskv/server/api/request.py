@@ -33,7 +33,8 @@ class Request:
 
     def __init__(self, http: web.BaseRequest, session: Session, read_body: Callable[[int], Awaitable[bytes]]) -> None:
         self.session, self.read_body, self._headers = session, read_body, http.headers
-        path, _, query = http.raw_path.partition("?")
+        target = http.raw_path if http.raw_path.startswith("/") else http.rel_url.raw_path_qs  # The absolute form.
+        path, _, query = target.partition("?")
         parts = path.split("/", 3)
         has_key, rest = len(parts) == 4, parts[-1]
         self.route = _find_route(path[: len(path) - len(rest)] if has_key else path, http.method)
@@ -42,6 +43,8 @@ class Request:
             name, _, value = pair.replace("+", " ").partition("=")
             # Clients remove the path segments "." and "..", even if they are encoded, so the key may be given here too.
             known = [each for each in self.route.parameters if each.islower()] + ["key"] * (has_key and not rest)
+            if name == "key" and has_key and rest:
+                raise BadRequest("the key is given both in the path and in ?key=; curl -T appends its file's name")
             if name not in known or name in self.query:
                 problem = "is given twice" if name in known else f"is unknown; this takes {', '.join(known) or 'none'}"
                 raise BadRequest(f"the parameter {name[:40]!r} {problem}")

@@ -29,6 +29,10 @@ _WAIT_S_DEFAULT: Final = 60.0
 _FUTURES: Final = FutureTarget()
 _TIME_UNKNOWN: Final = refusal(errors.Unavailable, TIME_UNKNOWN)
 _REUSED_ID: Final = f"this {schema.ID} was used for another write; give each write its own"
+_NO_RESULTS: Final = (
+    f"the first request with this {schema.ID} changed nothing, and its results were too large to be kept; "
+    "send it with a new id"
+)
 _OLD_ID: Final = (
     f"the {schema.ID} is too old: if an earlier request with it took effect, its result is no longer kept; "
     "read the key before you write again"
@@ -179,14 +183,17 @@ class Routes:
 def _raise_if_error(result: Result, operation: Operation, writes: bool) -> None:
     status = result.status
     if status == retry.VALUE_UNAVAILABLE and isinstance(result.value, bytes):
-        if result.value[0] != OK:  # The first copy has changed nothing, and only the key's value was not kept.
-            raise _failure(Result(result.value[0], None, result.version), 409 * (operation.kind == TRANSACTION))
-        raise errors.ValueUnavailable("the write took effect once, but its results were too large to be kept")
+        if result.value[0] == OK:
+            raise errors.ValueUnavailable("the write took effect once, but its results were too large to be kept")
+        if operation.kind == TRANSACTION:  # Its status does not tell whether a condition has failed.
+            raise HttpError(errors.BadRequest(_NO_RESULTS), 422)
+        raise _failure(Result(result.value[0], None, result.version))  # Only the key's value was not kept.
     if status == retry.REFUSED and operation.retry and result.version >= retry.timestamp_of(operation.retry):
         raise errors.OutcomeUnknown(_OLD_ID)
     if status >= operations.ERROR_STATUS_MIN:
-        error = error_of(result)
-        raise error if writes or error.definite else errors.Unavailable(str(error))
+        # A local variable for the error would form a reference cycle that holds the value.
+        is_unfinished_read = not (writes or errors.BY_STATUS[status].definite)
+        raise error_of(Result(errors.Unavailable.status, result.value, 0) if is_unfinished_read else result)
 
 
 def _failure(result: Result, status: int = 0, **details: object) -> HttpError:

@@ -32,7 +32,7 @@ _PARAMETERS: Final[dict[str, tuple[_Json, str]]] = {
     "keys_only": (_FLAG, "Leave the values out."),
     "If-Match": (_TAG, "Require this version, or with * that the key exists."),
     "If-None-Match": (_TAG, "With *, require that the key is absent. A read also takes a version."),
-    ID: (_UUID7, "A UUIDv7, as from /v1/id. Requests with the same id take effect at most once."),
+    ID: (_UUID7, "A UUIDv7, as from /v1/id. Repeats of a write with the same id take effect at most once."),
 }
 
 
