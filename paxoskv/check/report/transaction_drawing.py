@@ -12,13 +12,14 @@ from typing import Final, NamedTuple
 from paxoskv.check.sentences import name, printable
 from paxoskv.check.transactions.history import Transaction
 from paxoskv.check.transactions.result import Edge
-from paxoskv.check.transactions.text import describe_step, label, show
+from paxoskv.check.transactions.text import describe_step, label
 
 _MEANINGS: Final = {
     "ww": "the target overwrote the source's write",
     "wr": "the target read the source's write",
     "rw": "the source's read missed the target's write",
     "realtime": "the source finished before the target began",
+    "process": "one client ran the source and then the target",
 }
 _STEPS_MAX: Final = 20
 
@@ -55,8 +56,8 @@ def draw(transactions: Sequence[Transaction], cycle: Sequence[Edge], anchor: str
     shapes = []
     top = _MARGIN
     for index, transaction in enumerate(transactions):
-        keys = {cycle[index - 1].key, cycle[index].key} if cycle else set()
-        box = _box(transaction, keys, left, top)
+        touched = {cycle[index - 1].target_step, cycle[index].source_step} if cycle else set()
+        box = _box(transaction, touched, left, top)
         shapes.append(box)
         if cycle:
             shapes.append(_arrow(cycle[index], index + 1, anchor, box.bottom, is_last=index == len(cycle) - 1))
@@ -79,7 +80,7 @@ def legend(cycle: Sequence[Edge]) -> str:
         for kind, meaning in _MEANINGS.items()
         if kind in kinds
     )
-    shading = '<li><span class="swatch"></span><span>a step on the key of an adjoining arrow</span></li>'
+    shading = '<li><span class="swatch"></span><span>a step that an adjoining arrow rests on</span></li>'
     return f'<ul class="legend">{items}{shading}</ul>'
 
 
@@ -92,12 +93,12 @@ def to_html(text: str) -> str:
     return escape(text)
 
 
-def _box(transaction: Transaction, keys: Collection[str], left: int, top: int) -> _Shape:
+def _box(transaction: Transaction, touched: Collection[int | None], left: int, top: int) -> _Shape:
     outcome = {"ok": "", "failed": " (failed)", "unknown": " (unanswered)"}[transaction.outcome]
     title = _Paragraph("title", f"{label(transaction)} by client {name(transaction.client)}{outcome}")
     parts = []
     bottom = top + _PADDING
-    for style, text in (title, *_steps(transaction, keys)):
+    for style, text in (title, *_steps(transaction, touched)):
         lines = _text(text, style, left + _PADDING, bottom, _BOX_WIDTH - 2 * _PADDING)
         if style == "touched":
             parts.append(_rectangle("shading", left + 1, bottom, _BOX_WIDTH - 2, lines.bottom - bottom))
@@ -108,10 +109,9 @@ def _box(transaction: Transaction, keys: Collection[str], left: int, top: int) -
     return _Shape(f'<g class="transaction">{frame}{"".join(parts)}</g>', bottom)
 
 
-def _steps(transaction: Transaction, keys: Collection[str]) -> Iterator[_Paragraph]:
-    """The steps in order. Of a long transaction, those on `keys` are the last to be omitted."""
+def _steps(transaction: Transaction, touched: Collection[int | None]) -> Iterator[_Paragraph]:
+    """The steps in order. Of a long transaction, those in `touched` are the last to be omitted."""
     steps = transaction.steps
-    touched = {index for index, (_, key, _) in enumerate(steps) if show(key) in keys}
     shown = sorted(range(len(steps)), key=lambda index: index not in touched)[:_STEPS_MAX]
     previous = -1
     for index in (*sorted(shown), len(steps)):

@@ -11,7 +11,7 @@ from paxoskv.check.report.transaction_drawing import draw, legend, to_html
 from paxoskv.check.sentences import name, when
 from paxoskv.check.transactions.history import Transaction, TransactionHistory
 from paxoskv.check.transactions.result import Anomaly, TransactionResult
-from paxoskv.check.transactions.text import describe_interval, label
+from paxoskv.check.transactions.text import describe_interval, describe_weaker_level, label
 
 _TRANSACTIONS_MAX: Final = 1000
 """Maximum number of transactions shown for one anomaly."""
@@ -68,6 +68,8 @@ def _overview(history: TransactionHistory, result: TransactionResult) -> Iterato
     """The reason, the warnings and the index."""
     if result.reason not in result.headline:
         yield f"<p>{to_html(result.reason[:1].upper() + result.reason[1:])}</p>"
+    for sentence in describe_weaker_level(result):
+        yield f"<p>{to_html(sentence)}</p>"
     for warning in dict.fromkeys((*history.warnings, *result.warnings)):
         yield f'<p class="warning"><b class="unknown">Warning:</b> {to_html(warning)}</p>'
     if len(result.anomalies) > 1:
@@ -94,6 +96,14 @@ def _count(anomaly: Anomaly) -> str:
 def _anomaly(history: TransactionHistory, anomaly: Anomaly, anchor: str) -> Iterator[str]:
     yield f'<h2 class="illegal">{to_html(anomaly.name)}{_count(anomaly)}</h2>'
     yield f"<p>{to_html(anomaly.sentence)}</p>"
+    for number, case in enumerate(anomaly.cases, 1):
+        yield f"<h3>Case {number}</h3><p>{to_html(case.sentence)}</p>"
+        yield from _figures(history, case, f"{anchor}-case-{number}")
+    if not anomaly.cases:
+        yield from _figures(history, anomaly, anchor)
+
+
+def _figures(history: TransactionHistory, anomaly: Anomaly, anchor: str) -> Iterator[str]:
     transactions, cycle = anomaly.transactions[:_TRANSACTIONS_MAX], anomaly.cycle[:_TRANSACTIONS_MAX]
     if len(transactions) < len(anomaly.transactions):
         yield (

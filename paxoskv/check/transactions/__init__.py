@@ -8,5 +8,6 @@ order of its appends. From such facts `list_append` and `rw_register` infer a `g
     rw   the source read a version older than a write of the target
 
 Each edge holds in every execution that explains the history, so each cycle that `cycles` finds is a true anomaly. The
-converse needs the order of all writes. Where reads leave that open, `order_search` tries to complete it.
+converse needs the order of all writes. Where reads leave that open, `open_orders` tries to complete it: `forcing`
+derives what it can, and `order_search` tries the rest.
 """

@@ -9,9 +9,10 @@ from paxoskv.check.recording.assertion import HISTORY_NAME, REPORT_NAME, warn
 from paxoskv.check.report import write_html
 from paxoskv.check.transactions.checker import check_transactions
 from paxoskv.check.transactions.history import TransactionHistory
+from paxoskv.check.transactions.levels import STRICT_SERIALIZABLE
 from paxoskv.check.transactions.recorder import TransactionRecorder
-from paxoskv.check.transactions.result import STRICT_SERIALIZABLE, TransactionResult
-from paxoskv.check.transactions.text import explain
+from paxoskv.check.transactions.result import TransactionResult
+from paxoskv.check.transactions.text import describe_weaker_level, explain
 from paxoskv.check.verdict import Verdict
 
 
@@ -63,6 +64,7 @@ def assert_consistent(
             warn(message)
         return result
     lines = [result.headline, *(line for anomaly in result.anomalies for line in explain(anomaly, history.time_unit))]
+    lines += describe_weaker_level(result)
     try:
         directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-") if directory is None else directory)
         write_jsonl(directory / HISTORY_NAME, history)

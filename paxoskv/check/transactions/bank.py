@@ -8,14 +8,13 @@ import operator
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple, Self
 
 from paxoskv.check.key_value.normal import OutOfBudget
 from paxoskv.check.model.model import UNSET, Model, ModelOperation
 from paxoskv.check.model.search import ModelTask
 from paxoskv.check.transactions.findings import Findings
 from paxoskv.check.transactions.history import Atom, Transaction, TransactionHistory
-from paxoskv.check.transactions.order_search import DeadEnd
 from paxoskv.check.transactions.progress import Progress
 from paxoskv.check.transactions.text import label, show
 from paxoskv.check.verdict import Verdict
@@ -26,6 +25,21 @@ _AMOUNTS_MAX: Final = 20_000_000
 """The search holds one number per account and transaction, and is not tried beyond this many."""
 _UNORDERED_MAX: Final = 200
 """Without real time, any transaction can come next, and a search among more has no chance to finish."""
+_BEFORE_MAX: Final = 3
+_REMAINING_MAX: Final = 8
+
+
+class DeadEnd(NamedTuple):
+    """The furthest that the search got."""
+
+    placed: int
+    nearby: list[int]
+    """The last transactions that were placed, and the earliest that were left."""
+
+    @classmethod
+    def between(cls, placed: list[int], remaining: list[int]) -> Self:
+        """The dead end after the transactions in `placed`."""
+        return cls(len(placed), placed[-_BEFORE_MAX:] + remaining[:_REMAINING_MAX])
 
 
 class TooLarge(Exception):

@@ -1,5 +1,6 @@
 """Checks a history of transactions against a consistency level."""
 
+import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -9,31 +10,38 @@ from paxoskv.check.checker import BUDGET
 from paxoskv.check.key_value.normal import OutOfBudget, Tick
 from paxoskv.check.transactions.bank import Bank, TooLarge
 from paxoskv.check.transactions.cycles import find_cycles
+from paxoskv.check.transactions.doubts import doubt_about_pass
 from paxoskv.check.transactions.findings import Findings
 from paxoskv.check.transactions.history import BANK, LIST_APPEND, TransactionHistory
-from paxoskv.check.transactions.list_append import ListAppend
-from paxoskv.check.transactions.order_search import DeadEnd, OrderSearch
-from paxoskv.check.transactions.progress import Progress, TimedOut
-from paxoskv.check.transactions.result import (
-    CONSISTENCY_LEVELS,
-    READ_COMMITTED,
-    SNAPSHOT_ISOLATION,
+from paxoskv.check.transactions.levels import (
+    BANK_LEVELS,
+    LEVELS,
     STRICT_SERIALIZABLE,
-    Anomaly,
-    TransactionResult,
+    Isolation,
+    Level,
+    Ordering,
+    find_level,
 )
+from paxoskv.check.transactions.links import CYCLE_NAMES
+from paxoskv.check.transactions.list_append import ListAppend
+from paxoskv.check.transactions.open_orders import decide_open_orders
+from paxoskv.check.transactions.progress import Progress, TimedOut
+from paxoskv.check.transactions.result import NO_VALID_ORDER, Anomaly, TransactionResult
 from paxoskv.check.transactions.rw_register import RwRegister
+from paxoskv.check.transactions.sessions import add_session_edges, find_sessions
 from paxoskv.check.transactions.text import label
-from paxoskv.check.transactions.validation import check_history
+from paxoskv.check.transactions.validation import InvalidTransaction, check_history
 from paxoskv.check.verdict import Verdict
 
-BANK_NEEDS_SNAPSHOTS: Final = "read committed allows a bank to show any total; use snapshot-isolation or a higher level"
-
-_CYCLES: Final = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
-_CYCLE_ORDER: Final = (*_CYCLES, *(f"{name}-realtime" for name in _CYCLES))
-
-_Search = Callable[[int, bool], DeadEnd | None]
-"""Takes a budget, and whether the order must respect real time. Returns None if there is an order."""
+_WEAKEST_VIOLATED: Final = {
+    **dict.fromkeys(("G1a", "G1b", "G1c"), Isolation.READ_COMMITTED),
+    **dict.fromkeys(
+        ("G-single", "G-nonadjacent", "lost-update", "wrong-total", "negative-balance"), Isolation.SNAPSHOT
+    ),
+    "G2-item": Isolation.SERIAL,
+}
+"""The weakest isolation that an anomaly is known to rule out. It saves checking the levels from there on."""
+_WEAKER_BUDGET_SHARE: Final = 10
 
 
 def check_transactions(
@@ -52,7 +60,8 @@ def check_transactions(
 
     Args:
         history: The transactions to check. To check a recorder's, pass its `history()`.
-        consistency: "strict-serializable", "serializable", "snapshot-isolation" or "read-committed".
+        consistency: "strict-serializable", "serializable", "snapshot-isolation", "read-committed" or
+            "read-uncommitted", or one of the last four after "strong-session-". Elle's other names are accepted.
         overdrafts: Whether a bank may have negative balances. With None, a read of one makes the verdict unknown.
         budget: The number of states that the search may visit. If it needs more, the verdict is ok but not confirmed.
         timeout: Seconds after which the check stops, or None for no limit. The verdict is then unknown, unless an
@@ -64,7 +73,8 @@ def check_transactions(
 
     Raises:
         ValueError: The history does not fit its model, for example because a written value is not unique. Also raised
-            for an unknown level, a negative timeout, or a bank at "read-committed".
+            for an unknown level, a negative timeout, a bank at a level that does not apply to it, or overlapping
+            transactions of one client at a strong session level.
         TypeError: `history` is not a `TransactionHistory`.
     """
     if not isinstance(history, TransactionHistory):
@@ -72,27 +82,46 @@ def check_transactions(
             f"expected transactions, not a {type(history).__name__}; for single operations, use check or "
             "assert_linearizable"
         )
-    if consistency not in CONSISTENCY_LEVELS:
-        raise ValueError(f"consistency is {consistency!r}; it must be one of {', '.join(CONSISTENCY_LEVELS)}")
+    level = find_level(consistency)
     if timeout is not None and not timeout >= 0:
         raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
-    if history.model == BANK and consistency == READ_COMMITTED:
-        raise ValueError(BANK_NEEDS_SNAPSHOTS)
+    if history.model == BANK and not level.applies_to_bank:
+        raise ValueError(BANK_LEVELS)
     began = time.perf_counter()
-    check = _Check(history, consistency, budget, Progress(timeout, tick))
-    result = check.run(overdrafts)
+    progress = Progress(timeout, tick)
+    result = _Check(history, level, budget, progress).run(overdrafts)
+    if result.anomalies and not result.timed_out:
+        result.weaker_level = _find_weaker_level(history, result, overdrafts, budget // _WEAKER_BUDGET_SHARE, progress)
     result.seconds = time.perf_counter() - began
     return result
 
 
+def _find_weaker_level(
+    history: TransactionHistory, failure: TransactionResult, overdrafts: bool | None, budget: int, progress: Progress
+) -> str | None:
+    """The first level below the violated one at which the history is confirmed."""
+    violated, names = find_level(failure.consistency), {anomaly.name for anomaly in failure.anomalies}
+    for level in LEVELS:
+        is_ruled_out = any(_WEAKEST_VIOLATED[name] <= level.isolation for name in names & _WEAKEST_VIOLATED.keys())
+        if not level.is_weaker_than(violated) or is_ruled_out or (history.model == BANK and not level.applies_to_bank):
+            continue
+        with contextlib.suppress(InvalidTransaction, MemoryError):  # A session level refuses overlapping transactions.
+            result = _Check(history, level, budget, progress).run(overdrafts)
+            if result.confirmed:
+                return level.name
+            names |= {anomaly.name for anomaly in result.anomalies}
+    return None
+
+
 class _Check:
-    def __init__(self, history: TransactionHistory, consistency: str, budget: int, progress: Progress) -> None:
+    def __init__(self, history: TransactionHistory, level: Level, budget: int, progress: Progress) -> None:
+        self._level = level
         self._history = history
         self._budget = budget
         self._progress = progress
         self._findings = Findings(history.transactions)
         self._cycles: dict[str, Anomaly] = {}
-        self._result = TransactionResult(Verdict.UNKNOWN, history.model, consistency)
+        self._result = TransactionResult(Verdict.UNKNOWN, history.model, level.name)
         self._result.outcomes = dict(Counter(each.outcome for each in history))
         self._result.clients = len({each.client for each in history})
 
@@ -109,31 +138,29 @@ class _Check:
                 self._check_dependencies()
         except TimedOut:
             result.timed_out, result.reason = True, "timed out; raise --timeout"
-        cycles = [self._cycles[name] for name in _CYCLE_ORDER if name in self._cycles]
+        cycles = [self._cycles[name] for name in CYCLE_NAMES if name in self._cycles]
         result.anomalies += [*self._findings.anomalies(), *cycles]
         if result.anomalies:
             result.verdict, result.reason = Verdict.ILLEGAL, ""
             if result.timed_out:
                 result.warnings.append("timed out, so there may be other anomalies and shorter cycles")
-        elif result.verdict is Verdict.OK:
-            self._warn_about_weak_pass()
+        elif result.verdict is Verdict.OK and (doubt := doubt_about_pass(history)):
+            result.warnings.append(f"{doubt}, so the pass proves little")
         return result
 
     def _check_dependencies(self) -> None:
-        history, consistency = self._history, self._result.consistency
-        inference = (ListAppend if history.model == LIST_APPEND else RwRegister)(history, consistency, self._progress)
+        history, level, progress = self._history, self._level, self._progress
+        sessions = find_sessions(history, progress) if level.ordering is Ordering.SESSION else []
+        inference = (ListAppend if history.model == LIST_APPEND else RwRegister)(history, level, progress)
         self._findings = inference.findings
         inference.run()
-        find_cycles(inference.graph, history.transactions, consistency, self._progress, self._cycles)
-
-        def search(budget: int, real_time: bool) -> DeadEnd | None:
-            if not inference.open_orders():
-                return None
-            is_split = consistency == SNAPSHOT_ISOLATION
-            return OrderSearch(inference, is_split=is_split, respects_real_time=real_time).run(budget)
-
+        find_cycles(inference.graph, history.transactions, level, progress, self._cycles)
+        # Only now, so that a cycle is blamed on a session only if there is none without.
+        if sessions and not self._cycles:
+            add_session_edges(inference, sessions)
+            find_cycles(inference.graph, history.transactions, level, progress, self._cycles)
         if not self._cycles and not self._findings.anomalies():
-            self._confirm(search)
+            self._confirm(lambda: decide_open_orders(inference, self._budget), "explains all reads")
 
     def _check_bank(self, overdrafts: bool | None) -> None:
         result = self._result
@@ -144,48 +171,38 @@ class _Check:
         if self._findings.anomalies():
             return
         # Transfers read nothing, so a bank that satisfies snapshot isolation is also serializable.
-        self._confirm(
-            lambda budget, real_time: bank.search(budget, respects_real_time=real_time),
-            "explains all reads without an overdraft" if overdrafts is False else "explains all reads",
-        )
+        goal = "explains all reads without an overdraft" if overdrafts is False else "explains all reads"
+        self._confirm(lambda: self._search_bank(bank, goal), goal)
         if bank.open_question:
             result.verdict, result.confirmed, result.reason = Verdict.UNKNOWN, False, bank.open_question
 
-    def _confirm(self, search: _Search, goal: str = "explains all reads") -> None:
+    def _search_bank(self, bank: Bank, goal: str) -> Anomaly | None:
+        # Most stores respect real time even where they do not promise it, and that leaves far fewer choices.
+        is_strict = self._level.ordering is Ordering.REAL_TIME
+        dead_end = bank.search(self._budget if is_strict else self._budget // 2, respects_real_time=True)
+        if dead_end is not None and not is_strict:
+            dead_end = bank.search(self._budget // 2, respects_real_time=False)
+        if dead_end is None:
+            return None
+        nearby = tuple(self._history.transactions[index] for index in dead_end.nearby)
+        sentence = (
+            f"No order of the transactions {goal}. The longest attempt ended after {dead_end.placed:,} of "
+            f"them, among {', '.join(map(label, nearby))}."
+        )
+        return Anomaly(NO_VALID_ORDER, sentence, nearby)
+
+    def _confirm(self, search: Callable[[], Anomaly | None], goal: str) -> None:
         """Settle a history in which no anomaly was found. A search that gives up leaves that verdict."""
         result = self._result
         try:
-            dead_end = self._run_search(search)
+            anomaly = search()
         except OutOfBudget:
             result.reason = f"the search for an order that {goal} ran out of its budget; raise --budget"
         except TooLarge as error:
             result.reason = str(error)
         else:
-            result.confirmed = dead_end is None
-            if dead_end is not None:
-                nearby = tuple(self._history.transactions[index] for index in dead_end.nearby)
-                sentence = (
-                    f"No order of the transactions {goal}. The longest attempt ended after {dead_end.placed:,} of "
-                    f"them, among {', '.join(map(label, nearby))}."
-                )
-                result.anomalies.append(Anomaly("no-valid-order", sentence, nearby))
+            result.confirmed = anomaly is None
+            result.anomalies += [] if anomaly is None else [anomaly]
         result.verdict = Verdict.OK
-        if result.confirmed and result.consistency == STRICT_SERIALIZABLE and not self._history.has_real_time:
+        if result.confirmed and self._level.ordering is Ordering.REAL_TIME and not self._history.has_real_time:
             result.confirmed, result.reason = False, "the history is serializable, but says nothing about real time"
-
-    def _run_search(self, search: _Search) -> DeadEnd | None:
-        if self._result.consistency == STRICT_SERIALIZABLE:
-            return search(self._budget, True)
-        # Most stores respect real time even where they do not promise it, and that leaves far fewer choices.
-        try:
-            if search(self._budget // 2, True) is None:
-                return None
-        except OutOfBudget:
-            if self._history.model == BANK:
-                raise  # Its other search is only for short histories, and takes longer.
-        return search(self._budget // 2, False)
-
-    def _warn_about_weak_pass(self) -> None:
-        steps = (step for each in self._history if each.outcome == "ok" for step in each.steps)
-        if not any(action == "r" for action, _, _ in steps):
-            self._result.warnings.append("no committed transaction read anything, so the pass proves little")

@@ -12,39 +12,19 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from paxoskv.check.transactions.graph import KINDS, RW, WR, WW, Dependency, Graph, components
+from paxoskv.check.transactions.graph import PROCESS, RW, WR, WW, Dependency, Graph, components
 from paxoskv.check.transactions.history import Transaction
+from paxoskv.check.transactions.levels import Isolation, Level, Ordering
+from paxoskv.check.transactions.links import Link, name_cycle, shortened, to_anomaly
 from paxoskv.check.transactions.progress import Progress
-from paxoskv.check.transactions.result import (
-    READ_COMMITTED,
-    SNAPSHOT_ISOLATION,
-    STRICT_SERIALIZABLE,
-    Anomaly,
-    Edge,
-)
-from paxoskv.check.transactions.text import label, show, show_key
+from paxoskv.check.transactions.result import Anomaly
 
 _EDGES_PER_SHAPE_MAX: Final = 1_000_000
 """Once there is a cycle to show, the search for other or shorter ones stops after this much work."""
 
-_MEANINGS: Final = {
-    "G0": "Their writes are ordered in a cycle (a dirty write).",
-    "G1c": "Each read or overwrote a write of the one before it (circular information flow).",
-    "G-single": "One of them missed a write that precedes it through the others (read skew).",
-    "G-nonadjacent": "They saw writes in incompatible orders (as in a long fork).",
-    "G2-item": "Two in a row each missed a write of the next one (as in write skew).",
-}
-_REAL_TIME_MEANINGS: Final = {
-    "G0": "The order of their writes contradicts real time.",
-    "G1c": "A write was read, directly or through others, by a transaction that finished before the writer began.",
-    "G-single": "One of them missed a write that real time puts before it (a stale read).",
-    "G-nonadjacent": "They missed each other's writes in an order that contradicts real time.",
-    "G2-item": "They missed each other's writes in an order that contradicts real time.",
-}
-
 
 class _Shape(NamedTuple):
-    """A finite automaton over the kinds of a path's edges. It starts in state 0."""
+    """A finite automaton over the kinds of a path's edges. It starts in state 0, and takes a session edge for ww."""
 
     name: str
     transitions: tuple[dict[int, int], ...]
@@ -63,21 +43,14 @@ _G1C_REAL_TIME: Final = _Shape("G1c-realtime", ({WW: 0, WR: 0},), (0,))
 _G0_REAL_TIME: Final = _Shape("G0-realtime", ({WW: 0},), (0,))
 
 
-class _Link(NamedTuple):
-    source: int
-    target: int
-    dependency: Dependency | None
-    """None for a real-time edge."""
-
-
 def find_cycles(
-    graph: Graph, transactions: Sequence[Transaction], consistency: str, progress: Progress, found: dict[str, Anomaly]
+    graph: Graph, transactions: Sequence[Transaction], level: Level, progress: Progress, found: dict[str, Anomaly]
 ) -> None:
     """Add an example of each forbidden kind of cycle to `found`, which keeps them if the time runs out."""
     search = _CycleSearch(graph, transactions, progress, found)
     everything = list(components(range(graph.size), graph.successors.__getitem__, progress))
-    search.find_dependency_cycles(_regions(everything), consistency)
-    if consistency == STRICT_SERIALIZABLE:
+    search.find_dependency_cycles(_regions(everything), level.isolation)
+    if level.ordering is Ordering.REAL_TIME:
         search.find_real_time_cycles(everything)
 
 
@@ -96,13 +69,13 @@ class _CycleSearch:
         self._found = found
         self._work = 0
 
-    def find_dependency_cycles(self, regions: dict[int, int], consistency: str) -> None:
+    def find_dependency_cycles(self, regions: dict[int, int], isolation: Isolation) -> None:
         """Search the cycles without a real-time edge. `regions` holds the nodes that are on any cycle."""
         graph = self._graph
-        for shape, weakest in ((_G0, WW), (_G1C, WR)):
+        for shape, weakest in ((_G0, PROCESS), (_G1C, WR)):
             strong = _regions(components(regions, self._successors_up_to(weakest, regions), self._progress))
             self._search_regions(shape, strong, strong)
-        if consistency == READ_COMMITTED:
+        if isolation < Isolation.SNAPSHOT:
             return
 
         def event_successors(event: int) -> list[int]:
@@ -113,7 +86,7 @@ class _CycleSearch:
         # The wider shape first: it succeeds at once, which lets the search for the narrower one give up.
         self._search_regions(_G_NONADJACENT, nonadjacent, nonadjacent)
         self._search_regions(_G_SINGLE, nonadjacent, nonadjacent)
-        if consistency != SNAPSHOT_ISOLATION:
+        if isolation is Isolation.SERIAL:
             edges = (edge for node in regions for edge in graph.successors[node].items())
             pivots = {target for target, dependency in edges if dependency.kind == RW and target in regions}
             self._search_regions(_G2_ITEM, regions, pivots)
@@ -174,17 +147,20 @@ class _CycleSearch:
         )
         # With a dependency in place of the real-time edge, this is a cycle that needs no real time.
         if path and source not in self._graph.successors[path[-1].target]:
-            self._record([*path, _Link(path[-1].target, source, None)])
+            self._record([*path, Link(path[-1].target, source, None)])
+
+    def _best(self, shape: _Shape) -> Anomaly | None:
+        return self._found.get(shape.name) or self._found.get(f"{shape.name}-process")
 
     def _should_stop(self, shape: _Shape) -> bool:
-        best = self._found.get(shape.name)
+        best = self._best(shape)
         return (best is not None and len(best.cycle) == 2) or (bool(self._found) and self._work > _EDGES_PER_SHAPE_MAX)
 
     def _shortest_path(
         self, shape: _Shape, source: int, may_visit: Callable[[int], bool], is_goal: Callable[[int], bool], closing: int
-    ) -> list[_Link]:
+    ) -> list[Link]:
         """A path of this shape that, with `closing` more edges, beats the best cycle so far. Empty if none does."""
-        best = self._found.get(shape.name)
+        best = self._best(shape)
         remaining = math.inf if best is None else len(best.cycle) - 1 - closing
         origins: dict[tuple[int, int], tuple[tuple[int, int], Dependency]] = {}
         expanded_hubs: set[tuple[int, int]] = set()
@@ -210,7 +186,7 @@ class _CycleSearch:
         successors, transitions = self._graph.successors, shape.transitions[origin[1]]
         steps = []
         for target, dependency in successors[origin[0]].items():
-            state = transitions.get(dependency.kind)
+            state = transitions.get(WW if dependency.kind == PROCESS else dependency.kind)
             if state is None:
                 continue
             if target < self._graph.size:
@@ -229,44 +205,24 @@ class _CycleSearch:
         origin: tuple[int, int],
         target: int,
         dependency: Dependency,
-    ) -> list[_Link]:
+    ) -> list[Link]:
         path = []
         while True:
             # An edge through a hub may have a parallel one of a lower kind.
             direct = self._graph.successors[origin[0]].get(target, dependency)
-            path.append(_Link(origin[0], target, direct if direct.kind < dependency.kind else dependency))
+            path.append(Link(origin[0], target, direct if direct.kind < dependency.kind else dependency))
             if origin not in origins:
                 return path[::-1]
             target = origin[0]
             origin, dependency = origins[origin]
 
-    def _record(self, cycle: list[_Link]) -> None:
-        kind = _classify([None if link.dependency is None else link.dependency.kind for link in cycle])
-        needs_real_time = any(link.dependency is None or link.dependency.real_time for link in cycle)
-        name = f"{kind}-realtime" if needs_real_time else kind
+    def _record(self, cycle: list[Link]) -> None:
+        name = name_cycle(cycle := shortened(cycle))
         if name not in self._found or len(cycle) < len(self._found[name].cycle):
-            first = cycle.index(min(cycle, key=lambda link: link.source))
-            cycle = cycle[first:] + cycle[:first]
-            meaning = (_REAL_TIME_MEANINGS if needs_real_time else _MEANINGS)[kind]
-            sentence = f"{len(cycle):,} transactions form a cycle. {meaning}"
-            members = tuple(self._transactions[link.source] for link in cycle)
-            self._found[name] = Anomaly(name, sentence, members, tuple(map(self._explain, cycle)))
-
-    def _explain(self, link: _Link) -> Edge:
-        source, target, dependency = self._transactions[link.source], self._transactions[link.target], link.dependency
-        names = {"source": label(source), "target": label(target)}
-        if dependency is None:
-            kind, key, template = "realtime", "", "{source} finished before {target} began"
-        else:
-            kind, key, template = KINDS[dependency.kind], show(dependency.key), dependency.template
-            names |= {"key": show_key(dependency.key), "old": show(dependency.old), "new": show(dependency.new)}
-            if dependency.real_time is not None:
-                names["earlier"], names["later"] = (label(self._transactions[each]) for each in dependency.real_time)
-        sentence = f"{{source}} precedes {{target}}, because {template}.".format_map(names)
-        return Edge(source.number, target.number, kind, key, sentence)
+            self._found[name] = to_anomaly(cycle, self._transactions)
 
 
-def _first_loop(path: list[_Link]) -> list[_Link]:
+def _first_loop(path: list[Link]) -> list[Link]:
     """The first simple cycle in a closed path.
 
     A shortest path repeats a transaction only to leave by an rw edge after it first arrived by one. The loop in between
@@ -278,12 +234,3 @@ def _first_loop(path: list[_Link]) -> list[_Link]:
         if link.target in positions:
             return path[positions[link.target] : position + 1]
     raise AssertionError("the path is not closed")
-
-
-def _classify(kinds: list[int | None]) -> str:
-    """Adya's name for a cycle with edges of these kinds, where None is real time."""
-    anti_dependencies = kinds.count(RW)
-    if anti_dependencies < 2:
-        return "G-single" if anti_dependencies else "G1c" if WR in kinds else "G0"
-    is_adjacent = any(kinds[at - 1] == kinds[at] == RW for at in range(len(kinds)))
-    return "G2-item" if is_adjacent else "G-nonadjacent"

@@ -8,9 +8,11 @@ from paxoskv.check.transactions.history import Atom
 from paxoskv.check.transactions.progress import Progress
 
 WW: Final = 0
-WR: Final = 1
-RW: Final = 2
-KINDS: Final = ("ww", "wr", "rw")
+PROCESS: Final = 1
+"""One client ran the source and then the target. Such edges exist only at the strong session levels."""
+WR: Final = 2
+RW: Final = 3
+KINDS: Final = ("ww", "process", "wr", "rw")
 
 
 class Dependency(NamedTuple):
@@ -18,12 +20,14 @@ class Dependency(NamedTuple):
 
     kind: int
     template: str
-    """A sentence about {source}, {target}, {key}, {old}, {new}, {earlier} and {later}."""
+    """A sentence about {source}, {target}, {key}, {old}, {new}, and the transactions below."""
     key: Atom
     old: Any
     new: Any = None
     real_time: tuple[int, int] | None = None
-    """If the edge holds only because one transaction finished before another began: those two."""
+    """If the edge holds only because one transaction finished before another began: {earlier} and {later}."""
+    writers: tuple[int, int] | None = None
+    """If the edge follows from an order of two writers that the reads do not show: {first} and {second}."""
 
 
 class Graph:

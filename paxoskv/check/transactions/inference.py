@@ -7,15 +7,18 @@ from typing import Any, NamedTuple
 from paxoskv.check.transactions.findings import Findings
 from paxoskv.check.transactions.graph import Graph
 from paxoskv.check.transactions.history import Atom, TransactionHistory
+from paxoskv.check.transactions.levels import Isolation, Level
 from paxoskv.check.transactions.progress import Progress
-from paxoskv.check.transactions.result import READ_COMMITTED
 from paxoskv.check.transactions.validation import Write, index_writes
 
 
 class OpenOrder(NamedTuple):
     """The writes to one key whose order the graph does not settle."""
 
-    readers_by_writer: dict[int, list[int]]
+    key: Atom
+    values: dict[int, Atom]
+    """What each writer wrote."""
+    readers: dict[int, list[int]]
     """For each writer, the transactions that must read its value before the next writer replaces it."""
     initial_readers: list[int]
 
@@ -23,11 +26,12 @@ class OpenOrder(NamedTuple):
 class Inference(abc.ABC):
     """Derives the graph and the anomalies of single reads. Transactions are named by their index in the history."""
 
-    def __init__(self, history: TransactionHistory, consistency: str, progress: Progress) -> None:
+    def __init__(self, history: TransactionHistory, level: Level, progress: Progress) -> None:
         self.history = history
         self.transactions = history.transactions
-        self.consistency = consistency
-        self.has_snapshots = consistency != READ_COMMITTED
+        self.level = level
+        self.allows_dirty_reads = level.isolation is Isolation.READ_UNCOMMITTED
+        self.has_snapshots = level.isolation >= Isolation.SNAPSHOT
         """Whether a transaction reads one state. If not, reads need not repeat and rw edges constrain nothing."""
         self.progress = progress
         self.writes = index_writes(history, progress.over(history))
@@ -50,6 +54,8 @@ class Inference(abc.ABC):
         if write is None:
             template = "{0} read {key} = {result}, but no transaction wrote {value} to {key}."
             self.findings.add("garbage-read", template, reader, key=key, result=result, value=value)
+        elif self.allows_dirty_reads:
+            return write
         elif self.transactions[write.writer].outcome == "failed":
             template = "{0} read {key} = {result}, but {1}, which wrote {value}, failed (an aborted read)."
             self.findings.add("G1a", template, reader, write.writer, key=key, result=result, value=value)

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 from paxoskv.check.transactions.graph import RW, WR, WW, Dependency
 from paxoskv.check.transactions.history import Atom, Transaction, TransactionHistory
 from paxoskv.check.transactions.inference import Inference, OpenOrder
+from paxoskv.check.transactions.levels import Isolation, Level
 from paxoskv.check.transactions.progress import Progress
-from paxoskv.check.transactions.result import SNAPSHOT_ISOLATION
 from paxoskv.check.transactions.validation import Write
 
 _FOLLOWS: Final = "{target} appended {new} to {key} directly after {source} appended {old}"
@@ -32,12 +32,15 @@ def _have_same_snapshot(one: _Read, other: _Read) -> bool:
 
 
 class ListAppend(Inference):
-    def __init__(self, history: TransactionHistory, consistency: str, progress: Progress) -> None:
-        super().__init__(history, consistency, progress)
+    def __init__(self, history: TransactionHistory, level: Level, progress: Progress) -> None:
+        super().__init__(history, level, progress)
         self._reads: defaultdict[Atom, list[_Read]] = defaultdict(list)
         self._open_orders: list[OpenOrder] = []
+        self._dirty: set[tuple[Atom, Atom]] = set()
 
     def run(self) -> None:
+        if self.allows_dirty_reads:
+            self._forget_uncommitted_appends()
         for index, transaction in enumerate(self.progress.over(self.transactions)):
             if transaction.outcome == "ok":
                 self._collect_reads(index, transaction)
@@ -53,7 +56,16 @@ class ListAppend(Inference):
 
     def open_orders(self) -> list[OpenOrder]:
         # Unread appends can take any order that the graph allows, unless their writers must also not overlap.
-        return self._open_orders if self.consistency == SNAPSHOT_ISOLATION else []
+        return self._open_orders if self.level.isolation is Isolation.SNAPSHOT else []
+
+    def _forget_uncommitted_appends(self) -> None:
+        """An element that may have been rolled back says nothing about the order of the committed ones."""
+        for transaction in self.progress.over(self.transactions):
+            if transaction.outcome != "ok":
+                self._dirty.update((key, value) for action, key, value in transaction.steps if action != "r")
+        self._dirty -= {(key, element) for key, state in self.history.initial.items() for element in state or ()}
+        for key, element in self._dirty:
+            del self.writes[key][element]
 
     def _collect_reads(self, index: int, transaction: Transaction) -> None:
         appended: dict[Atom, list[Atom]] = {}
@@ -64,6 +76,12 @@ class ListAppend(Inference):
                 appended.setdefault(key, []).append(value)
                 continue
             elements, own = value or (), appended.get(key, ())
+            if self.allows_dirty_reads:
+                # The read shows the order of appends, but need not follow any of them.
+                self._reads[key].append(
+                    _Read(index, tuple([each for each in elements if (key, each) not in self._dirty]), 0)
+                )
+                continue
             read = _Read(index, elements, len(elements) - len(own))
             if own and list(elements[-len(own) :]) != own:
                 template = "{0} read {key} = {result}, which does not end with its own appends up to {own}."
@@ -121,7 +139,7 @@ class ListAppend(Inference):
                 write = self.trace(read.reader, key, read.elements, element)
                 if write is None:
                     is_valid = False
-                elif write.previous is not None and write.previous not in seen:
+                elif write.previous in self.writes[key] and write.previous not in seen:
                     template = "{0} read {key} = {result}, but {1} appended {previous} before {element}."
                     values = {"key": key, "result": read.elements, "previous": write.previous, "element": element}
                     self.findings.add("incompatible-order", template, read.reader, write.writer, **values)
@@ -164,7 +182,7 @@ class ListAppend(Inference):
                 if last is not None:
                     graph.add(last.writer, write.writer, Dependency(WW, _UNREAD, key, order[-1], element))
         if len(unread) > 1:
-            self._open_orders.append(OpenOrder({writer: [] for writer in unread}, []))
+            self._open_orders.append(OpenOrder(key, unread, {writer: [] for writer in unread}, []))
         self._add_reads(key, order, first_positions, unread)
 
     def _add_reads(

@@ -1,7 +1,7 @@
-"""Searches for an execution that explains a history whose dependency graph has no forbidden cycle.
+"""Searches for an order of events that explains a group of transactions.
 
-The search places events one at a time, each after its predecessors in the graph. A transaction is one event, or under
-snapshot isolation two: its snapshot and its commit. Each `OpenOrder` adds two rules, kept as counters:
+The search places events one at a time, each after its predecessors in the graph. Each `OpenOrder` adds two rules, kept
+as counters:
 
 - A write must wait until all readers of the key's current value are placed.
 - Between a writer's snapshot and its commit, no other writer of the key may take its snapshot.
@@ -9,153 +9,150 @@ snapshot isolation two: its snapshot and its commit. Each `OpenOrder` adds two r
 With unique values, what can follow depends only on the set of placed events, not on their order (Biswas and Enea, "On
 the complexity of checking transactional consistency", 2019). That set is remembered at each choice. An event is *safe*
 if placing it early can never block another. Safe events are placed as soon as possible, without a choice.
+
+At a dead end, some events wait for each other in a cycle. The search returns to the last choice that this deadlock
+depends on, and skips the unrelated ones that it has made since.
 """
 
 import bisect
 import math
 import random
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple
 
 from paxoskv.check.key_value.normal import OutOfBudget
-from paxoskv.check.transactions.inference import Inference, OpenOrder
+from paxoskv.check.transactions.events import Events
+from paxoskv.check.transactions.inference import OpenOrder
+from paxoskv.check.transactions.result import NO_VALID_ORDER, Anomaly
+from paxoskv.check.transactions.text import label, show_key
 
 _STATES_PER_FAILED_TEST: Final = 0.25
 """An event that cannot be placed yet counts as part of a state, so that the budget also limits time."""
-_BEFORE_MAX: Final = 3
-_REMAINING_MAX: Final = 8
-
+_NAMES_MAX: Final = 8
 
 _Rank = tuple[float, int]
 """An event's priority and number."""
-
-
-class DeadEnd(NamedTuple):
-    """The furthest that the search got."""
-
-    placed: int
-    nearby: list[int]
-    """The last transactions that were placed, and the earliest that were left."""
-
-    @classmethod
-    def between(cls, placed: list[int], remaining: list[int]) -> Self:
-        """The dead end after the transactions in `placed`."""
-        return cls(len(placed), placed[-_BEFORE_MAX:] + remaining[:_REMAINING_MAX])
+_FIRST: Final[_Rank] = (-math.inf, -1)
 
 
 @dataclass(slots=True)
 class _Event:
     successors: list[int]
+    predecessors: list[int] = field(default_factory=list)
     priority: float = 0.0
     is_safe: bool = True
     conditions: list[tuple[int, int]] = field(default_factory=list)
     """Counters, and the value that each must have."""
     effects: list[tuple[int, int]] = field(default_factory=list)
     """Counters, and the amount that is added to each."""
+    writes: list[tuple[list[int], int]] = field(default_factory=list)
+    """Lists of placed writers, and the transaction that is appended to each."""
+
+
+class _Key(NamedTuple):
+    order: OpenOrder
+    started: list[int]
+    """The writers whose snapshot is placed."""
+    committed: list[int]
+    """The writers whose commit is placed."""
+    blind: list[int]
+    """Those of `started` that did not read the key."""
+
+
+class _Deadlock(NamedTuple):
+    events: list[int]
+    """Each waits for the next, and the last for the first."""
+    keys: list[_Key]
+    """The keys whose rules cause a wait."""
 
 
 class OrderSearch:
-    """One search. With `is_split` it looks for snapshots and commits, otherwise for a serial order."""
+    """One search."""
 
-    def __init__(self, inference: Inference, *, is_split: bool, respects_real_time: bool) -> None:
-        self._inference = inference
-        self._progress = progress = inference.progress
-        self._width = 2 if is_split else 1
-        graph = inference.graph
-        nodes = progress.over(range(self._width * len(graph.successors)))
-        self._events = [_Event(graph.event_successors(n) if is_split else list(graph.successors[n])) for n in nodes]
-        self._counters: list[int] = []
-        for index in inference.committed:
-            self._events[self._snapshot(index)].priority = inference.transactions[index].deadline
-        for order in inference.open_orders():
-            self._add_rules(order)
-        if respects_real_time:
-            self._add_real_time()
-        self._missing = [0] * len(self._events)
-        """How many predecessors of each event are not placed."""
-        for event in progress.over(self._events):
+    def __init__(self, events: Events) -> None:
+        self._graph = events
+        self._progress = progress = events.progress
+        self._transactions = events.inference.transactions
+        self._events = [_Event(successors) for successors in progress.over(events.successors)]
+        for number, event in enumerate(progress.over(self._events)):
             for successor in event.successors:
-                self._missing[successor] += 1
+                self._events[successor].predecessors.append(number)
+        for index in events.members:
+            self._events[events.snapshot(index)].priority = self._transactions[index].deadline
+        self._counters: list[int] = []
+        self._keys = [self._add_rules(order) for order in events.orders]
+        self._missing = [len(event.predecessors) for event in self._events]
+        """How many predecessors of each event are not placed."""
         ready = [number for number, missing in enumerate(self._missing) if not missing]
         self._safe = {number for number in ready if self._events[number].is_safe}
         """The safe events that are not placed, although all their predecessors are."""
         self._unsafe = sorted(self._rank(number) for number in ready if number not in self._safe)
         """The other such events, the most urgent first."""
-        self._placed: list[int] = []
+        self._placed: dict[int, int] = {}
+        """The placed events in order, each with its position."""
         # A set of events is identified by the XOR of their random codes. At 128 bits a collision is negligible.
         generator = random.Random(0)
         self._codes = [generator.getrandbits(128) for _ in self._events]
         self._fingerprint = 0
-        self._states = 0.0
+        self.states = 0.0
 
-    def _snapshot(self, transaction: int) -> int:
-        return self._width * transaction
-
-    def _commit(self, transaction: int) -> int:
-        return self._width * transaction + self._width - 1
-
-    def _add_rules(self, order: OpenOrder) -> None:
-        events, transactions, is_split = self._events, self._inference.transactions, self._width == 2
+    def _add_rules(self, order: OpenOrder) -> _Key:
+        events, graph, is_split = self._events, self._graph, self._graph.is_split
+        key = _Key(order, [], [], [])
         unplaced_readers, open_writers = len(self._counters), len(self._counters) + 1
-        self._counters += [len(order.initial_readers), 0]
-        all_readers = set(order.initial_readers).union(*order.readers_by_writer.values())
+        initial_readers = set(order.initial_readers)
+        self._counters += [len(initial_readers), 0]
+        all_readers = initial_readers.union(*order.readers.values())
         for reader in self._progress.over(all_readers):
-            events[self._snapshot(reader)].effects.append((unplaced_readers, -1))
-        for writer, readers in self._progress.over(order.readers_by_writer.items()):
-            snapshot, commit = events[self._snapshot(writer)], events[self._commit(writer)]
+            events[graph.snapshot(reader)].effects.append((unplaced_readers, -1))
+        for writer, readers in self._progress.over(order.readers.items()):
+            snapshot, commit = events[graph.snapshot(writer)], events[graph.commit(writer)]
             is_updater = writer in all_readers
             commit.conditions.append((unplaced_readers, int(is_updater and not is_split)))
             commit.effects.append((unplaced_readers, len(readers)))
+            commit.writes.append((key.committed, writer))
             if is_split:
                 snapshot.conditions.append((open_writers, 0))
                 snapshot.effects.append((open_writers, 1))
+                snapshot.writes.append((key.started, writer))
                 commit.effects.append((open_writers, -1))
             # No other write can come between an updater and the value that it read.
             if not is_updater and (is_split or readers):
                 snapshot.is_safe = False
-            snapshot.priority = min([snapshot.priority, *(transactions[reader].deadline for reader in readers)])
+                snapshot.writes.append((key.blind, writer))
+            snapshot.priority = min([snapshot.priority, *(self._transactions[reader].deadline for reader in readers)])
+        return key
 
-    def _add_real_time(self) -> None:
-        """Add a chain with one event per finish time. Each transaction waits for the last one before its start."""
-        events, transactions = self._events, self._inference.transactions
-        committed = sorted(self._inference.committed, key=lambda index: transactions[index].deadline)
-        finishes, first = [transactions[index].deadline for index in committed], len(events)
-        events += [_Event([first + rank + 1]) for rank in range(len(committed))]
-        events.append(_Event([]))
-        for rank, index in enumerate(self._progress.over(committed)):
-            events[self._commit(index)].successors.append(first + rank)
-            if earlier := bisect.bisect_left(finishes, transactions[index].start):
-                events[first + earlier - 1].successors.append(self._snapshot(index))
-
-    def run(self, budget: int) -> DeadEnd | None:
+    def run(self, budget: float) -> Anomaly | None:
         """None if there is an execution. Raises OutOfBudget after `budget` states of backtracking."""
         visited: set[int] = set()
         # For each open choice, how many events were placed before it, and the last alternative that was tried.
         choices: list[tuple[int, _Rank]] = []
-        # The furthest state is the first `shared` placed events, followed by those in `undone` from last to first.
-        furthest, shared, undone = -1, 0, list[int]()
+        furthest, furthest_deadlock = -1, _Deadlock([], [])
         while True:
             self._place_safe_events()
             if len(self._placed) == len(self._events):
                 return None
-            if len(self._placed) > furthest:
-                furthest, shared, undone = len(self._placed), len(self._placed), []
+            chosen = None
             if self._fingerprint not in visited:
                 visited.add(self._fingerprint)
-                choices.append((len(self._placed), (-math.inf, -1)))
-            chosen = None
+                if (chosen := self._next_alternative(_FIRST)) is None:
+                    deadlock = self._find_deadlock()
+                    if len(self._placed) > furthest:
+                        furthest, furthest_deadlock = len(self._placed), deadlock
+                    cause = self._last_cause(deadlock)
+                    while choices and choices[-1][0] > cause:
+                        choices.pop()
             while chosen is None:
                 if not choices:
-                    return self._describe([*self._placed[:shared], *reversed(undone)])
-                if self._states > budget:
+                    return self._describe(furthest_deadlock)
+                if self.states > budget:
                     raise OutOfBudget
                 length, tried = choices.pop()
-                undone += reversed(self._placed[length:shared])
-                shared = min(shared, length)
                 while len(self._placed) > length:
                     self._undo()
                 chosen = self._next_alternative(tried)
-            choices.append((length, chosen))
+            choices.append((len(self._placed), chosen))
             self._place(chosen[1])
 
     def _place_safe_events(self) -> None:
@@ -172,7 +169,7 @@ class OrderSearch:
     def _is_possible(self, number: int) -> bool:
         for counter, value in self._events[number].conditions:
             if self._counters[counter] != value:
-                self._states += _STATES_PER_FAILED_TEST
+                self.states += _STATES_PER_FAILED_TEST
                 self._progress.advance()
                 return False
         return True
@@ -197,10 +194,12 @@ class OrderSearch:
         event, freed = self._events[number], []
         self._progress.advance()
         self._remove_ready(number)
-        self._placed.append(number)
+        self._placed[number] = len(self._placed)
         self._fingerprint ^= self._codes[number]
         for counter, amount in event.effects:
             self._counters[counter] += amount
+        for writers, writer in event.writes:
+            writers.append(writer)
         for successor in event.successors:
             self._missing[successor] -= 1
             if not self._missing[successor]:
@@ -209,20 +208,62 @@ class OrderSearch:
         return freed
 
     def _undo(self) -> None:
-        number = self._placed.pop()
+        number, _ = self._placed.popitem()
         event = self._events[number]
-        self._states += 1
+        self.states += 1
+        self._progress.advance()
         self._fingerprint ^= self._codes[number]
         for counter, amount in event.effects:
             self._counters[counter] -= amount
+        for writers, _ in event.writes:
+            writers.pop()
         for successor in event.successors:
             if not self._missing[successor]:
                 self._remove_ready(successor)
             self._missing[successor] += 1
         self._add_ready(number)
 
-    def _describe(self, events: list[int]) -> DeadEnd:
-        by_commit = {self._commit(index): index for index in self._inference.committed}
-        placed = [by_commit.pop(number) for number in events if number in by_commit]
-        remaining = sorted(by_commit.values(), key=lambda index: (self._inference.transactions[index].start, index))
-        return DeadEnd.between(placed, remaining)
+    def _find_deadlock(self) -> _Deadlock:
+        """Follow what each event waits for, at a dead end, until an event repeats."""
+        ready = min([*map(self._rank, self._safe), *self._unsafe[:1]], default=None)
+        # With real time that the level does not promise, the graph itself may have a cycle.
+        number = ready[1] if ready else next(each for each, missing in enumerate(self._missing) if missing)
+        waits: dict[int, _Key | None] = {}
+        while number not in waits:
+            self._progress.advance()
+            waits[number], number = self._wait_of(number)
+        cycle = list(waits)[list(waits).index(number) :]
+        return _Deadlock(cycle, [key for each in cycle if (key := waits[each]) is not None])
+
+    def _wait_of(self, number: int) -> tuple[_Key | None, int]:
+        """An unplaced event that this one waits for, with the key whose rule says so, if it is not an edge."""
+        event, graph, placed = self._events[number], self._graph, self._placed
+        if self._missing[number]:
+            return None, next(each for each in event.predecessors if each not in placed)
+        counter = next(counter for counter, value in event.conditions if self._counters[counter] != value)
+        key = self._keys[counter // 2]
+        if counter % 2:
+            return key, graph.commit(key.started[-1])
+        readers = key.order.readers[key.committed[-1]] if key.committed else key.order.initial_readers
+        return key, next(each for each in map(graph.snapshot, readers) if each != number and each not in placed)
+
+    def _last_cause(self, deadlock: _Deadlock) -> int:
+        """The position of the event from which on the deadlock was certain. Updaters only continue a blind write."""
+        return max(
+            (self._placed[self._graph.snapshot(key.blind[-1])] for key in deadlock.keys if key.blind), default=-1
+        )
+
+    def _describe(self, deadlock: _Deadlock) -> Anomaly:
+        nodes = {self._graph.node(event) for event in deadlock.events}
+        waiting = tuple(self._transactions[index] for index in self._graph.members if index in nodes)
+        keys = list(dict.fromkeys(show_key(key.order.key) for key in deadlock.keys))
+        sentence = (
+            f"Every order of the writes closes a cycle. In the longest attempt, "
+            f"{_listed(list(map(label, waiting)))} had to precede each other, given the writes to {_listed(keys)}."
+        )
+        return Anomaly(NO_VALID_ORDER, sentence, waiting)
+
+
+def _listed(names: list[str]) -> str:
+    rest = f" and {len(names) - _NAMES_MAX:,} more" if len(names) > _NAMES_MAX else ""
+    return ", ".join(names[:_NAMES_MAX]) + rest

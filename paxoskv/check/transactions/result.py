@@ -4,20 +4,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxoskv.check.transactions.history import Transaction
+from paxoskv.check.transactions.levels import find_level
 from paxoskv.check.verdict import Verdict
 
-STRICT_SERIALIZABLE: Final = "strict-serializable"
-SERIALIZABLE: Final = "serializable"
-SNAPSHOT_ISOLATION: Final = "snapshot-isolation"
-READ_COMMITTED: Final = "read-committed"
-_HEADLINES: Final = {
-    STRICT_SERIALIZABLE: ("strictly serializable", "NOT strictly serializable"),
-    SERIALIZABLE: ("serializable", "NOT serializable"),
-    SNAPSHOT_ISOLATION: ("satisfies snapshot isolation", "VIOLATES snapshot isolation"),
-    READ_COMMITTED: ("satisfies read committed", "VIOLATES read committed"),
-}
-CONSISTENCY_LEVELS: Final = tuple(_HEADLINES)
-"""From the strongest to the weakest."""
+NO_VALID_ORDER: Final = "no-valid-order"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +19,11 @@ class Edge:
         target: The number of the transaction that must follow it.
         kind: "ww" if the target overwrote, or appended after, a write of the source. "wr" if the target read a write of
             the source. "rw" if the source read a state older than a write of the target. "realtime" if the source
-            finished before the target began.
-        key: The key as the input wrote it. Empty for a real-time edge.
+            finished before the target began. "process" if one client ran the source and then the target.
+        key: The key as the input wrote it. Empty for the last two kinds.
         sentence: The reason in words.
+        source_step: The index among the source's steps of the read or write that the dependency rests on, if any.
+        target_step: The same for the target.
     """
 
     source: int
@@ -39,6 +31,8 @@ class Edge:
     kind: str
     key: str
     sentence: str
+    source_step: int | None = None
+    target_step: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +45,8 @@ class Anomaly:
         transactions: The transactions involved.
         cycle: The dependencies, if the anomaly is a cycle. `cycle[i]` leads from `transactions[i]` to the next one.
         count: How often the anomaly occurs. None for cycles and for "no-valid-order", which are not counted.
+        cases: For "no-valid-order", its proof, unless only a search found it. Each case assumes an order of two writes
+            to a key, and has the cycle that follows. The first two are the two orders of `transactions`.
     """
 
     name: str
@@ -58,6 +54,7 @@ class Anomaly:
     transactions: tuple[Transaction, ...]
     cycle: tuple[Edge, ...] = ()
     count: int | None = None
+    cases: tuple["Anomaly", ...] = ()
 
 
 @dataclass(slots=True)
@@ -78,6 +75,7 @@ class TransactionResult:
         warnings: What the check had to assume, and why a pass may mean little.
         seconds: The time spent checking.
         timed_out: Whether the timeout ended the check.
+        weaker_level: After an anomaly, the strongest weaker level at which the history was confirmed, or None.
     """
 
     verdict: Verdict
@@ -91,13 +89,14 @@ class TransactionResult:
     warnings: list[str] = field(default_factory=list)
     seconds: float = 0.0
     timed_out: bool = False
+    weaker_level: str | None = None
 
     @property
     def headline(self) -> str:
         """The verdict in a few words."""
-        satisfied, violated = _HEADLINES[self.consistency]
+        level = find_level(self.consistency)
         if self.verdict is Verdict.UNKNOWN:
             return f"undecided: {self.reason}"
         if self.verdict is Verdict.ILLEGAL:
-            return f"{violated}: {', '.join(anomaly.name for anomaly in self.anomalies)}"
-        return satisfied if self.confirmed else f"no anomaly found at level {self.consistency}"
+            return f"{level.violated}: {', '.join(anomaly.name for anomaly in self.anomalies)}"
+        return level.satisfied if self.confirmed else f"unconfirmed: no anomaly found at level {self.consistency}"

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from paxoskv.check.transactions.graph import RW, WR, Dependency
 from paxoskv.check.transactions.history import Atom, Transaction, TransactionHistory
 from paxoskv.check.transactions.inference import Inference, OpenOrder
+from paxoskv.check.transactions.levels import Level, Ordering
 from paxoskv.check.transactions.progress import Progress
-from paxoskv.check.transactions.result import STRICT_SERIALIZABLE
 
 _SAW: Final = "{target} read {key} = {old}, which {source} wrote"
 _MISSED_FIRST: Final = "{source} read {key} = {old}, the initial value, and {target} wrote {new} to it"
@@ -39,8 +39,8 @@ class _Span(NamedTuple):
 
 
 class RwRegister(Inference):
-    def __init__(self, history: TransactionHistory, consistency: str, progress: Progress) -> None:
-        super().__init__(history, consistency, progress)
+    def __init__(self, history: TransactionHistory, level: Level, progress: Progress) -> None:
+        super().__init__(history, level, progress)
         self._readers: defaultdict[Atom, dict[Atom | None, list[int]]] = defaultdict(dict)
         """By key, then by value. It leaves out reads that are anomalies, and those of a transaction's own writes."""
         self._open_orders: list[OpenOrder] = []
@@ -55,7 +55,7 @@ class RwRegister(Inference):
         for key, values in installed.items():
             self._add_anti_dependencies(key, values)
         # Last, so that an edge assumes real time only if nothing else justifies it.
-        if self.consistency == STRICT_SERIALIZABLE:
+        if self.level.ordering is Ordering.REAL_TIME:
             for key, values in installed.items():
                 self._add_real_time_anti_dependencies(key, values)
 
@@ -70,6 +70,9 @@ class RwRegister(Inference):
             self.progress.advance()
             if action != "r":
                 written[key] = value
+            elif self.allows_dirty_reads:
+                if value != self.history.initial.get(key):
+                    self.trace(index, key, value, value)
             elif key in written:
                 if value != written[key]:
                     template = "{0} wrote {own} to {key} and then read {result}."
@@ -92,7 +95,7 @@ class RwRegister(Inference):
             if write.writer == reader:
                 self.report_future_read(reader, key, value, value)
                 return
-            self.graph.add(write.writer, reader, Dependency(WR, _SAW, key, value))
+            self.graph.add(write.writer, reader, Dependency(WR, _SAW, key, value, value))
             if not write.is_final:
                 self.report_intermediate_read(reader, write.writer, key, value, value)
                 return
@@ -114,8 +117,8 @@ class RwRegister(Inference):
                 later = {updater: installed[updater] for updater in updaters}
                 self.graph.add_anti_dependencies(readers, later, Dependency(RW, _MISSED_UPDATE, key, value))
         if len(installed) > 1:
-            readers_by_writer = {writer: by_value.get(value, []) for writer, value in installed.items()}
-            self._open_orders.append(OpenOrder(readers_by_writer, by_value.get(initial, [])))
+            by_writer = {writer: by_value.get(value, []) for writer, value in installed.items()}
+            self._open_orders.append(OpenOrder(key, installed, by_writer, by_value.get(initial, [])))
 
     def _add_real_time_anti_dependencies(self, key: Atom, installed: dict[int, Atom]) -> None:
         """Link the readers of each value to the one later value that is known to have existed first.

@@ -5,12 +5,14 @@ from typing import Any, Final
 
 from paxoskv.check.sentences import name, printable, seconds
 from paxoskv.check.transactions.history import Literal, Step, Transaction
-from paxoskv.check.transactions.result import Anomaly
+from paxoskv.check.transactions.levels import LEVELS, find_level
+from paxoskv.check.transactions.result import Anomaly, TransactionResult
 
 _ELEMENTS_MAX: Final = 12
 _CHARACTERS_MAX: Final = 60
 _STEPS_MAX: Final = 20
 _TRANSACTIONS_MAX: Final = 20
+_CASES_MAX: Final = 6
 
 
 def show(value: Any) -> str:
@@ -77,9 +79,24 @@ def describe(transaction: Transaction, unit: str) -> str:
 def explain(anomaly: Anomaly, unit: str) -> list[str]:
     """An anomaly for a terminal: its sentence, its transactions, and one sentence per edge."""
     count = f" (1 of {anomaly.count:,})" if anomaly.count is not None and anomaly.count > 1 else ""
-    lines = [f"{anomaly.name}{count}: {anomaly.sentence}"]
-    lines += [f"    {describe(transaction, unit)}" for transaction in anomaly.transactions[:_TRANSACTIONS_MAX]]
-    lines += [f"    {number}. {edge.sentence}" for number, edge in enumerate(anomaly.cycle[:_TRANSACTIONS_MAX], 1)]
+    return [f"{anomaly.name}{count}: {anomaly.sentence}", *(f"    {line}" for line in _details(anomaly, unit))]
+
+
+def _details(anomaly: Anomaly, unit: str) -> list[str]:
+    lines = [describe(transaction, unit) for transaction in anomaly.transactions[:_TRANSACTIONS_MAX]]
+    lines += [f"{number}. {edge.sentence}" for number, edge in enumerate(anomaly.cycle[:_TRANSACTIONS_MAX], 1)]
     if len(anomaly.transactions) > _TRANSACTIONS_MAX:
-        lines.append(f"    and {len(anomaly.transactions) - _TRANSACTIONS_MAX:,} more transactions; --json shows all")
+        lines.append(f"and {len(anomaly.transactions) - _TRANSACTIONS_MAX:,} more transactions; --json shows all")
+    for number, case in enumerate(anomaly.cases[:_CASES_MAX], 1):
+        lines += [f"Case {number}: {case.sentence}", *(f"    {line}" for line in _details(case, unit))]
+    if len(anomaly.cases) > _CASES_MAX:
+        lines.append(f"and {len(anomaly.cases) - _CASES_MAX:,} more cases, which --json and --html show")
     return lines
+
+
+def describe_weaker_level(result: TransactionResult) -> list[str]:
+    """A sentence about the levels below a violated one, if there are any."""
+    if result.weaker_level is not None:
+        return [f"The history still satisfies the weaker level {result.weaker_level}."]
+    has_weaker = result.anomalies and find_level(result.consistency) != LEVELS[-1]
+    return ["No weaker level was confirmed."] if has_weaker else []

@@ -17,7 +17,7 @@ from paxoskv.check.model.model import ModelError
 from paxoskv.check.models import BUILT_IN, load_model
 from paxoskv.check.sentences import printable
 from paxoskv.check.transactions.history import TRANSACTION_MODELS
-from paxoskv.check.transactions.result import CONSISTENCY_LEVELS, STRICT_SERIALIZABLE
+from paxoskv.check.transactions.levels import LEVEL_NAMES, STRICT_SERIALIZABLE, find_level
 from paxoskv.cli import Seconds, check_not_input, check_writable, json_option
 from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
@@ -40,6 +40,13 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
     return name
 
 
+def _validate_level(context: click.Context, parameter: click.Parameter, name: str) -> str:
+    try:
+        return find_level(name).name
+    except ValueError:
+        raise click.BadParameter(f"{name!r} is not one of {LEVEL_NAMES}") from None
+
+
 @click.command(short_help="Check recorded histories for linearizability or isolation.")
 @click.argument(
     "files",
@@ -59,11 +66,16 @@ def _validate_model(context: click.Context, parameter: click.Parameter, name: st
 )
 @click.option(
     "--consistency",
-    type=click.Choice(CONSISTENCY_LEVELS),
+    callback=_validate_level,
     metavar="LEVEL",
     default=STRICT_SERIALIZABLE,
     show_default=True,
-    help=f"The level that transactions must satisfy: {', '.join(CONSISTENCY_LEVELS)}.",
+    help=f"The level that transactions must satisfy: {LEVEL_NAMES}. Elle's other names for these are accepted.",
+)
+@click.option(
+    "--require-confirmed",
+    is_flag=True,
+    help="Exit with 3 instead of 0 if transactions show no anomaly, but no execution was found that explains them.",
 )
 @click.option(
     "--overdrafts/--no-overdrafts",
@@ -148,7 +160,10 @@ def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
         1  not linearizable, or a transaction anomaly
         2  unreadable history, faulty model, or --html cannot be written
         3  undecided: out of time, budget or memory, or no call was answered
-        0  linearizable, or no anomaly found
+        0  linearizable, or transactions that satisfy the level
+
+    If the search for an execution gives up, transactions without an anomaly pass as "unconfirmed". They may still
+    violate the level. The first line of the output says so, and the exit code is 0, or 3 with --require-confirmed.
 
     \b
     Examples:
@@ -193,10 +208,12 @@ def _validate_usage(files: tuple[str, ...], options: Options) -> None:
 
 def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:
     counts: Counter[int] = Counter()
+    unconfirmed = 0
     good, bad = "linearizable", "not linearizable"
     with contextlib.closing(check_files(files, options)) as outcomes:
         for number, (file, outcome) in enumerate(zip(files, outcomes, strict=True), 1):
             counts[outcome.exit_code] += 1
+            unconfirmed += outcome.exit_code == LINEARIZABLE and outcome.fields.get("confirmed") is False
             if "anomalies" in outcome.fields:
                 good, bad = "passed", "failed"
             if as_json:
@@ -207,6 +224,7 @@ def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:
             for line in filter(None, [*outcome.findings, *outcome.notes, *warnings]):
                 click.echo(f"    {line}")
     if not as_json:
+        good += f" ({unconfirmed:,} unconfirmed)" if unconfirmed else ""
         click.echo(
             f"{len(files):,} files: {counts[LINEARIZABLE]:,} {good}, {counts[ILLEGAL]:,} {bad}, "
             f"{counts[UNDECIDED]:,} undecided, {counts[ERROR]:,} with errors"

@@ -24,9 +24,8 @@ from paxoskv.check.model.model import ModelError, ModelHistory, describe_error
 from paxoskv.check.models import load_model
 from paxoskv.check.running.schedule import TIMED_OUT, describe_timeout
 from paxoskv.check.running.stopping import Stopped, interruptible, interrupts_after
-from paxoskv.check.transactions.checker import BANK_NEEDS_SNAPSHOTS
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS
-from paxoskv.check.transactions.result import READ_COMMITTED, STRICT_SERIALIZABLE
+from paxoskv.check.transactions.levels import BANK_LEVELS, STRICT_SERIALIZABLE, find_level
 from paxoskv.cli import make_console
 from paxoskv.cli.check.outcome import ERROR, Outcome
 from paxoskv.cli.check.transactions import to_outcome
@@ -69,6 +68,7 @@ class Options:
     format: str
     model: str
     consistency: str
+    require_confirmed: bool
     overdrafts: bool | None
     initial: str | None
     budget: int
@@ -158,8 +158,8 @@ class _FileCheck:
             return Outcome.error(
                 self._file, "unreadable", "it holds transactions, for which --linearization is not available"
             )
-        if history.model == BANK and options.consistency == READ_COMMITTED:
-            return Outcome.error(self._file, "unreadable", BANK_NEEDS_SNAPSHOTS)
+        if history.model == BANK and not find_level(options.consistency).applies_to_bank:
+            return Outcome.error(self._file, "unreadable", BANK_LEVELS)
 
         def on_steps(count: int) -> None:
             nonlocal steps
@@ -174,7 +174,7 @@ class _FileCheck:
             timeout=None if options.timeout is None else self._remaining_s(),
             tick=on_steps,
         )
-        outcome = to_outcome(self._file, history, result, read_s)
+        outcome = to_outcome(self._file, history, result, read_s, options.require_confirmed)
         self._write_report(outcome, history, lambda path, source: write_html(path, history, result, source=source))
         return outcome
 

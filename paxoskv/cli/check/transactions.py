@@ -5,13 +5,15 @@ from typing import Any
 
 from paxoskv.check import Anomaly, TransactionHistory, TransactionResult, Verdict
 from paxoskv.check.formats.jsonl_transactions import to_json
-from paxoskv.check.transactions.text import explain
-from paxoskv.cli.check.outcome import EXIT_CODES, Outcome
+from paxoskv.check.transactions.text import describe_weaker_level, explain
+from paxoskv.cli.check.outcome import EXIT_CODES, UNDECIDED, Outcome
 
 _OUTCOME_NAMES = {"ok": "committed", "failed": "failed", "unknown": "unanswered"}
 
 
-def to_outcome(file: str, history: TransactionHistory, result: TransactionResult, read_s: float) -> Outcome:
+def to_outcome(
+    file: str, history: TransactionHistory, result: TransactionResult, read_s: float, require_confirmed: bool
+) -> Outcome:
     """The --json object has the keys of a linearizability check where they apply."""
     warnings = [*history.warnings, *result.warnings]
     fields = {
@@ -20,6 +22,7 @@ def to_outcome(file: str, history: TransactionHistory, result: TransactionResult
         "confirmed": result.confirmed,
         "model": result.model,
         "consistency": result.consistency,
+        "weaker_level": result.weaker_level,
         "timed_out": result.timed_out,
         "operations": len(history),
         "clients": result.clients,
@@ -37,13 +40,16 @@ def to_outcome(file: str, history: TransactionHistory, result: TransactionResult
     counts = ", ".join(f"{result.outcomes.get(outcome, 0):,} {name}" for outcome, name in _OUTCOME_NAMES.items())
     notes = [] if history.keying is None else [f"keys: {history.keying}"]
     notes += [f"ignored {reason}: {count:,}" for reason, count in history.ignored.items()]
-    if result.verdict is Verdict.OK and not result.confirmed:
-        notes.append(f"This pass is not a proof: {result.reason}.")
+    notes += describe_weaker_level(result)
+    findings = [line for anomaly in result.anomalies for line in (*explain(anomaly, history.time_unit), "")]
+    is_unconfirmed = result.verdict is Verdict.OK and not result.confirmed
+    if is_unconfirmed:
+        findings = [f"This pass is unconfirmed: {result.reason}."]
     return Outcome(
-        EXIT_CODES[result.verdict],
+        UNDECIDED if is_unconfirmed and require_confirmed else EXIT_CODES[result.verdict],
         result.headline,
         fields,
-        findings=[line for anomaly in result.anomalies for line in (*explain(anomaly, history.time_unit), "")],
+        findings=findings,
         statistics=[
             f"model {result.model}, consistency {result.consistency}",
             f"{len(history):,} transactions of {result.clients:,} clients ({counts}), "
@@ -61,4 +67,5 @@ def _anomaly_fields(anomaly: Anomaly) -> dict[str, Any]:
         "count": anomaly.count,
         "transactions": [{"number": each.number} | to_json(each) for each in anomaly.transactions],
         "cycle": [dataclasses.asdict(edge) for edge in anomaly.cycle],
+        "cases": list(map(_anomaly_fields, anomaly.cases)),
     }

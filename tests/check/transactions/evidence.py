@@ -1,8 +1,18 @@
 """Verifies a reported anomaly against the history, from the definitions in Adya (1999) and Elle (2020)."""
 
 import itertools
+import re
 
-from check.transactions.oracle import COMMITTED, SERIALIZABLE, SNAPSHOT, STRICT
+from check.transactions.oracle import (
+    COMMITTED,
+    SERIALIZABLE,
+    SESSION,
+    SNAPSHOT,
+    STRICT,
+    UNCOMMITTED,
+    precedes_in_session,
+    without_dirty_elements,
+)
 
 _CYCLES = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 _ALWAYS = {"G0", "G1a", "G1b", "G1c", "internal", "future-read", "garbage-read", "duplicate-elements"}
@@ -10,6 +20,11 @@ FORBIDDEN = {COMMITTED: _ALWAYS | {"incompatible-order", "no-valid-order"}}
 FORBIDDEN[SNAPSHOT] = FORBIDDEN[COMMITTED] | {"G-single", "G-nonadjacent", "lost-update"}
 FORBIDDEN[SNAPSHOT] |= {"wrong-total", "negative-balance"}
 FORBIDDEN[SERIALIZABLE] = FORBIDDEN[SNAPSHOT] | {"G2-item"}
+FORBIDDEN[UNCOMMITTED] = {"G0", "garbage-read", "duplicate-elements", "incompatible-order"}
+FORBIDDEN |= {
+    SESSION + level: names | {f"{name}-process" for name in _CYCLES if name in names}
+    for level, names in FORBIDDEN.items()
+}
 FORBIDDEN[STRICT] = FORBIDDEN[SERIALIZABLE] | {f"{name}-realtime" for name in _CYCLES}
 
 
@@ -19,7 +34,7 @@ def name_cycle(kinds):
         name = "G2-item" if adjacent else "G-nonadjacent"
     else:
         name = "G-single" if "rw" in kinds else "G1c" if "wr" in kinds else "G0"
-    return f"{name}-realtime" if "realtime" in kinds else name
+    return f"{name}-realtime" if "realtime" in kinds else f"{name}-process" if "process" in kinds else name
 
 
 def _writes(steps, key):
@@ -48,6 +63,9 @@ class Evidence:
             for at, (kind, key, result) in enumerate(each.steps):
                 if kind == "r" and each.outcome == "ok":
                     self.reads[key].append((each, at, self._elements(result)))
+        if self.lists and level.endswith(UNCOMMITTED):
+            for key, reads in self.reads.items():
+                reads[:] = [(each, at, without_dirty_elements(history, key, seen)) for each, at, seen in reads]
 
     def _elements(self, result):
         return () if result is None else result if self.lists else (result,)
@@ -103,6 +121,8 @@ class Evidence:
             return False
         if kind == "realtime":
             return _precedes(source, target)
+        if kind == "process":
+            return precedes_in_session(source, target)
         if kind == "wr":
             return self._has_read_from(target, source, key)
         later = _writes(target.steps, key)
@@ -166,7 +186,8 @@ class Evidence:
                 if None not in path:
                     yield name_cycle(path), length
 
-    def _cycle_error(self, anomaly):
+    def _cycle_error(self, anomaly, orders=()):
+        """`orders` gives the key and the two writers for each way in which a sentence may end."""
         numbers = [each.number for each in anomaly.transactions]
         if len(set(numbers)) != len(numbers):
             return "visits a transaction twice"
@@ -179,8 +200,48 @@ class Evidence:
             return f"has the edges of {name}"
         for edge in anomaly.cycle:
             source, target, key = self.by_number[edge.source], self.by_number[edge.target], self.keys.get(edge.key)
-            if not (edge.sentence and self.justifies(source, target, edge.kind, key, may_use_time)):
+            if (note := edge.sentence.rpartition(" (")[2]) in orders:
+                is_justified = self._follows_from(orders[note], source, target, edge.kind, key)
+            else:
+                is_justified = edge.sentence and self.justifies(source, target, edge.kind, key, may_use_time)
+            if not is_justified:
                 return f"has an unjustified edge: {edge}"
+            if edge.sentence != "Text." and key is not None and not self._has_right_steps(edge, source, target, key):
+                return f"names the wrong steps: {edge}"
+        return None
+
+    def _has_right_steps(self, edge, source, target, key):
+        steps = source.steps[edge.source_step], target.steps[edge.target_step]
+        return [("r" if kind == "r" else "w", other) for kind, other, _ in steps] == [(each, key) for each in edge.kind]
+
+    def _follows_from(self, order, source, target, kind, key):
+        other, first, second = order
+        if (other, second) != (key, target) or not all(
+            _writes(each.steps, key) and self._has_committed(each) for each in (first, second)
+        ):
+            return False
+        return source is first if kind == "ww" else kind == "rw" and self._has_read_from(source, first, key)
+
+    def _proof_error(self, anomaly):
+        """Each case must refute its assumption with a forbidden cycle, and the first two must assume opposite orders."""
+        assumptions = []
+        for case in anomaly.cases:
+            first, key, second = re.match(r'If T(\d+) wrote (?:key )?"?(\w+)"? before T(\d+),', case.sentence).groups()
+            assumptions.append((self.keys[key], self.by_number[int(first)], self.by_number[int(second)]))
+        opposites = [(key, second, first) for key, first, second in assumptions]
+        if assumptions[1] != opposites[0] or set(anomaly.transactions) != set(assumptions[0][1:]):
+            return "does not cover both orders"
+        orders, pending = {}, dict(enumerate(anomaly.cases))
+        while pending:
+            errors = {
+                at: self._cycle_error(case, orders | {"assumed).": assumptions[at]}) for at, case in pending.items()
+            }
+            if all(errors.values()):
+                return f"has unproved cases: {errors}"
+            for at in (at for at, error in errors.items() if not error):
+                if pending.pop(at).name not in FORBIDDEN[self.level]:
+                    return "has a case whose cycle is allowed"
+                orders[f"by case {at + 1})."] = opposites[at]
         return None
 
     def _read_anomalies(self, reader, at, key, seen):
@@ -201,7 +262,7 @@ class Evidence:
             yield "future-read"
         if own and (seen[-len(own) :] != own if self.lists else seen != own[-1:]):
             yield "internal"
-        if self.level != COMMITTED and len(snapshots) > 1:
+        if not self.level.endswith(COMMITTED) and len(snapshots) > 1:
             yield "internal"
         for writer in writers:
             if writer and writer is not reader:
@@ -245,6 +306,8 @@ class Evidence:
             return "is allowed at this level"
         if any(self.by_number[each.number] != each for each in anomaly.transactions):
             return "names a transaction that is not in the history"
+        if anomaly.cases:
+            return self._proof_error(anomaly)
         if anomaly.cycle or anomaly.name.removesuffix("-realtime") in _CYCLES:
             return self._cycle_error(anomaly)
         shown = [name for each in anomaly.transactions for name in self._shown_by(self.by_number[each.number])]

@@ -7,7 +7,12 @@ transaction's writes to the latest state. The levels differ in what a transactio
     serializable          the latest state
     snapshot-isolation    one state, after which nobody else wrote a key that it writes
     read-committed        any state, chosen anew for each read; the latest one for a key that it has written
+    read-uncommitted      any value that was written; a list shows committed appends in the commit order
+
+At a strong session level, a transaction also commits after its client's earlier ones, and its snapshot includes them.
 """
+
+import math
 
 STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = LEVELS = (
     "strict-serializable",
@@ -15,6 +20,23 @@ STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = LEVELS = (
     "snapshot-isolation",
     "read-committed",
 )
+UNCOMMITTED = "read-uncommitted"
+SESSION = "strong-session-"
+ALL_LEVELS = (STRICT, *(prefix + level for level in (*LEVELS[1:], UNCOMMITTED) for prefix in (SESSION, "")))
+
+
+def precedes_in_session(first, second):
+    def rank(each):
+        return each.start, each.finish if each.outcome == "ok" else math.inf, each.number
+
+    return first.outcome == "ok" and first.client == second.client and rank(first) < rank(second)
+
+
+def without_dirty_elements(history, key, elements):
+    """A list without what failed or unanswered transactions appended."""
+    dirty = [step for each in history if each.outcome != "ok" for step in each.steps]
+    kept = history.initial.get(key) or ()
+    return tuple(each for each in elements or () if each in kept or ("append", key, each) not in dirty)
 
 
 def written_keys(steps):
@@ -56,10 +78,24 @@ def _reads_are_committed(steps, states):
     return True
 
 
+def _dirty_reads_are_possible(history, state):
+    """Whether the final `state` explains all reads at read uncommitted."""
+    steps = [step for each in history for step in each.steps]
+    for _, key, result in (step for each in history if each.outcome == "ok" for step in each.steps if step[0] == "r"):
+        if history.model == "list-append":
+            seen, final = (without_dirty_elements(history, key, each) for each in (result, state.get(key)))
+            if seen != final[: len(seen)] or len(seen) < len(history.initial.get(key) or ()):
+                return False
+        elif result != history.initial.get(key) and ("w", key, result) not in steps:
+            return False
+    return True
+
+
 def _can_commit(transaction, level, order, states):
     """`states[i]` is the state after the first `i` transactions of `order`."""
     steps = transaction.steps
-    if transaction.outcome != "ok":
+    has_sessions, level = level.startswith(SESSION), level.removeprefix(SESSION)
+    if transaction.outcome != "ok" or level == UNCOMMITTED:
         return True
     if level == COMMITTED:
         return _reads_are_committed(steps, states)
@@ -68,6 +104,7 @@ def _can_commit(transaction, level, order, states):
     return any(
         _reads_match(steps, state) and not any(written_keys(steps) & written_keys(other.steps) for other in order[at:])
         for at, state in enumerate(states)
+        if not (has_sessions and any(precedes_in_session(other, transaction) for other in order[at:]))
     )
 
 
@@ -77,9 +114,13 @@ def find_execution(history, level, overdrafts=True):
     def extend(order, states, remaining):
         required = [each for each in remaining if each.outcome == "ok"]
         if not required:
+            if level.endswith(UNCOMMITTED) and not _dirty_reads_are_possible(history, states[-1]):
+                return None
             return [each.number for each in order]
         for transaction in remaining:
             if level == STRICT and any(other.finish < transaction.start for other in required):
+                continue
+            if level.startswith(SESSION) and any(precedes_in_session(other, transaction) for other in required):
                 continue
             if not _can_commit(transaction, level, order, states):
                 continue

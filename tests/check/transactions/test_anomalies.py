@@ -2,14 +2,12 @@
 
 import pytest
 
+from check.transactions.oracle import COMMITTED, SERIALIZABLE, SNAPSHOT, STRICT
 from paxoskv.check import Transaction, TransactionHistory, Verdict, check_transactions
 from paxoskv.check.transactions import cycles
 from paxoskv.check.transactions.order_search import OrderSearch
 from paxoskv.check.transactions.progress import Progress, TimedOut
-from paxoskv.check.transactions.result import CONSISTENCY_LEVELS
 from paxoskv.check.transactions.rw_register import RwRegister
-
-STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = CONSISTENCY_LEVELS
 
 
 def parse(model, text, initial=None):
