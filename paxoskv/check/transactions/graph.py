@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from paxoskv.check.transactions.history import Atom
 from paxoskv.check.transactions.progress import Progress
@@ -13,6 +13,8 @@ PROCESS: Final = 1
 WR: Final = 2
 RW: Final = 3
 KINDS: Final = ("ww", "process", "wr", "rw")
+
+_Node = TypeVar("_Node")
 
 
 class Dependency(NamedTuple):
@@ -80,12 +82,12 @@ class Graph:
 
 
 def components(
-    nodes: Iterable[int], successors: Callable[[int], Iterable[int]], progress: Progress
-) -> Iterator[Sequence[int]]:
+    nodes: Iterable[_Node], successors: Callable[[_Node], Iterable[_Node]], progress: Progress
+) -> Iterator[Sequence[_Node]]:
     """Yield the strongly connected components that `nodes` reach, each after all that it leads to (Tarjan)."""
     finished = 1 << 62
-    lowest: dict[int, int] = {}
-    unassigned: list[int] = []
+    lowest: dict[_Node, int] = {}
+    unassigned: list[_Node] = []
     numbers = itertools.count()
     for root in nodes:
         if root in lowest:

@@ -6,33 +6,53 @@ as counters:
 - A write must wait until all readers of the key's current value are placed.
 - Between a writer's snapshot and its commit, no other writer of the key may take its snapshot.
 
-With unique values, what can follow depends only on the set of placed events, not on their order (Biswas and Enea, "On
-the complexity of checking transactional consistency", 2019). That set is remembered at each choice. An event is *safe*
-if placing it early can never block another. Safe events are placed as soon as possible, without a choice.
+An event is *safe* if placing it early can never block another. Safe events are placed as soon as possible. The others
+begin a blind write, and placing one chooses that it precedes the key's remaining writers.
 
-At a dead end, some events wait for each other in a cycle. The search returns to the last choice that this deadlock
-depends on, and skips the unrelated ones that it has made since.
+At a dead end, some events wait for each other. The choices that cause those waits form a `_Conflict`: no execution has
+them all. The search learns it, as a SAT solver learns a clause, and takes back the last of them. That event then waits
+until the conflict can no longer arise. A deadlock that needs no choice proves that there is no execution.
 """
 
 import bisect
 import math
-import random
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from paxoskv.check.key_value.normal import OutOfBudget
 from paxoskv.check.transactions.events import Events
+from paxoskv.check.transactions.graph import components
 from paxoskv.check.transactions.inference import OpenOrder
 from paxoskv.check.transactions.result import NO_VALID_ORDER, Anomaly
-from paxoskv.check.transactions.text import label, show_key
+from paxoskv.check.transactions.text import show_key
 
 _STATES_PER_FAILED_TEST: Final = 0.25
 """An event that cannot be placed yet counts as part of a state, so that the budget also limits time."""
-_NAMES_MAX: Final = 8
+_KEYS_MAX: Final = 8
 
 _Rank = tuple[float, int]
 """An event's priority and number."""
-_FIRST: Final[_Rank] = (-math.inf, -1)
+_Choice = tuple[int, int]
+"""The snapshots of two writers of a key, of which the first is placed before the second."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Conflict:
+    """Choices that lead to a deadlock, and what it consists of."""
+
+    choices: frozenset[_Choice]
+    events: list[int]
+    keys: list[int]
+    earlier: list["_Conflict"]
+
+
+class _Wait(NamedTuple):
+    """Given `choices`, an event cannot be placed before at least one of `events` is."""
+
+    events: list[int]
+    choices: list[_Choice]
+    cause: int | _Conflict | None
+    """The number of the key whose rule says so, a conflict, or None for an edge."""
 
 
 @dataclass(slots=True)
@@ -46,24 +66,17 @@ class _Event:
     effects: list[tuple[int, int]] = field(default_factory=list)
     """Counters, and the amount that is added to each."""
     writes: list[tuple[list[int], int]] = field(default_factory=list)
-    """Lists of placed writers, and the transaction that is appended to each."""
+    """Lists of started writers, and the transaction that is appended to each."""
+    conflicts: list[_Conflict] = field(default_factory=list)
+    """Those with a choice that placing this event makes."""
 
 
 class _Key(NamedTuple):
     order: OpenOrder
     started: list[int]
-    """The writers whose snapshot is placed."""
-    committed: list[int]
-    """The writers whose commit is placed."""
-    blind: list[int]
-    """Those of `started` that did not read the key."""
-
-
-class _Deadlock(NamedTuple):
-    events: list[int]
-    """Each waits for the next, and the last for the first."""
-    keys: list[_Key]
-    """The keys whose rules cause a wait."""
+    """The writers whose snapshot is placed, in order."""
+    read_from: dict[int, int | None]
+    """For each reader, the writer of the value that it read, or None for the initial value."""
 
 
 class OrderSearch:
@@ -90,70 +103,54 @@ class OrderSearch:
         """The other such events, the most urgent first."""
         self._placed: dict[int, int] = {}
         """The placed events in order, each with its position."""
-        # A set of events is identified by the XOR of their random codes. At 128 bits a collision is negligible.
-        generator = random.Random(0)
-        self._codes = [generator.getrandbits(128) for _ in self._events]
-        self._fingerprint = 0
         self.states = 0.0
 
     def _add_rules(self, order: OpenOrder) -> _Key:
         events, graph, is_split = self._events, self._graph, self._graph.is_split
-        key = _Key(order, [], [], [])
+        key = _Key(order, [], dict.fromkeys(order.initial_readers))
         unplaced_readers, open_writers = len(self._counters), len(self._counters) + 1
-        initial_readers = set(order.initial_readers)
-        self._counters += [len(initial_readers), 0]
-        all_readers = initial_readers.union(*order.readers.values())
-        for reader in self._progress.over(all_readers):
+        self._counters += [len(key.read_from), 0]
+        key.read_from.update((reader, writer) for writer, readers in order.readers.items() for reader in readers)
+        for reader in self._progress.over(key.read_from):
             events[graph.snapshot(reader)].effects.append((unplaced_readers, -1))
         for writer, readers in self._progress.over(order.readers.items()):
             snapshot, commit = events[graph.snapshot(writer)], events[graph.commit(writer)]
-            is_updater = writer in all_readers
+            is_updater = writer in key.read_from
             commit.conditions.append((unplaced_readers, int(is_updater and not is_split)))
             commit.effects.append((unplaced_readers, len(readers)))
-            commit.writes.append((key.committed, writer))
+            snapshot.writes.append((key.started, writer))
             if is_split:
                 snapshot.conditions.append((open_writers, 0))
                 snapshot.effects.append((open_writers, 1))
-                snapshot.writes.append((key.started, writer))
                 commit.effects.append((open_writers, -1))
             # No other write can come between an updater and the value that it read.
             if not is_updater and (is_split or readers):
                 snapshot.is_safe = False
-                snapshot.writes.append((key.blind, writer))
             snapshot.priority = min([snapshot.priority, *(self._transactions[reader].deadline for reader in readers)])
         return key
 
     def run(self, budget: float) -> Anomaly | None:
         """None if there is an execution. Raises OutOfBudget after `budget` states of backtracking."""
-        visited: set[int] = set()
-        # For each open choice, how many events were placed before it, and the last alternative that was tried.
-        choices: list[tuple[int, _Rank]] = []
-        furthest, furthest_deadlock = -1, _Deadlock([], [])
         while True:
             self._place_safe_events()
             if len(self._placed) == len(self._events):
                 return None
-            chosen = None
-            if self._fingerprint not in visited:
-                visited.add(self._fingerprint)
-                if (chosen := self._next_alternative(_FIRST)) is None:
-                    deadlock = self._find_deadlock()
-                    if len(self._placed) > furthest:
-                        furthest, furthest_deadlock = len(self._placed), deadlock
-                    cause = self._last_cause(deadlock)
-                    while choices and choices[-1][0] > cause:
-                        choices.pop()
-            while chosen is None:
-                if not choices:
-                    return self._describe(furthest_deadlock)
-                if self.states > budget:
-                    raise OutOfBudget
-                length, tried = choices.pop()
-                while len(self._placed) > length:
-                    self._undo()
-                chosen = self._next_alternative(tried)
-            choices.append((len(self._placed), chosen))
-            self._place(chosen[1])
+            chosen = next(
+                (each for _, each in self._unsafe if self._is_possible(each) and not self._conflict_of(each)), None
+            )
+            if chosen is not None:
+                self._place(chosen)
+                continue
+            conflict = self._analyze_dead_end()
+            if not conflict.choices:
+                return self._describe(conflict)
+            if self.states > budget:
+                raise OutOfBudget
+            firsts = {first for first, _ in conflict.choices}
+            for first in firsts:
+                self._events[first].conflicts.append(conflict)
+            while self._undo() not in firsts:
+                pass
 
     def _place_safe_events(self) -> None:
         while possible := list(filter(self._is_possible, self._safe)):
@@ -161,10 +158,18 @@ class OrderSearch:
                 if (number := possible.pop()) in self._safe and self._is_possible(number):
                     possible += self._place(number)
 
-    def _next_alternative(self, tried: _Rank) -> _Rank | None:
-        unsafe = self._unsafe
-        later = (unsafe[index] for index in range(bisect.bisect_right(unsafe, tried), len(unsafe)))
-        return next((rank for rank in later if self._is_possible(rank[1])), None)
+    def _conflict_of(self, number: int) -> _Conflict | None:
+        """A conflict whose last choices would be made by placing this event."""
+        placed = self._placed
+        for conflict in reversed(self._events[number].conflicts):
+            self.states += _STATES_PER_FAILED_TEST
+            self._progress.advance()
+            if all(
+                second not in placed if first == number else placed.get(first, math.inf) < placed.get(second, math.inf)
+                for first, second in conflict.choices
+            ):
+                return conflict
+        return None
 
     def _is_possible(self, number: int) -> bool:
         for counter, value in self._events[number].conditions:
@@ -195,7 +200,6 @@ class OrderSearch:
         self._progress.advance()
         self._remove_ready(number)
         self._placed[number] = len(self._placed)
-        self._fingerprint ^= self._codes[number]
         for counter, amount in event.effects:
             self._counters[counter] += amount
         for writers, writer in event.writes:
@@ -207,12 +211,12 @@ class OrderSearch:
                 freed.append(successor)
         return freed
 
-    def _undo(self) -> None:
+    def _undo(self) -> int:
+        """Take back the last event, and return it."""
         number, _ = self._placed.popitem()
         event = self._events[number]
         self.states += 1
         self._progress.advance()
-        self._fingerprint ^= self._codes[number]
         for counter, amount in event.effects:
             self._counters[counter] -= amount
         for writers, _ in event.writes:
@@ -222,48 +226,67 @@ class OrderSearch:
                 self._remove_ready(successor)
             self._missing[successor] += 1
         self._add_ready(number)
+        return number
 
-    def _find_deadlock(self) -> _Deadlock:
-        """Follow what each event waits for, at a dead end, until an event repeats."""
+    def _analyze_dead_end(self) -> _Conflict:
+        """Find events that wait only for each other."""
         ready = min([*map(self._rank, self._safe), *self._unsafe[:1]], default=None)
         # With real time that the level does not promise, the graph itself may have a cycle.
-        number = ready[1] if ready else next(each for each, missing in enumerate(self._missing) if missing)
-        waits: dict[int, _Key | None] = {}
-        while number not in waits:
-            self._progress.advance()
-            waits[number], number = self._wait_of(number)
-        cycle = list(waits)[list(waits).index(number) :]
-        return _Deadlock(cycle, [key for each in cycle if (key := waits[each]) is not None])
+        start = ready[1] if ready else next(each for each, missing in enumerate(self._missing) if missing)
+        waits: dict[int, _Wait] = {}
 
-    def _wait_of(self, number: int) -> tuple[_Key | None, int]:
-        """An unplaced event that this one waits for, with the key whose rule says so, if it is not an edge."""
+        def awaited(number: int) -> list[int]:
+            waits[number] = wait = self._wait_of(number)
+            self.states += 1 + len(wait.choices)
+            return wait.events
+
+        deadlock = list(next(components([start], awaited, self._progress)))
+        causes = [waits[each].cause for each in deadlock]
+        return _Conflict(
+            frozenset(choice for each in deadlock for choice in waits[each].choices),
+            deadlock,
+            [cause for cause in causes if isinstance(cause, int)],
+            [cause for cause in causes if isinstance(cause, _Conflict)],
+        )
+
+    def _wait_of(self, number: int) -> _Wait:
+        """Why an unplaced event cannot be placed."""
         event, graph, placed = self._events[number], self._graph, self._placed
         if self._missing[number]:
-            return None, next(each for each in event.predecessors if each not in placed)
-        counter = next(counter for counter, value in event.conditions if self._counters[counter] != value)
-        key = self._keys[counter // 2]
-        if counter % 2:
-            return key, graph.commit(key.started[-1])
-        readers = key.order.readers[key.committed[-1]] if key.committed else key.order.initial_readers
-        return key, next(each for each in map(graph.snapshot, readers) if each != number and each not in placed)
+            return _Wait([next(each for each in event.predecessors if each not in placed)], [], None)
+        counter = next((counter for counter, value in event.conditions if self._counters[counter] != value), None)
+        if counter is None:
+            conflict = self._conflict_of(number)
+            assert conflict is not None
+            seconds = sorted(second for first, second in conflict.choices if first == number)
+            return _Wait(seconds, [choice for choice in conflict.choices if choice[0] != number], conflict)
+        key, waiter = self._keys[counter // 2], graph.node(number)
+        writer = next((each for each in reversed(key.started) if each != waiter), None)
+        assert waiter is not None
+        if counter % 2 and writer is not None:
+            awaited = graph.commit(writer)
+        else:
+            readers = key.order.initial_readers if writer is None else key.order.readers[writer]
+            awaited = next(each for each in map(graph.snapshot, readers) if each != number and each not in placed)
+        # Updaters directly follow the value that they read, so the choice was made at the last blind write.
+        while writer in key.read_from:
+            self._progress.advance()
+            writer = key.read_from[writer]
+        choices = [] if writer is None else [(graph.snapshot(writer), graph.snapshot(waiter))]
+        return _Wait([awaited], choices, counter // 2)
 
-    def _last_cause(self, deadlock: _Deadlock) -> int:
-        """The position of the event from which on the deadlock was certain. Updaters only continue a blind write."""
-        return max(
-            (self._placed[self._graph.snapshot(key.blind[-1])] for key in deadlock.keys if key.blind), default=-1
-        )
-
-    def _describe(self, deadlock: _Deadlock) -> Anomaly:
-        nodes = {self._graph.node(event) for event in deadlock.events}
-        waiting = tuple(self._transactions[index] for index in self._graph.members if index in nodes)
-        keys = list(dict.fromkeys(show_key(key.order.key) for key in deadlock.keys))
+    def _describe(self, last: _Conflict) -> Anomaly:
+        """Name the keys and transactions of the deadlocks that together rule out all choices."""
+        conflicts = [each for [each] in components([last], lambda conflict: conflict.earlier, self._progress)]
+        nodes = {self._graph.node(event) for conflict in conflicts for event in conflict.events}
+        keys = [
+            show_key(self._keys[each].order.key) for each in sorted({key for each in conflicts for key in each.keys})
+        ]
+        rest = f" and {len(keys) - _KEYS_MAX:,} more keys" if len(keys) > _KEYS_MAX else ""
         sentence = (
-            f"Every order of the writes closes a cycle. In the longest attempt, "
-            f"{_listed(list(map(label, waiting)))} had to precede each other, given the writes to {_listed(keys)}."
+            f"Each combination of the orders of the writes to {', '.join(keys[:_KEYS_MAX])}{rest} closes a cycle. "
+            "The search found those cycles among these transactions."
         )
-        return Anomaly(NO_VALID_ORDER, sentence, waiting)
-
-
-def _listed(names: list[str]) -> str:
-    rest = f" and {len(names) - _NAMES_MAX:,} more" if len(names) > _NAMES_MAX else ""
-    return ", ".join(names[:_NAMES_MAX]) + rest
+        return Anomaly(
+            NO_VALID_ORDER, sentence, tuple(self._transactions[each] for each in self._graph.members if each in nodes)
+        )

@@ -94,6 +94,32 @@ class SnapshotIsolation(Serializable):
         return written_keys(session.writes)
 
 
+class _Sessions:
+    """A client's snapshot includes all that its earlier transactions saw and wrote."""
+
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self.seen = {}
+
+    def begin(self, client, plan):
+        session = super().begin(client, plan)
+        session.snapshot = max(session.snapshot, self.seen.get(client, 0))
+        return session
+
+    def commit(self, session):
+        super().commit(session)
+        latest = len(self.states) - 1 if session.writes else session.snapshot
+        self.seen[session.client] = max(latest, self.seen.get(session.client, 0))
+
+
+class SessionSerializable(_Sessions, Serializable):
+    pass
+
+
+class SessionSnapshotIsolation(_Sessions, SnapshotIsolation):
+    pass
+
+
 class ReadCommitted(StrictSerializable):
     """Reads see the latest commit. Writes take locks, and abort instead of waiting."""
 

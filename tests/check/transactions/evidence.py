@@ -223,7 +223,7 @@ class Evidence:
         return source is first if kind == "ww" else kind == "rw" and self._has_read_from(source, first, key)
 
     def _proof_error(self, anomaly):
-        """Each case must refute its assumption with a forbidden cycle, and the first two must assume opposite orders."""
+        """Each case must refute its assumption with a forbidden cycle. The first two must assume opposite orders."""
         assumptions = []
         for case in anomaly.cases:
             first, key, second = re.match(r'If T(\d+) wrote (?:key )?"?(\w+)"? before T(\d+),', case.sentence).groups()

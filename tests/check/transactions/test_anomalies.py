@@ -1,92 +1,92 @@
-"""The smallest example of each anomaly, with the weakest level that forbids it."""
+"""The verdicts on small histories."""
 
 import pytest
 
-from check.transactions.oracle import COMMITTED, SERIALIZABLE, SNAPSHOT, STRICT
-from paxoskv.check import Transaction, TransactionHistory, Verdict, check_transactions
-from paxoskv.check.transactions import cycles
+from check.transactions.evidence import Evidence
+from check.transactions.examples import EXAMPLES, LISTS, NEEDS_SEARCH, forbids, parse
+from check.transactions.oracle import ALL_LEVELS, COMMITTED, SERIALIZABLE, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
+from paxoskv.check import Verdict, check_transactions
+from paxoskv.check.transactions import cycles, forcing
+from paxoskv.check.transactions.levels import find_level
 from paxoskv.check.transactions.order_search import OrderSearch
 from paxoskv.check.transactions.progress import Progress, TimedOut
 from paxoskv.check.transactions.rw_register import RwRegister
-
-
-def parse(model, text, initial=None):
-    """One transaction per `|`: `x+1` appends, `x=1` writes, `x?1,2` reads, `@3` is the time, `!failed` the outcome."""
-    transactions = []
-    for number, words in enumerate(text.split("|"), 1):
-        steps, start, finish, outcome = [], 0, 100, "ok"
-        for word in words.split():
-            key, operator, operand = word[0], word[1:2], word[2:]
-            if key == "@":
-                start = finish = int(word[1:])
-            elif key == "!":
-                outcome = word[1:]
-            elif operator == "?":
-                values = tuple(map(int, filter(None, operand.split(","))))
-                steps.append(("r", key, values if model == "list-append" else next(iter(values), None)))
-            elif operator == ">":
-                steps.append(("transfer", (key, operand[0]), int(operand[1:])))
-            else:
-                steps.append(("append" if operator == "+" else "w", key, int(operand)))
-        transactions.append(Transaction(number, number, start, finish, outcome, tuple(steps)))
-    return TransactionHistory(model, transactions, initial=initial)
 
 
 def names(history, consistency=STRICT, **options):
     return [anomaly.name for anomaly in check_transactions(history, consistency=consistency, **options).anomalies]
 
 
-LISTS = [
-    ("G0", COMMITTED, "x+1 y+1 | x+2 y+2 | x?1,2 y?2,1"),
-    ("G1a", COMMITTED, "x+1 !failed | x?1"),
-    ("G1b", COMMITTED, "x+1 x+2 | x?1"),
-    ("G1c", COMMITTED, "x+1 y?1 | y+1 x?1"),
-    ("internal", COMMITTED, "x+1 x?"),
-    ("future-read", COMMITTED, "x?1 x+1"),
-    ("garbage-read", COMMITTED, "x?9"),
-    ("duplicate-elements", COMMITTED, "x+1 | x?1,1"),
-    ("incompatible-order", COMMITTED, "x+1 | x+2 | x?1,2 | x?2,1"),
-    ("incompatible-order", COMMITTED, "x+1 x+2 | x?2"),
-    ("internal", SNAPSHOT, "x+1 | x? x?1"),
-    ("G-single", SNAPSHOT, "x+1 y+1 | x?1 y?"),
-    ("G-single", SNAPSHOT, "x+1 y+1 !unknown | x?1 y?"),
-    ("lost-update", SNAPSHOT, "x? x+1 | x? x+2"),
-    ("G-nonadjacent", SNAPSHOT, "x+1 | y+1 | x?1 y? | x? y?1"),
-    ("G2-item", SERIALIZABLE, "x? y+1 | y? x+1"),
-    ("G0-realtime", STRICT, "@1 x+1 | @2 x+2 | x?2,1"),
-    ("G1c-realtime", STRICT, "@1 x?1 | @2 x+1"),
-    ("G-single-realtime", STRICT, "@1 x+1 | @2 x?"),
-    ("G-nonadjacent-realtime", STRICT, "@1 y+1 | @2 x? | x+1 | x?1 y?"),
-    ("G2-item-realtime", STRICT, "@1 y+1 | @2 x? | x+1 y?"),
-]
-REGISTERS = [
-    ("G1a", COMMITTED, "x=1 !failed | x?1"),
-    ("G1b", COMMITTED, "x=1 x=2 | x?1"),
-    ("G1c", COMMITTED, "x=1 y?1 | y=1 x?1"),
-    ("internal", COMMITTED, "x=1 | x=2 x?1"),
-    ("future-read", COMMITTED, "x?1 x=1"),
-    ("garbage-read", COMMITTED, "x?9"),
-    ("internal", SNAPSHOT, "x=1 | x? x?1"),
-    ("G-single", SNAPSHOT, "x=1 | x?1 x=2 y=2 | x?1 y?2"),
-    ("lost-update", SNAPSHOT, "x=1 | x?1 x=2 | x?1 x=3"),
-    ("no-valid-order", SNAPSHOT, "x=1 y=1 | x=2 y=2 | x?1 y?2"),
-    ("G2-item", SERIALIZABLE, "x? y=1 | y? x=1"),
-    ("G-single-realtime", STRICT, "@1 x=1 | @2 x=2 | @3 x?1"),
-    ("G-single-realtime", STRICT, "x=1 | x=2 | @1 x?1 | @2 x?2 | @3 x?1"),
-]
-
-
-@pytest.mark.parametrize(
-    ("model", "name", "weakest", "text"),
-    [*(("list-append", *case) for case in LISTS), *(("rw-register", *case) for case in REGISTERS)],
-)
+@pytest.mark.parametrize(("model", "name", "weakest", "text"), EXAMPLES)
 def test_an_anomaly_fails_its_level_and_the_stronger_ones_only(model, name, weakest, text):
     history = parse(model, text)
     assert name in names(history, weakest)
-    for rank, level in enumerate(CONSISTENCY_LEVELS):
+    for level in ALL_LEVELS:
         result = check_transactions(history, consistency=level)
-        is_forbidden = rank <= CONSISTENCY_LEVELS.index(weakest)
+        is_forbidden = forbids(level, weakest)
         assert (result.verdict, result.confirmed) == ((Verdict.ILLEGAL, False) if is_forbidden else (Verdict.OK, True))
+        assert [Evidence(history, level).error(each) for each in result.anomalies] == [None] * len(result.anomalies)
+        holding = (each for each in ALL_LEVELS if forbids(level, each) and not forbids(each, weakest))
+        assert result.weaker_level == (next(holding, None) if is_forbidden else None)
+
+
+@pytest.mark.parametrize(
+    ("name", "level"),
+    [
+        (":serializable", SERIALIZABLE),
+        ("strong-serializable", STRICT),
+        ("PL-SI", SNAPSHOT),
+        ("repeatable-read", SERIALIZABLE),
+        ("strong-session-PL-2", SESSION + COMMITTED),
+    ],
+)
+def test_a_level_may_be_given_by_elles_name(name, level):
+    assert check_transactions(parse("list-append", "x+1 | x?1"), consistency=name).consistency == level
+
+
+def test_overlapping_transactions_of_a_client_form_no_session():
+    history = parse("list-append", "#1 x+1 | #1 x? | @1 y+1 | @2 y?")
+    with pytest.raises(ValueError, match="transaction 2: it overlaps T1 of the same client"):
+        check_transactions(history, consistency=SESSION + SERIALIZABLE)
+    assert check_transactions(history).weaker_level == SERIALIZABLE
+
+
+def test_nothing_in_a_session_has_to_follow_an_unanswered_transaction():
+    assert not names(parse("list-append", "#1 @1 x+1 !unknown | #1 @2 x? | #1 @3 x?1"), SESSION + SERIALIZABLE)
+
+
+def test_a_dirty_read_of_a_failed_attempt_does_not_order_its_retry():
+    assert not names(parse("list-append", "x+1 !failed | x?1 | x+2 | x+1 | x?2,1"), UNCOMMITTED)
+
+
+def test_a_contradiction_names_the_key_the_writers_and_both_cycles():
+    unrelated = "".join(f" | {key}=1 | {key}=2 | {key}?1 | {key}?2" for key in "abcdefgh")
+    history = parse("rw-register", "x=1 y=1 | x=2 y=2 | x?1 y?2" + unrelated)
+    [anomaly] = check_transactions(history, consistency=SERIALIZABLE, budget=1).anomalies
+    assert anomaly.sentence.startswith('T1 and T2 both wrote "')
+    assert {each.number for case in anomaly.cases for each in case.transactions} <= {1, 2, 3}
+    assert Evidence(history, SERIALIZABLE).error(anomaly) is None
+
+
+def test_forcing_gives_the_same_verdicts_in_several_passes(monkeypatch):
+    monkeypatch.setattr(forcing, "_WRITES_PER_PASS", 1)
+    for model, name, weakest, text in EXAMPLES:
+        if name == "no-valid-order" and text != NEEDS_SEARCH:
+            [anomaly] = check_transactions(history := parse(model, text), consistency=weakest).anomalies
+            assert anomaly.cases
+            assert Evidence(history, weakest).error(anomaly) is None
+
+
+@pytest.mark.parametrize("link", ["", " z=1{at}{value}"], ids=["unrelated", "related"])
+def test_a_violation_that_needs_the_search_is_found_beside_other_choices(link):
+    others = "".join(
+        f"{key}={value}{link.format(at=at, value=value)} | {key}?{value} | "
+        for at, key in enumerate("efghijklmn")
+        for value in (1, 2)
+    )
+    history = parse("rw-register", f"{others}z=9 {NEEDS_SEARCH}")
+    [anomaly] = check_transactions(history, consistency=SERIALIZABLE, budget=20_000).anomalies
+    assert min(each.number for each in anomaly.transactions) > 40
 
 
 @pytest.mark.parametrize(
@@ -109,8 +109,21 @@ def test_a_history_without_a_commit_is_undecided():
     assert result.headline == "undecided: none of the 2 transactions committed, so the history proves nothing"
 
 
-def test_a_pass_without_reads_has_a_warning():
-    assert "read anything" in check_transactions(parse("list-append", "x+1")).warnings[0]
+@pytest.mark.parametrize(
+    ("model", "text", "doubt"),
+    [
+        ("list-append", "x+1", "no committed transaction read anything"),
+        ("list-append", "x+1 !failed | x+2 !unknown | x?", "no write is known to have committed"),
+        ("list-append", "x+1 x?1 | x?", "no read shows another transaction's write"),
+        ("rw-register", "x=1 x?1 | x?", "no read shows another transaction's write"),
+        ("bank", "a>b1 | a?5 b?5", "no read shows another transaction's write"),
+        ("list-append", "x+1 !unknown | x+2 x?1,2", None),
+        ("bank", "a>b1 | a?4 b?6", None),
+    ],
+)
+def test_a_pass_that_a_store_without_writes_would_get_has_a_warning(model, text, doubt):
+    result = check_transactions(parse(model, text, {"a": 5, "b": 5} if model == "bank" else None))
+    assert result.warnings == ([f"{doubt}, so the pass proves little"] if doubt else [])
 
 
 def test_the_shortest_cycle_is_shown_with_a_sentence_per_edge():
@@ -130,15 +143,14 @@ def test_a_cycle_is_still_found_when_the_search_for_short_ones_gives_up(monkeypa
 
 def test_many_readers_that_miss_many_writes_need_few_edges():
     history = parse("rw-register", "|".join(f"x={value} | x?" for value in range(300)))
-    inference = RwRegister(history, SERIALIZABLE, Progress())
+    inference = RwRegister(history, find_level(SERIALIZABLE), Progress())
     inference.run()
     assert sum(map(len, inference.graph.successors)) == len(history)
 
 
 def test_a_search_that_gives_up_does_not_confirm():
-    history = parse("rw-register", "x=1 y=1 | x=2 y=2 | x?1 y?2")
-    result = check_transactions(history, consistency=SERIALIZABLE, budget=1)
-    assert (result.headline, result.confirmed) == ("no anomaly found at level serializable", False)
+    result = check_transactions(parse("rw-register", NEEDS_SEARCH), consistency=SERIALIZABLE, budget=1)
+    assert (result.headline, result.confirmed) == ("unconfirmed: no anomaly found at level serializable", False)
     assert "--budget" in result.reason
 
 
