@@ -42,8 +42,8 @@ def check(
         orders: Whether to keep the order found for each key, in `KeyVerdict.order`.
         on_key: Called with each key's final verdict, in any order, in the calling thread.
         tick: Called from time to time, in the calling thread, with the number of states visited since its last call.
-        timeout: Seconds after which undecided keys are unknown, or None for no limit. It is tested between keys and
-            during searches.
+        timeout: Seconds after which undecided keys are unknown, or None for no limit. It is tested at least once per
+            pass over a key's operations.
         jobs: The number of processes that check keys. Above 1 they are spawned, so a script needs an
             `if __name__ == "__main__"` guard.
         exhaustive: Whether to keep searching hard keys after another key has a violation.

@@ -82,6 +82,7 @@ class AppendRewrite:
 
     def _suffix_length(self, text: bytes) -> int:
         """The length of the appended suffix that `text` ends with, or 0."""
+        self._form.poll()
         for length in self._lengths:
             if text[-length:] in self._appended:
                 return length
@@ -148,6 +149,7 @@ class AppendRewrite:
         register.extend_lists(columns.lists())
         seen = {text for _, text in self._observations()}
         for suffix, row in self._appended.items():
+            form.poll()
             length = columns.results[row] if columns.outcomes[row] == OK else None
             after = self._after.get(row)
             if length is not None and (after is None or len(after) != length):
@@ -162,7 +164,7 @@ class AppendRewrite:
             else:
                 register.kinds[row], register.arguments[row] = CAS, after
                 register.conditions[row] = self._before[row]
-        return NormalForm(register, form.initial, form.initial_version)
+        return NormalForm(register, form.initial, form.initial_version, form.poll)
 
 
 def is_rewritable(form: NormalForm) -> bool:

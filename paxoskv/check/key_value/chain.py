@@ -56,8 +56,11 @@ class Chain:
         """For each position in `order`, the latest start up to there."""
         self._earliest_finish: list[float] = []
         """For each position in `order`, the earliest finish from there on."""
+        form.poll()
         self._number_states()
+        form.poll()
         self._put_in_order()
+        form.poll()
 
     def is_exact(self) -> bool:
         """Whether a failure of the walk through the gaps proves that the key is not linearizable."""
@@ -161,14 +164,16 @@ class Chain:
         observed.pop(form.initial, None)
         rows = [*form.mutations, *form.unknowns]
         written = collections.Counter(arguments[row] for row in rows if kinds[row] != APPEND)
-        suffixes = {arguments[row] for row in rows if kinds[row] == APPEND}
-        return {
-            condition: row
-            for value, (condition, row) in candidates.items()
-            if value in observed
-            and written[value] == 1
-            and not any(value[at:] in suffixes for at in range(len(value) + 1))
-        }
+        suffixes = {suffix for row in rows if kinds[row] == APPEND and isinstance(suffix := arguments[row], bytes)}
+        lengths = set(map(len, suffixes))
+        expected = {}
+        for value, (condition, row) in candidates.items():
+            form.poll()
+            if value in observed and written[value] == 1:
+                endings = (value[len(value) - length :] for length in lengths if length <= len(value))
+                if suffixes.isdisjoint(endings):
+                    expected[condition] = row
+        return expected
 
     def reader_of(self, version: int, value: object = NOT_SEEN) -> int:
         """The first read of `version`, optionally one that returned `value`."""

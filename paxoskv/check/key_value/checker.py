@@ -12,6 +12,7 @@ from paxoskv.check.key_value.normal import Finding, NormalForm, OutOfBudget, Tic
 from paxoskv.check.key_value.numbering import NotMonotonic, is_counter, is_list, number_counter, number_list
 from paxoskv.check.key_value.search import explains, search
 from paxoskv.check.key_value.zones import AmbiguousWrites, Zones
+from paxoskv.check.running.meter import Meter
 from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, KeyVerdict, Verdict, Way
 
@@ -33,7 +34,7 @@ class KeyValueTask:
     def decide(self, budget: int, tick: Tick) -> KeyVerdict:
         """Check the key."""
         columns = self.columns
-        form = NormalForm(columns, *self.initial)
+        form = NormalForm(columns, *self.initial, Meter(budget, tick).poll)
         fmt = RowFormatter(columns, self.time_unit, self.notation)
         finding, why = _decide(form, fmt, budget, tick, self.keep_order)
         if finding.witness and self.notation == "edn":

@@ -93,6 +93,8 @@ class OutOfBudget(Exception):
 
 Tick = Callable[[int], None]
 """Called periodically with the number of newly visited states."""
+Poll = Callable[[], None]
+"""Ticks if the last tick was long enough ago. It is cheap enough for inner loops."""
 
 
 class NormalForm:
@@ -100,6 +102,9 @@ class NormalForm:
 
     `value_reads` observed a value and `absent_reads` observed an absent key. `mutations` were answered and took effect.
     `unknowns` are unanswered mutations, whose outcome is unknown.
+
+    `poll` raises Stopped once the check must end. Every algorithm calls it between its passes over the operations, and
+    in each round of a loop whose rounds can cost as much as a pass.
     """
 
     __slots__ = (
@@ -110,11 +115,15 @@ class NormalForm:
         "initial",
         "initial_version",
         "mutations",
+        "poll",
         "unknowns",
         "value_reads",
     )
 
-    def __init__(self, columns: Columns, initial: Value = None, initial_version: int | None = None) -> None:
+    def __init__(
+        self, columns: Columns, initial: Value = None, initial_version: int | None = None, poll: Poll = lambda: None
+    ) -> None:
+        self.poll = poll
         self.columns = columns
         self.initial = initial
         self.initial_version = initial_version
@@ -126,6 +135,7 @@ class NormalForm:
         """The row of an operation whose response contradicts itself, and the reason."""
         self._named: frozenset[int] | None = None
         self._classify()
+        poll()
 
     def named_versions(self) -> frozenset[int]:
         """The versions that a response reported or a mutation expected."""
@@ -163,6 +173,7 @@ class NormalForm:
             self._reclassify_resultless_deletes()
             # Only an absent key has version 0, so such a delete has no effect.
             self.unknowns = [row for row in self.unknowns if columns.kinds[row] != DELETE or conditions[row] != 0]
+        self.poll()
         self._find_contradiction(codes)
 
     def _reclassify_resultless_deletes(self) -> None:

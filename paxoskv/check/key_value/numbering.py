@@ -3,7 +3,7 @@
 import itertools
 from collections.abc import Sequence
 
-from paxoskv.check.history import APPEND, FAILED, INCR, Columns
+from paxoskv.check.history import APPEND, FAILED, INCR
 from paxoskv.check.key_value.normal import NormalForm, Violated
 from paxoskv.check.key_value.semantics import number_of
 from paxoskv.check.sentences import RowFormatter
@@ -48,6 +48,7 @@ def number_counter(form: NormalForm) -> tuple[Numbers, int]:
             raise NotMonotonic("an increment returned less than the initial value")
         for row, result in zip(form.mutations, sums, strict=True):
             numbers[row] = result - origin + 1  # type: ignore[operator]
+    form.poll()
     for row in form.value_reads:
         seen = number_of(results[row])  # type: ignore[arg-type]
         if seen is None:
@@ -90,7 +91,7 @@ def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
         seen = results[longest]
         assert isinstance(seen, bytes)
         text = seen
-    ends = _split_into_appends(text, base, appended, columns, fmt, longest)
+    ends = _split_into_appends(text, base, appended, form, fmt, longest)
     numbers: list[int | None] = [None] * len(columns)
     first = 0 if form.initial is None else 1
     number_by_length = {len(base): 1}
@@ -101,6 +102,7 @@ def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
         value = results[row]
         assert isinstance(value, bytes)
         assert longest is not None
+        form.poll()
         if not text.startswith(value):
             raise Violated(
                 f"{fmt.describe(row)}, but {fmt.describe(longest)}: neither list is a prefix of the other.",
@@ -131,18 +133,20 @@ def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
 
 
 def _split_into_appends(
-    text: bytes, base: bytes, appended: dict[bytes, int], columns: Columns, fmt: RowFormatter, longest: int | None
+    text: bytes, base: bytes, appended: dict[bytes, int], form: NormalForm, fmt: RowFormatter, longest: int | None
 ) -> list[tuple[int, int]]:
     """The end offset and row of each append in `text`, in order."""
     if longest is None:
         return []
     if not text.startswith(base):
         raise Violated(f"{fmt.describe(longest)}, but the list began as {fmt.value(base)}.", longest)
+    columns = form.columns
     lengths = sorted({len(suffix) for suffix in appended})
     ends: list[tuple[int, int]] = []
     used: set[int] = set()
     at = len(base)
     while at < len(text):
+        form.poll()
         for length in lengths:
             row = appended.get(text[at : at + length])
             if row is not None:

@@ -67,6 +67,7 @@ class Prefixes:
         self._starts = [columns.starts[row] for row in rows]
         self._finishes = [columns.finishes[row] for row in rows]
         self._observed = observed
+        self._poll = form.poll
         self._writers = writers
         self._unanswered_writers = unanswered_writers
         self._lengths = {len(value) for value in (*writers, *unanswered_writers) if value is not None}
@@ -87,6 +88,7 @@ class Prefixes:
         """Unplaced observers whose value can only come from appends to the current one, each with that value."""
         writable = {self._written[index] for index in pending if index in self._written}
         for index in (*pending, self._next_observer.get(following, -1)):
+            self._poll()
             if index in self._observed and not any(
                 prefix in writable or self._can_write(prefix, following, used, self._finishes[index])
                 for prefix in self._written_prefixes(self._observed[index])

@@ -129,6 +129,7 @@ def explains(form: NormalForm, order: list[int]) -> bool:
     mutating = set(form.mutations) | unknown
     state: State | None = initial_state(form)
     for row in order:
+        form.poll()
         assert state is not None
         state = apply_operation(form, row, row not in mutating, row not in unknown, state, named)
         if state is None:
@@ -215,6 +216,7 @@ def _merge_equivalent_writes(form: NormalForm, symmetry: Symmetry) -> NormalForm
     columns = copy.copy(form.columns)
     columns.arguments = columns.arguments.copy()
     for row in form.unknowns:
+        form.poll()
         columns.arguments[row] = symmetry.canonical_argument(columns.kinds[row], columns.arguments[row])
     changed = copy.copy(form)
     changed.columns = columns
@@ -233,6 +235,7 @@ class Search:
         self._fmt = fmt
         self._budget = budget
         self._tick = tick
+        self._poll = form.poll
         columns = form.columns
         reads = set(form.value_reads) | set(form.absent_reads)
         # Answered operations are identified by their index in start order.
@@ -240,6 +243,7 @@ class Search:
         self._starts = [columns.starts[row] for row in self._rows]
         self._finishes = [columns.finishes[row] for row in self._rows]
         self._is_read = [row in reads for row in self._rows]
+        self._poll()
         self._calls = [
             (
                 columns.kinds[row],
@@ -251,6 +255,7 @@ class Search:
             for row in self._rows
         ]
         self._refuted = [_refuted(columns, row) for row in self._rows]
+        self._poll()
         self._needs: list[object] = [self._need(at) for at in range(len(self._rows))]
         self._last_need: dict[object, int] = {need: at for at, need in enumerate(self._needs)}
         self._producers: dict[Value, tuple[frozenset[int], int, int]] = {}
@@ -258,6 +263,7 @@ class Search:
         self._value_dependent: list[int] = []
         """Mutations whose new value depends on the previous one."""
         for at, (kind, argument, _, result, _) in enumerate(self._calls):
+            self._poll()
             if self._is_read[at]:
                 continue
             if kind == INCR and isinstance(result, int):
@@ -269,6 +275,7 @@ class Search:
                 assert not isinstance(argument, int)
                 self._by_argument.setdefault(argument, []).append(at)
         self._lowest_version = self._lowest_later_versions()
+        self._poll()
         self._classes: list[_Class] = []
         """Sorted by the start of their first members."""
         self._class_starts: list[float] = []
@@ -343,6 +350,7 @@ class Search:
                 continue
             classes.setdefault((kind, argument, columns.conditions[row]), []).append(row)
         for (kind, argument, _), members in classes.items():
+            self._poll()
             offset = len(self._class_of_bit)
             group = members, offset
             self._classes.append(group)
@@ -363,6 +371,7 @@ class Search:
         members, offset = self._classes[end - 1]
         unused = ((1 << (offset + len(members))) - 1) & ~used
         while unused:
+            self._poll()
             group = self._class_of_bit[(unused & -unused).bit_length() - 1]
             yield group
             unused &= ~_bits(group)
@@ -423,6 +432,7 @@ class Search:
         """The first operation that observed a value before any call could have written it."""
         writes = Writes(self._form)
         for at, value in self._observed.items():
+            self._poll()
             if writes.earliest(value) > self._finishes[at]:
                 missing = "deleted the key" if value is None else f"written {self._fmt.value(value)}"
                 sentence = f"{self._fmt.describe(self._rows[at])}, but no operation could have {missing} by then."
@@ -439,6 +449,7 @@ class Search:
         waiting = list(pending)
         limit = min(map(finishes.__getitem__, waiting), default=math.inf)
         while True:
+            self._poll()
             while following < size and (starts[following] <= limit or not waiting):
                 waiting.append(following)
                 limit = min(limit, finishes[following])
@@ -565,6 +576,7 @@ class Search:
 
         `dependents` lists the pending operations that require the current value.
         """
+        self._poll()
         pending, following, state, _, _ = node
         if self._lowest_version[0] < math.inf:
             calls = self._calls

@@ -62,10 +62,15 @@ class Zones:
 
     def check(self) -> Finding:
         """The verdict, with an order or a witness."""
+        poll = self._form.poll
         try:
+            poll()
             self._check_reads()
+            poll()
             self._link_clusters()
+            poll()
             blocks = self._blocks()
+            poll()
             order = self._put_in_order(blocks) if self._orders else None
         except Violated as violated:
             return Finding(Verdict.ILLEGAL, Way.ZONES, None, violated.sentence, violated.witness)

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxoskv.check.model.model import Model, ModelError, ModelOperation, StateError, model_errors
-from paxoskv.check.model.search_meter import Meter
 from paxoskv.check.model.state_cache import States
 from paxoskv.check.model.tagging import tag_types
+from paxoskv.check.running.meter import Meter
 
 _STATES_MAX: Final = 256
 _REPR_MAX: Final = 1000
@@ -59,8 +59,14 @@ class TransitionTable:
     """The effect of each operation on each state. The search adds one row at a time, to bound the wasted work."""
 
     def __init__(
-        self, states: States, initial: Hashable, answered: list[ModelOperation], unanswered: list[ModelOperation]
+        self,
+        states: States,
+        initial: Hashable,
+        answered: list[ModelOperation],
+        unanswered: list[ModelOperation],
+        meter: Meter,
     ) -> None:
+        self._meter = meter
         self._states = states
         self._answered = len(answered)
         self._operations = answered + unanswered
@@ -109,10 +115,10 @@ class TransitionTable:
         return number
 
     def _hints(self) -> Hints:
-        behaviours = [
-            column if any(bits & ~(1 << number) for number, bits in enumerate(column)) else None
-            for column in zip(*self._rows, strict=True)
-        ]
+        behaviours: list[Hashable] = []
+        for column in zip(*self._rows, strict=True):
+            self._meter.poll()
+            behaviours.append(column if any(bits & ~(1 << number) for number, bits in enumerate(column)) else None)
         read_only = [behaviour is None for behaviour in behaviours[: self._answered]]
         return Hints(read_only, _chain_equal(behaviours[self._answered :]))
 

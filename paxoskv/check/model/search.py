@@ -24,8 +24,8 @@ from paxoskv.check.key_value.normal import OutOfBudget, Tick
 from paxoskv.check.model.counterexample import STEPS_MAX, Counterexample, Step, describe_state
 from paxoskv.check.model.hints import TransitionTable, declared_hints
 from paxoskv.check.model.model import Model, ModelOperation
-from paxoskv.check.model.search_meter import Meter
 from paxoskv.check.model.state_cache import States
+from paxoskv.check.running.meter import Meter
 from paxoskv.check.running.stopping import Stopped
 from paxoskv.check.sentences import name
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
@@ -196,10 +196,11 @@ class _Search:
     def run(self) -> _Node:
         """The node with the most answered operations placed. Raises OutOfBudget."""
         root = deepest = _Node(*self._admit([], 0), self._states.initial(), 0)
-        table = TransitionTable(self._states, root.state, self._answered, self._unanswered)
+        table = TransitionTable(self._states, root.state, self._answered, self._unanswered, self._meter)
         detours, detours_per_row = 0, 1 + (len(self._answered) + len(self._unanswered)) // _STEPS_PER_DETOUR
         stack = [iter([root])]
         while stack and deepest.pending:
+            self._meter.poll()
             node = next(stack[-1], None)
             if node is None:
                 stack.pop()
@@ -257,7 +258,7 @@ class _Search:
         """The states that `operation` leads to, without those that it also leads to from an equally far parent."""
         states = self._states.step(node.state, operation)
         if states and node.parent is not None and node.parent.used != node.used:
-            direct = self._states.step(node.parent.state, operation)
+            direct = set(self._states.step(node.parent.state, operation))
             return [state for state in states if state not in direct]
         return states
 

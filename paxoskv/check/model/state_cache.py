@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxoskv.check.model.model import MODEL_FAILURES, Model, ModelError, ModelOperation, abbreviate, describe_error
-from paxoskv.check.model.search_meter import Meter
 from paxoskv.check.model.state_guard import guard_step, initial_state
+from paxoskv.check.running.meter import Meter
 from paxoskv.check.sentences import name
 
 _LARGE_BYTES: Final = 2048

@@ -13,9 +13,8 @@ import pytest
 from check import stuck_models
 from check.generator import random_history, random_shape
 from paxoskv.check import History, KeyVerdict, ModelError, ModelHistory, ModelOperation, Verdict, check
-from paxoskv.check.model import search_meter
 from paxoskv.check.models import Set
-from paxoskv.check.running import schedule
+from paxoskv.check.running import meter, schedule
 
 UNLIMITED = 10**12
 JOBS = [1, pytest.param(2, marks=pytest.mark.extended)]
@@ -82,7 +81,7 @@ def test_the_timeout_is_tested_after_each_call_into_the_model(method, verdict, m
         return getattr(Set, method)(*arguments)
 
     # The clock advances by one second per call.
-    for module in (schedule, search_meter):
+    for module in (schedule, meter):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: len(calls)))
     result = check(history_of(5, model=type("Slow", (Set,), {method: slow})), timeout=3)
     assert (result.verdict.value, len(calls)) == (verdict, 3)

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from paxoskv.check.history import Argument, Value
+from paxoskv.check.key_value.normal import Poll
 from paxoskv.check.key_value.semantics import can_produce
 from paxoskv.check.key_value.symmetry import Symmetry
 
@@ -66,14 +67,16 @@ class Configuration:
 class Antichain:
     """A set of configurations in which none dominates another."""
 
-    def __init__(self, symmetry: Symmetry) -> None:
+    def __init__(self, symmetry: Symmetry, poll: Poll) -> None:
         self.compared = 0
         """An upper bound on the comparisons made, which are charged to the budget."""
         self._symmetry = symmetry
+        self._poll = poll
         self._by_state: dict[tuple[Value, bool, int], list[Configuration]] = {}
 
     def add(self, new: Configuration) -> bool:
         """Add `new` unless it is dominated, and drop the members that it dominates."""
+        self._poll()
         state = (self._symmetry.canonical(new.content), new.unchanged, new.deletes)
         comparable = self._by_state.get(state)
         if comparable is None:

@@ -27,6 +27,7 @@ class Layout:
         """Bits of the unanswered mutations that a later response may depend on."""
         self.symmetry = Symmetry(chain.columns, chain.form.unknowns)
         self._chain = chain
+        self._poll = chain.form.poll
         self._columns = chain.columns
         self._numbers = chain.numbers
         self._writers = chain.writers
@@ -46,6 +47,7 @@ class Layout:
         chain, columns = self._chain, self._columns
         operations: list[Unnumbered] = []
         for row in chain.unnumbered:
+            self._poll()
             is_delete = columns.kinds[row] == DELETE and columns.results[row] is not False
             is_delete = is_delete and columns.conditions[row] != 0 and columns.outcomes[row] == OK
             start, finish = columns.starts[row], columns.finishes[row]
@@ -67,11 +69,13 @@ class Layout:
         columns = self._columns
         classes: dict[tuple[int, object, object], list[int]] = {}
         for row in self._chain.form.unknowns:
+            self._poll()
             kind = columns.kinds[row]
             call = kind, self.symmetry.canonical_argument(kind, columns.arguments[row]), columns.conditions[row]
             classes.setdefault(call, []).append(row)
         offset = 0
         for (kind, _, _), rows in classes.items():
+            self._poll()
             rows.sort(key=columns.starts.__getitem__)
             first = rows[0]
             self.classes.append(
@@ -94,6 +98,7 @@ class Layout:
         without_writer = self._seen.keys() - self._writers.keys()
         without_writer.discard(self._numbers[0])
         for number in sorted(without_writer):
+            self._poll()
             producers = self.producers.of(self._seen[number])
             if len(producers) > 1 or (producers and len(producers[0].rows) > 1):
                 continue

@@ -20,6 +20,7 @@ def predict_values(chain: Chain, layout: Layout) -> list[bytes | None]:
     following: Value = None
     predictions: list[bytes | None] = [None]
     for position in range(len(numbers) - 1, 0, -1):
+        chain.form.poll()
         number = numbers[position]
         row = chain.writers.get(number, reserved.get(position, NO_ROW))
         kind = columns.kinds[row] if row >= 0 else NO_ROW

@@ -72,7 +72,7 @@ class Proof:
         unobserved = self._transitions.unobserved_effects(gap)
         work: collections.deque[Configuration] = collections.deque()
         discovered = [Configuration(value, True, 0, 0, 0, None)]
-        visited = Antichain(self._layout.symmetry)
+        visited = Antichain(self._layout.symmetry, self._chain.form.poll)
         contents: dict[Value, None] = {}
         can_leave = False
         states = 0
@@ -106,6 +106,7 @@ class Proof:
         unplaced_counts: collections.Counter[int] = collections.Counter()
         contents: dict[Value, None] = {}
         for current in self._transitions.last_visited:
+            self._chain.form.poll()
             missing = [
                 at for at, operation in enumerate(due) if not (current.deletes | current.absent_reads) & operation.bit
             ]

@@ -50,6 +50,7 @@ class Transitions:
         self.predictions: list[bytes | None] = []
         """The values that `lookahead` predicts, by gap. Empty when they are not in use."""
         self._chain = chain
+        self._poll = chain.form.poll
         self._layout = layout
         self._classes = layout.classes
         # An increment can shorten a number, so no length that a 64-bit number can have may be excluded.
@@ -102,6 +103,7 @@ class Transitions:
                     break
                 content = b"%d" % result
             else:
+                self._poll()
                 value = effect(kind, arguments[row], conditions[row], results[row], True, content, number)
                 if value is REFUSED or (present and value is None):
                     break
@@ -199,8 +201,8 @@ class Transitions:
                     due_reads |= operation.bit
         until = self._chain.finish_after(gap)
         unobserved = self.unobserved_effects(gap, depth) if depth else None
-        visited = Antichain(self._layout.symmetry)
-        after = Antichain(self._layout.symmetry)
+        visited = Antichain(self._layout.symmetry, self._poll)
+        after = Antichain(self._layout.symmetry, self._poll)
         self.last_visited = []
         # Breadth first, because shorter paths dominate most longer ones.
         work: collections.deque[tuple[Configuration, float]] = collections.deque()
@@ -257,6 +259,7 @@ class Transitions:
         return after.members
 
     def _count_state(self) -> None:
+        self._poll()
         self.states += 1
         self._budget_left -= 1
         if not self.states & 0x3FF:
@@ -269,6 +272,7 @@ class Transitions:
         absent_reads, trail = current.absent_reads, current.trail
         unplaced = [operation for operation in pending if not (current.deletes | absent_reads) & operation.bit]
         while unplaced:
+            self._poll()
             limit = unplaced[0].finish
             placed = [operation for operation in unplaced if not operation.is_delete and operation.start <= limit]
             if not placed:
@@ -478,6 +482,7 @@ class Transitions:
         for _ in range(rounds):
             before: list[bytes] = []
             for value in discovered:
+                self._poll()
                 producers = self._layout.producers.of(value)
                 self._comparisons += len(producers) + 1
                 before += [source for each in producers if (source := _required_value(each, value)) is not None]

@@ -49,6 +49,7 @@ class Walk:
 
     def __init__(self, chain: Chain, budget: int, tick: Tick) -> None:
         self._chain = chain
+        self._poll = chain.form.poll
         self._columns = chain.columns
         self._numbers = chain.numbers
         self._layout = Layout(chain)
@@ -154,6 +155,7 @@ class Walk:
         failed_gap = beam_until = gap
         tries = 0
         while True:
+            self._poll()
             gap = position.gap
             pending, bits, deadline, next_member = (
                 position.pending,
@@ -164,6 +166,7 @@ class Walk:
             if next_member < len(members) and members[next_member].low <= gap:
                 pending = pending.copy()
                 while next_member < len(members) and members[next_member].low <= gap:
+                    self._poll()
                     operation = members[next_member]
                     operation.bit = ~bits & (bits + 1)
                     operation.deadline = (

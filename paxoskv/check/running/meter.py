@@ -10,7 +10,7 @@ _STATES_PER_TICK: Final = 64
 
 
 class Meter:
-    """Ticks by states and by time, because one call into a model can take any time."""
+    """Ticks by states and by time, because a state or a call into a model can take any time."""
 
     def __init__(self, budget: int, tick: Tick) -> None:
         self.states = 0
@@ -28,7 +28,7 @@ class Meter:
             self._report()
 
     def poll(self) -> None:
-        """Call this after each call into the model, before its result is used. Raises Stopped."""
+        """Tick if that is due. Call this before using the result of any call into a model. Raises Stopped."""
         if time.monotonic() >= self._due:
             self._report()
 
