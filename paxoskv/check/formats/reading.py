@@ -100,6 +100,7 @@ def read_transactions(
     keys: str = "auto",
     order: str = "time",
     ignore_fields: Collection[str] = (),
+    real_time: bool = True,
 ) -> TransactionHistory:
     """Read a history of transactions from JSON Lines, or from a Jepsen history or log.
 
@@ -114,6 +115,8 @@ def read_transactions(
             are those of `read()`.
         order: What orders the entries of a Jepsen history, as in `read()`.
         ignore_fields: Names of unknown fields that are not misspellings of known ones.
+        real_time: Whether the history will be checked for strict serializability. If not, a Jepsen history whose
+            `:time` steps back is read in the order of the file instead of being refused.
 
     Returns:
         The history. Look at its `warnings`, which tell of input that may have been misunderstood.
@@ -127,8 +130,8 @@ def read_transactions(
     check_choice("model", model, ("auto", *TRANSACTION_MODELS))
     options = ReadOptions(keys, order, ignore_fields=ignore_fields)
     format, blocks = _open(source, format, progress)
-    parsed = blocks if format == "jsonl" else _read_jepsen_or_completions(format, blocks, options)
-    return _to_transactions(parsed, model, initial, options)
+    parsed = blocks if format == "jsonl" else _read_jepsen_or_completions(format, blocks, options, real_time)
+    return _to_transactions(parsed, model, initial, options, real_time)
 
 
 def read_detected(
@@ -186,11 +189,13 @@ def _to_transactions(
     model: str,
     initial: str | bytes | None,
     options: ReadOptions,
+    real_time: bool = True,
 ) -> TransactionHistory:
     if options.nil_reads == "any":
         raise Unreadable(0, NIL_READS_UNSUPPORTED)
     if isinstance(parsed, Recording):
-        clocks.require_order(parsed)
+        if real_time:
+            clocks.require_order(parsed)
         history = bank.to_history(parsed) if model == BANK else elle.to_history(parsed, model, options.keys)
     elif isinstance(parsed, elle.Completions):
         history = elle.completions_to_history(parsed, model, options.keys)
@@ -200,7 +205,7 @@ def _to_transactions(
         raise Unreadable(0, _EMPTY)
     # A transaction's number is its line, unless entries share lines.
     lines = {} if isinstance(parsed, Iterator) else dict(zip(parsed.numbers, parsed.lines, strict=True))
-    _complete_transactions(history, initial, lines)
+    complete_transactions(history, initial, lines)
     return history
 
 
@@ -309,8 +314,11 @@ class _Entries(NamedTuple):
     ignored: Counter[str]
     warnings: list[str]
 
-    def pair(self, options: ReadOptions) -> Recording:
-        recording = pair_entries(self.stream, self.ignored, options.order, options.keys)
+    def pair(self, options: ReadOptions, real_time: bool = True) -> Recording:
+        if real_time or options.order == "file":
+            recording = pair_entries(self.stream, self.ignored, options.order, options.keys)
+        else:
+            recording = clocks.pair_despite_clock(self.stream, self.ignored, options.keys)
         recording.warnings += self.warnings
         return recording
 
@@ -325,7 +333,7 @@ def _read_entries(format: str, blocks: Iterator[bytes], options: ReadOptions) ->
     else:
         spelling = Spelling(entries.SYNONYMS, (*entries.FIELDS, *options.ignore_fields), warnings)
         stream = (entries.read_edn if format == "jepsen-edn" else entries.read_json)(text, spelling)
-    return _Entries(elle.with_default_function(stream), ignored, warnings)
+    return _Entries(elle.with_default_process(elle.with_default_function(stream)), ignored, warnings)
 
 
 def _read_jepsen(format: str, blocks: Iterator[bytes], options: ReadOptions) -> Recording:
@@ -333,14 +341,13 @@ def _read_jepsen(format: str, blocks: Iterator[bytes], options: ReadOptions) -> 
 
 
 def _read_jepsen_or_completions(
-    format: str, blocks: Iterator[bytes], options: ReadOptions
+    format: str, blocks: Iterator[bytes], options: ReadOptions, real_time: bool = True
 ) -> Recording | elle.Completions:
     found = _read_entries(format, blocks, options)
-    head = list(itertools.islice(found.stream, 1))
-    stream = itertools.chain(head, found.stream)
-    if any(map(elle.is_completion, head)):
+    has_only_completions, stream = elle.detect_completions(found.stream)
+    if has_only_completions:
         return elle.Completions(list(stream), found.warnings)
-    return found._replace(stream=stream).pair(options)
+    return found._replace(stream=stream).pair(options, real_time)
 
 
 def _check_kinds(history: History, model: str) -> None:
@@ -351,7 +358,7 @@ def _check_kinds(history: History, model: str) -> None:
                 raise Unreadable(number, f"the {model} model has no {KINDS[kind]} operation")
 
 
-def _complete_transactions(history: TransactionHistory, initial: str | bytes | None, lines: Mapping[int, int]) -> None:
+def complete_transactions(history: TransactionHistory, initial: str | bytes | None, lines: Mapping[int, int]) -> None:
     """Apply `initial` and validate. `lines` maps transaction numbers to line numbers. Raises Unreadable."""
     try:
         check_history(history, history)

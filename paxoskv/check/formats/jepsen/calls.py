@@ -25,6 +25,14 @@ _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
 USE_FILE_ORDER: Final = "if the file is in chronological order, pass --order file"
 
 
+class BadClock(Unreadable):
+    """:time cannot order the entries."""
+
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(line, f"{problem}; {USE_FILE_ORDER}")
+        self.problem = problem
+
+
 class JepsenCall(msgspec.Struct, gc=False):
     """An invocation and its completion. `invoked` and `completed` are entry indexes; see `Recording`."""
 
@@ -95,6 +103,11 @@ def is_pair(value: Any) -> bool:
     return type(value) is tuple and len(value) == 2
 
 
+def is_bare_read(step: Any) -> bool:
+    """Whether a step is [:r key], which Elle accepts for a read that has no result yet."""
+    return is_pair(step) and step[0] in ("r", "read")
+
+
 def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "time", keys: str = "auto") -> Recording:
     """Validate and pair entries, counting those that are not client operations in `ignored`. Raises Unreadable.
 
@@ -110,11 +123,11 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
     untimed_line = 0
     for index, (line, process, type_, function, value, time, key) in enumerate(entries):
         if type(process) is not int:
-            process = _to_name(process, "process", line)
+            process = to_name(process, "process", line)
         if not isinstance(function, str):
-            function = _to_name(function, "f", line)
+            function = to_name(function, "f", line)
         if not isinstance(type_, str):
-            type_ = _to_name(type_, "type", line)
+            type_ = to_name(type_, "type", line)
         if order == "file":
             time = None
         elif time is not None and not (type(time) in (int, float) and abs(time) < TIME_MAX):
@@ -156,11 +169,9 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
             raise key_mismatch(call, key, call.key, lines)
         if outcome != UNKNOWN and not untimed_line and time < times[call.invoked]:
             invoked = lines[call.invoked]
-            raise Unreadable(
-                line, f"the :time of process {process} is earlier than on line {invoked}; {USE_FILE_ORDER}"
-            )
+            raise BadClock(line, f"the :time of process {process} is earlier than on line {invoked}")
     if timed and untimed_line:
-        raise Unreadable(untimed_line, f"the entry has no :time, but others have one; {USE_FILE_ORDER}")
+        raise BadClock(untimed_line, "the entry has no :time, but others have one")
     share_lines = any(map(operator.eq, lines, itertools.islice(lines, 1, None)))
     numbers: Sequence[int] = range(1, len(lines) + 1) if share_lines else lines
     is_reordered = timed and any(map(operator.gt, times, itertools.islice(times, 1, None)))
@@ -170,7 +181,8 @@ def pair_entries(entries: Iterable[Entry], ignored: Counter[str], order: str = "
     return Recording(calls, lines, numbers, distinct, unit, faults, ignored, is_reordered=is_reordered, strays=strays)
 
 
-def _to_name(value: Any, name: str, line: int) -> str:
+def to_name(value: Any, name: str, line: int) -> str:
+    """The text of the field `name`, which is required. Raises Unreadable."""
     if value is None:
         raise Unreadable(line, f"the entry has no :{name}")
     return printable(str(value) if isinstance(value, str) else edn.show(value))

@@ -3,14 +3,18 @@
 :time is used. If it reorders the calls of one process, which ran one at a time, it is known to be wrong, and the
 history is refused unless file order gives the same verdict. Between processes either order may be the true one:
 threads append to a history slightly late, and files may be concatenated. That only gives a warning.
+
+A check that ignores time needs only the order within each process. If :time is known to be wrong, the file gives that.
 """
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
 from paxoskv.check.formats.ambiguity import Ambiguous, Converted, have_same_verdict
-from paxoskv.check.formats.jepsen.calls import USE_FILE_ORDER, Recording
+from paxoskv.check.formats.jepsen.calls import USE_FILE_ORDER, BadClock, Recording, pair_entries
+from paxoskv.check.formats.jepsen.entries import Entry
 from paxoskv.check.formats.source import Progress
 from paxoskv.check.history import FAILED, OK
 
@@ -40,6 +44,19 @@ def require_order(recording: Recording) -> None:
     if step_back := _find_step_back(recording):
         raise _to_error(*step_back)
     _warn_of_swap(recording)
+
+
+def pair_despite_clock(entries: Iterable[Entry], ignored: Counter[str], keys: str) -> Recording:
+    """Like `pair_entries`, for a check that ignores time. Where `require_order` would refuse, file order is used."""
+    entries = list(entries)
+    try:
+        recording = pair_entries(entries, ignored.copy(), "time", keys)
+        if step_back := _find_step_back(recording):
+            raise BadClock(*step_back)
+    except BadClock as error:
+        recording = pair_entries(entries, ignored, "file", keys)
+        recording.warnings.append(f"line {error.line}: {error.problem}, so the order of the file is used instead")
+    return recording
 
 
 def _to_error(line: int, problem: str) -> Ambiguous:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_bare_read, is_pair, to_name
 from paxoskv.check.formats.jepsen.entries import Entry
 from paxoskv.check.formats.keys import decide_by_field
 from paxoskv.check.formats.unreadable import Unreadable
@@ -35,10 +35,22 @@ class Completions:
         self.numbers: Sequence[int] = self.lines if len(set(self.lines)) == len(entries) else range(1, len(entries) + 1)
 
 
-def is_completion(entry: Entry) -> bool:
-    """Whether an entry completes a transaction."""
-    _, process, type_, function, value, *_ = entry
-    return process != "nemesis" and function == "txn" and type_ in ("ok", "fail") and _has_steps(value)
+def detect_completions(entries: Iterator[Entry]) -> tuple[bool, Iterator[Entry]]:
+    """Whether a history has transactions but no invocations; and all its entries.
+
+    The first client entry other than :info decides, because an :info without an invocation can occur in any history.
+    """
+    head, found = [], False
+    for entry in entries:
+        head.append(entry)
+        _, process, type_, function, value, *_ = entry
+        if process != "nemesis":
+            is_completion = function == "txn" and type_ in ("ok", "fail", "info") and _has_steps(value)
+            if type_ != "info":
+                found = is_completion
+                break
+            found = found or is_completion
+    return found, itertools.chain(head, entries)
 
 
 def with_default_function(entries: Iterable[Entry]) -> Iterator[Entry]:
@@ -53,6 +65,26 @@ def with_default_function(entries: Iterable[Entry]) -> Iterator[Entry]:
         yield entry
 
 
+def with_default_process(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Elle does not need :process. Give each transaction that lacks it a client of its own, which implies no session.
+
+    Raises Unreadable if two of them overlap, because nothing says which one a completion belongs to.
+    """
+    clients = 0
+    open_line = None
+    for entry in entries:
+        if entry[1] is None:
+            line, _, type_, function, value, *_ = entry
+            if open_line is not None and type_ == "invoke":
+                problem = f"the invocation has no :process, and that of line {open_line} is still open"
+                raise Unreadable(line, f"{problem}; overlapping transactions each need a :process")
+            if open_line is not None or function == "txn" or (value and _has_steps(value)):
+                clients += open_line is None
+                open_line = line if type_ == "invoke" else None
+                entry = line, f"unnamed-{clients}", *entry[2:]
+        yield entry
+
+
 def needs_transactions(recording: Recording, initial: bytes | None) -> bool:
     """Whether a history needs the transaction checker. A :txn of one step is a plain key-value operation."""
     if initial is not None and initial.lstrip().startswith(b"{") and _has_only_scalars(recording):
@@ -63,7 +95,7 @@ def needs_transactions(recording: Recording, initial: bytes | None) -> bool:
             if call.function == "txn" and (key is not None or len(steps) > 1):
                 return True
             # The long-fork workload. A register's value could have the same shape, but is not known to an invocation.
-            if call.function == "read" and steps and all(step[0] == "r" and step[2] is None for step in steps):
+            if call.function == "read" and steps and all(step[0] == "r" and _operand(step) is None for step in steps):
                 return True
     return False
 
@@ -101,15 +133,17 @@ def completions_to_history(completions: Completions, model: str, keys: str) -> T
     history.warnings = completions.warnings
     history.has_real_time = False
     converter = _Converter(history.model, keys)
-    for number, (line, process, type_, _, value, _, key) in zip(completions.numbers, entries, strict=True):
-        if process == "nemesis":
+    for number, (line, process, type_, function, value, _, key) in zip(completions.numbers, entries, strict=True):
+        is_named = type(process) is not int
+        if process == "nemesis" or (is_named and type_ == "info" and function != "txn" and not _has_steps(value)):
             history.ignored["nemesis entries"] += 1
             continue
         if type_ == "invoke":
-            raise Unreadable(entries[0][0], f"a completion without an invocation, although line {line} has one")
+            first = completions.lines[completions.numbers.index(history.transactions[0].number)]
+            raise Unreadable(first, f"a completion without an invocation, although line {line} has one")
         if not isinstance(type_, str) or type_ not in _OUTCOME_BY_TYPE:
             raise Unreadable(line, f":type is {edn.show(type_)}, expected :ok, :fail or :info")
-        client = process if type(process) is int else edn.show(process)
+        client = to_name(process, "process", line) if is_named else process
         steps = converter.to_steps(line, key, value, is_answered=type_ == "ok")
         finish = None if type_ == "info" else number
         history.transactions.append(Transaction(number, client, 1, finish, _OUTCOME_BY_TYPE[type_], steps))
@@ -139,9 +173,15 @@ def _has_steps(value: Any) -> bool:
     if type(steps) is not tuple:
         return False
     for step in steps:
-        if type(step) is not tuple or len(step) != 3 or not isinstance(step[0], str) or step[0] not in _ACTIONS:
+        if type(step) is not tuple or not step or not isinstance(step[0], str) or step[0] not in _ACTIONS:
+            return False
+        if len(step) != 3 and not is_bare_read(step):
             return False
     return True
+
+
+def _operand(step: tuple[Any, ...]) -> Any:
+    return step[2] if len(step) == 3 else None
 
 
 def _has_only_scalars(recording: Recording) -> bool:
@@ -149,7 +189,7 @@ def _has_only_scalars(recording: Recording) -> bool:
     values = (
         call.result if call.outcome == OK else call.argument for call in recording.calls if call.outcome != FAILED
     )
-    return all(_has_steps(value) and not any(type(step[2]) is dict for step in _unwrap(value)[1]) for value in values)
+    return all(_has_steps(value) and dict not in map(type, map(_operand, _unwrap(value)[1])) for value in values)
 
 
 def _detect_model(values: Iterable[tuple[int, Any]]) -> str:
@@ -212,11 +252,15 @@ class _Converter:
         self._first_lines.setdefault(form, line)
         prefix = tuple(itertools.compress((field, wrapper), form)) if self._keys != "none" else ()
         converted = []
-        for name, key, operand in steps:
-            action = _ACTIONS[name]
-            if action == "r":
-                operand = to_state(self._model, operand) if is_answered else None
+        for step in steps:
+            action, key = _ACTIONS[step[0]], step[1]
+            if action != "r":
+                operand = to_atom(step[2])
+            elif not is_answered:
+                operand = None
+            elif len(step) == 3:
+                operand = to_state(self._model, step[2])
             else:
-                operand = to_atom(operand)
+                raise Unreadable(line, f"the read {edn.show(step)[:60]} has no result; write nil for an absent key")
             converted.append((action, to_atom((*prefix, key) if prefix else key), operand))
         return tuple(converted)

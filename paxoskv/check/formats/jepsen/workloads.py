@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_pair
+from paxoskv.check.formats.jepsen.calls import JepsenCall, Recording, is_bare_read, is_pair
 from paxoskv.check.history import APPEND, CAS, DELETE, FAILED, GET, INCR, OK, PUT, SWAP
 from paxoskv.check.model.tagging import is_same
 
@@ -98,6 +98,8 @@ def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
 
 
 def _unwrap_transaction(recording: Recording, call: JepsenCall) -> None:
+    if type(call.argument) is tuple and len(call.argument) == 1 and is_bare_read(call.argument[0]):
+        call.argument = ((*call.argument[0], None),)
     function, key, call.argument = _only_step(recording, call.invoked, call.argument)
     call.function = function if isinstance(function, str) else edn.show(function)
     call.inner_key = key
