@@ -26,6 +26,8 @@ _AMOUNTS_MAX: Final = 20_000_000
 """The search holds one number per account and transaction, and is not tried beyond this many."""
 _UNORDERED_MAX: Final = 200
 """Without real time, any transaction can come next, and a search among more has no chance to finish."""
+_EARLY_READS: Final = 9
+"""How many reads vote on the total if the first one may have seen half of a transfer."""
 
 
 class TooLarge(Exception):
@@ -42,24 +44,35 @@ class Bank:
         self.findings = Findings(history.transactions)
         self.warnings: list[str] = []
         self.open_question = ""
-        """Set if a balance is negative and the caller has not said whether that is allowed."""
+        """Why the history cannot pass: no read found an account, or it is open whether a negative balance is legal."""
 
     def check_reads(self) -> None:
         """Report wrong totals and negative balances."""
         history = self._history
+        transactions = history.transactions
+        by_finish = sorted(range(len(history)), key=lambda index: transactions[index].deadline)
         reads = {
-            index: sum(_balances(each).values())
-            for index, each in enumerate(self._progress.over(history))
-            if each.outcome == "ok" and _is_read(each)
+            index: sum(_balances(transactions[index]).values())
+            for index in self._progress.over(by_finish)
+            if transactions[index].outcome == "ok" and _is_read(transactions[index])
         }
         if not reads:
             return
+        informative = (index for index in self._progress.over(reads) if _shows_account(transactions[index]))
+        early = list(itertools.islice(informative, _EARLY_READS))
+        if not early:
+            self.open_question = "no read found an account, so the history proves nothing"
+            if not history.initial:
+                self.open_question += "; if the accounts existed, give their balances with --initial"
+                return
         if history.initial:
             total, witnesses = sum(balance or 0 for balance in history.initial.values()), []
             template = "{0} read balances that add up to {found}, but the accounts started with {total}."
         else:
-            total = Counter(reads.values()).most_common(1)[0][0]
-            witnesses = [next(index for index, found in reads.items() if found == total)]
+            # Later reads have no say: if money vanishes for good, most of them agree on the wrong total.
+            voters = early if self._overlaps_transfer(transactions[early[0]]) else early[:1]
+            total = Counter(reads[index] for index in voters).most_common(1)[0][0]
+            witnesses = [next(index for index in voters if reads[index] == total)]
             template = "{0} read balances that add up to {found}, but {1} read a total of {total}."
             self.warnings.append(
                 f"took the total of {show(total)} and the initial balances from the reads; give them with --initial"
@@ -74,6 +87,13 @@ class Bank:
             for account, balance in _balances(history.transactions[index]).items():
                 if balance < 0:
                     self._report_overdraft(index, account, balance)
+
+    def _overlaps_transfer(self, read: Transaction) -> bool:
+        return any(
+            each.outcome != "failed" and each.start <= read.deadline and read.start <= each.deadline
+            for each in self._progress.over(self._history)
+            if each.steps and not _is_read(each)
+        )
 
     def _report_overdraft(self, index: int, account: Atom, balance: int) -> None:
         if self._overdrafts is False:
@@ -123,6 +143,10 @@ class Bank:
 
 def _is_read(transaction: Transaction) -> bool:
     return any(action == "r" for action, _, _ in transaction.steps)
+
+
+def _shows_account(read: Transaction) -> bool:
+    return any(balance is not None for _, _, balance in read.steps)
 
 
 def _balances(transaction: Transaction) -> dict[Atom, int]:

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 
 from paxoskv.check import History, KeyVerdict, Result, TransactionHistory, check, check_transactions, write_html
 from paxoskv.check.diagnosis.initial_registers import suggest_registers
+from paxoskv.check.diagnosis.initial_transactions import suggest_for_transactions
 from paxoskv.check.diagnosis.initial_value import suggest_initial
 from paxoskv.check.diagnosis.nil_reads import fails_only_on_nil_reads
 from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model, read_transactions
@@ -166,15 +167,20 @@ class _FileCheck:
             steps += count
             self._show(f"checking {len(history):,} transactions: {steps:,} steps", 0, None)
 
-        result = check_transactions(
-            history,
+        decide = partial(
+            check_transactions,
             consistency=options.consistency,
             overdrafts=options.overdrafts,
             budget=options.budget,
-            timeout=None if options.timeout is None else self._remaining_s(),
             tick=on_steps,
         )
+        result = decide(history, timeout=None if options.timeout is None else self._remaining_s())
         outcome = to_outcome(self._file, history, result, read_s)
+        if options.initial is None:
+            recheck = partial(decide, timeout=min(self._remaining_s(), result.seconds + _SUGGESTION_S))
+            with contextlib.suppress(MemoryError):
+                if (value := suggest_for_transactions(history, result, recheck)) is not None:
+                    outcome.add_suggestion(value)
         self._write_report(outcome, history, lambda path, source: write_html(path, history, result, source=source))
         return outcome
 
@@ -211,7 +217,8 @@ class _FileCheck:
             initial = None if options.initial is None else os.fsencode(options.initial)
             if options.model in TRANSACTION_MODELS or options.consistency != STRICT_SERIALIZABLE:
                 del common["nil_reads"]
-                return read_transactions(source, model=options.model, initial=initial, **common)
+                real_time = options.consistency == STRICT_SERIALIZABLE
+                return read_transactions(source, model=options.model, initial=initial, real_time=real_time, **common)
             if options.model == "auto":
                 return read_detected(source, options.format, initial, options.reading, on_bytes)
             if options.model not in MODELS:
