@@ -1,6 +1,7 @@
 """Verifies a reported anomaly against the history, from the definitions in Adya (1999) and Elle (2020)."""
 
 import itertools
+import json
 import re
 
 from check.transactions.oracle import (
@@ -53,7 +54,7 @@ class Evidence:
         self.level = level
         self.lists = history.model == "list-append"
         self.by_number = {each.number: each for each in history}
-        self.keys = {str(key): key for each in history for _, key, _ in each.steps}
+        self.keys = {json.dumps(key): key for each in history for _, key, _ in each.steps}
         # A failed attempt may have the same values as its retry, which then counts as their writer.
         attempts = sorted(history, key=lambda each: each.outcome != "failed")
         self.writers = {(key, value): each for each in attempts for kind, key, value in each.steps if kind != "r"}
@@ -226,7 +227,7 @@ class Evidence:
         """Each case must refute its assumption with a forbidden cycle. The first two must assume opposite orders."""
         assumptions = []
         for case in anomaly.cases:
-            first, key, second = re.match(r'If T(\d+) wrote (?:key )?"?(\w+)"? before T(\d+),', case.sentence).groups()
+            first, key, second = re.match(r"If T(\d+) wrote (?:key )?(\S+) before T(\d+),", case.sentence).groups()
             assumptions.append((self.keys[key], self.by_number[int(first)], self.by_number[int(second)]))
         opposites = [(key, second, first) for key, first, second in assumptions]
         if assumptions[1] != opposites[0] or set(anomaly.transactions) != set(assumptions[0][1:]):

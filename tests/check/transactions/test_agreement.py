@@ -56,6 +56,7 @@ def test_the_checker_agrees_with_exhaustive_search(seeds):
         for level, _ in checks(model):
             assert min(tally[model, level, True], tally[model, level, False]) >= len(seeds) // 40, (model, level)
     assert FORBIDDEN[STRICT] <= set(tally), "the sample lacks an anomaly"
+    assert tally["proof"], "the sample lacks a contradiction among forced orders"
     searched = [("list-append", SNAPSHOT), ("bank", STRICT), *(("rw-register", level) for level in LEVELS[:-1])]
     assert all(tally[model, level, "no-valid-order"] for model, level in searched), "the sample lacks a failed search"
 

@@ -184,7 +184,7 @@ def test_a_bank_keeps_its_total():
     assert names(parse("bank", "a?5 b?5 | a>b2 | a?3 b?7")) == []
     assert names(parse("bank", "a?5 b?5 | a>b2 | a?3 b?5"), SNAPSHOT) == ["wrong-total"]
     assert names(parse("bank", "a?5 b?4", {"a": 5, "b": 5})) == ["wrong-total"]
-    with pytest.raises(ValueError, match="any total"):
+    with pytest.raises(ValueError, match="only at strict-serializable, serializable, snapshot-isolation"):
         names(parse("bank", "a?5"), COMMITTED)
 
 

@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from check.formats.jepsen_lines import call
+from check.transactions.examples import NEEDS_SEARCH, parse
 from paxoskv.check import Unreadable, check_transactions, read_transactions, write
 from paxoskv.cli import main
 
@@ -76,10 +77,32 @@ def test_a_nested_field_does_not_make_a_key_value_history_transactional():
     assert run(text).stdout.endswith("\nlinearizable\n")
 
 
+def test_an_unconfirmed_pass_says_so_first_and_exits_with_3_on_request(tmp_path):
+    write(path := tmp_path / "history.jsonl", parse("rw-register", NEEDS_SEARCH))
+    arguments = ["check", "--consistency", "serializable", "--budget", "1", str(path)]
+    done = CliRunner().invoke(main, arguments)
+    assert (done.exit_code, done.stdout.partition(":")[0]) == (0, "This pass is unconfirmed")
+    assert CliRunner().invoke(main, [*arguments, "--require-confirmed"]).exit_code == 3
+    assert "2 passed (2 unconfirmed)" in CliRunner().invoke(main, [*arguments, str(path)]).stdout
+
+
+def test_a_failure_names_the_weaker_level_that_holds():
+    assert (
+        json.loads(run(STALE, "--json", "--consistency", ":strong-serializable").stdout)["weaker_level"]
+        == "serializable"
+    )
+    done = run(STALE, "--consistency", "strong-session-serializable", "--require-confirmed")
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (1, "NOT strong session serializable: G-single-process")
+    assert "still satisfies the weaker level serializable." in done.stdout
+
+
 def test_a_history_without_invocations_has_no_real_time():
     text = "{:type :ok, :value [[:append :x 1]]}\n{:type :ok, :value [[:r :x []]]}\n"
     done = run(text)
-    assert (done.exit_code, done.stdout.splitlines()[-1]) == (0, "no anomaly found at level strict-serializable")
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (
+        0,
+        "unconfirmed: no anomaly found at level strict-serializable",
+    )
     assert run(text, "--consistency", "serializable").stdout.endswith("\nserializable\n")
     assert names(text.replace("[]", "[2]")) == ["garbage-read"]
 
@@ -206,7 +229,7 @@ def test_several_files_are_counted_together(tmp_path):
         (STALE, "--nil-reads any", "--nil-reads"),
         (STALE, "--model list-append --nil-reads any", "--nil-reads"),
         (STALE, "--linearization {}/order", "--linearization"),
-        (TRANSFER, "--model bank --consistency read-committed", "any total"),
+        (TRANSFER, "--model bank --consistency read-committed", "only at strict-serializable"),
         (call("read"), "--consistency serializable", "vector of"),
     ],
 )

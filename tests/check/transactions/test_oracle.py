@@ -51,14 +51,14 @@ def test_the_oracle_knows_the_strongest_level_of_each_anomaly(model, text, stron
 @pytest.mark.parametrize(
     ("level", "name", "edges", "error"),
     [
-        (SERIALIZABLE, "G2-item", [(0, 1, "rw", "x"), (1, 0, "rw", "y")], None),
-        (SNAPSHOT, "G2-item", [(0, 1, "rw", "x"), (1, 0, "rw", "y")], "is allowed"),
-        (SERIALIZABLE, "G-single", [(0, 1, "rw", "x"), (1, 0, "rw", "y")], "has the edges of G2-item"),
-        (SERIALIZABLE, "G2-item", [(0, 1, "rw", "y"), (1, 0, "rw", "x")], "has an unjustified edge"),
-        (SERIALIZABLE, "G-single", [(0, 1, "wr", "y"), (1, 0, "rw", "y")], "has an unjustified edge"),
-        (SERIALIZABLE, "G-single", [(0, 1, "ww", "y"), (1, 0, "rw", "y")], "has an unjustified edge"),
-        (STRICT, "G-single-realtime", [(0, 1, "rw", "x"), (1, 0, "realtime", "")], "has an unjustified edge"),
-        (SERIALIZABLE, "G2-item", [(0, 1, "rw", "x"), (0, 1, "rw", "x")], "is not a closed path"),
+        (SERIALIZABLE, "G2-item", [(0, 1, "rw", '"x"'), (1, 0, "rw", '"y"')], None),
+        (SNAPSHOT, "G2-item", [(0, 1, "rw", '"x"'), (1, 0, "rw", '"y"')], "is allowed"),
+        (SERIALIZABLE, "G-single", [(0, 1, "rw", '"x"'), (1, 0, "rw", '"y"')], "has the edges of G2-item"),
+        (SERIALIZABLE, "G2-item", [(0, 1, "rw", '"y"'), (1, 0, "rw", '"x"')], "has an unjustified edge"),
+        (SERIALIZABLE, "G-single", [(0, 1, "wr", '"y"'), (1, 0, "rw", '"y"')], "has an unjustified edge"),
+        (SERIALIZABLE, "G-single", [(0, 1, "ww", '"y"'), (1, 0, "rw", '"y"')], "has an unjustified edge"),
+        (STRICT, "G-single-realtime", [(0, 1, "rw", '"x"'), (1, 0, "realtime", "")], "has an unjustified edge"),
+        (SERIALIZABLE, "G2-item", [(0, 1, "rw", '"x"'), (0, 1, "rw", '"x"')], "is not a closed path"),
         (SERIALIZABLE, "lost-update", [], "is not shown"),
     ],
 )

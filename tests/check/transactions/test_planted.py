@@ -30,15 +30,23 @@ DATABASES = {
 }
 MODELS = ("list-append", "rw-register")
 HISTORIES = {30: 20, 100: 10, 300: 5, 1_000: 3, 3_000: 2, 10_000: 1}
-"""By size, how many to make for each level and model."""
+"""By size, how many to make for each level and model. Above 1,000, each gets a sample of the anomalies."""
 
 
 def correct_history(model, level, size, rng):
     shape = {"clients": rng.choice((3, 10, 25)), "keys": rng.choice((4, 20, 100))}
     writes = rng.choice((24, 256, size)) if model == "rw-register" else 24
-    return run(
-        DATABASES[level], Workload(model, size, steps_max=rng.choice((4, 8)), writes_per_key=writes, **shape), rng
-    )
+    workload = Workload(model, size, steps_max=rng.choice((4, 8)), writes_per_key=writes, **shape)
+    history = run(DATABASES[level], workload, rng)
+    # Replies take different times, so the order in which transactions finish is not that of their commits.
+    next_starts = {}
+    for at, each in reversed(list(enumerate(history))):
+        if each.outcome == "ok":
+            history.transactions[at] = replace(
+                each, finish=rng.uniform(each.finish, next_starts.get(each.client, each.finish))
+            )
+        next_starts[each.client] = each.start
+    return history
 
 
 def with_anomaly(history, text, rng):
@@ -76,7 +84,7 @@ def main():
     for size in map(int, sys.argv[1:]) if sys.argv[1:] else HISTORIES:
         tally = collections.Counter()
         for model, level, seed in itertools.product(MODELS, ALL_LEVELS, range(HISTORIES[size])):
-            for text, result in trials(model, level, size, seed):
+            for text, result in trials(model, level, size, seed, None if size <= 1000 else 5):
                 is_expected = result.confirmed if text is None else result.verdict is Verdict.ILLEGAL
                 tally[text is None, is_expected] += 1
                 if not is_expected:

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from harness.browser import page_or_skip
 
+from check.transactions.examples import parse
 from paxoskv.check import Fault, History, Verdict, check, check_transactions, write_html
 from paxoskv.check.transactions.history import Literal, Transaction, TransactionHistory
 from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
@@ -31,7 +32,15 @@ def ring(size, key=lambda index: index, value=1, steps=2, client=None):
         for index in range(size)
     )
     edges = tuple(
-        Edge(index + 1, (index + 1) % size + 1, kind, "" if kind == "realtime" else show(key(index)), f"Why {index}.")
+        Edge(
+            index + 1,
+            (index + 1) % size + 1,
+            kind,
+            "" if kind == "realtime" else show(key(index)),
+            f"Why {index}.",
+            0,
+            1,
+        )
         for index in range(size)
         for kind in [KINDS[index % len(KINDS)]]
     )
@@ -135,11 +144,26 @@ def test_a_cycle_from_the_checker_is_drawn_with_its_steps_shaded(render, key):
     assert texts(page, "step") == ["append 8 to key 3"]
 
 
-def test_steps_on_the_key_of_an_edge_are_shaded_and_outlast_the_others(render):
+def test_only_the_two_steps_of_an_edge_are_shaded(render):
+    history = parse("rw-register", "x=1 x?1 y? y? | y=1 y?1 x? x?")
+    page = render(history, check_transactions(history, consistency="serializable"))
+    assert texts(page, "touched") == ['write 1 to "x"', 'read "y" = nil', 'write 1 to "y"', 'read "x" = nil']
+
+
+def test_a_contradiction_has_a_drawing_for_each_case(render):
+    history = parse("rw-register", "x=1 y=1 | x=2 y=2 | x?1 y?2")
+    result = check_transactions(history, consistency="serializable")
+    page = render(history, result)
+    assert page.count("<figure>") == page.count("<h3>Case ") == len(result.anomalies[0].cases) > 1
+    assert "still satisfies the weaker level read-committed" in page
+
+
+def test_shaded_steps_outlast_the_others(render):
     anomaly = ring(2)
     first, second = anomaly.transactions
     long = replace(first, steps=(*[("append", 9, 9)] * 30, *first.steps, ("r", 9, None)))
-    page = render(*report_of(replace(anomaly, transactions=(long, second))))
+    cycle = replace(anomaly.cycle[0], source_step=30), replace(anomaly.cycle[1], target_step=31)
+    page = render(*report_of(replace(anomaly, transactions=(long, second), cycle=cycle)))
     assert texts(page, "touched")[:2] == ["read key 0 = [1 1]", "append 1 to key 1"]
     assert texts(page, "step") == ["append 9 to key 9"] * 18
     assert texts(page, "omitted") == ["... 12 more steps", "... 1 more step"]
