@@ -109,7 +109,7 @@ def test_exempt_paxoskv_commands_have_valid_arguments():
 
 def test_runs_of_verify_do_not_share_a_directory():
     """A reader may follow the pages in one directory, and `verify` does not overwrite an earlier run."""
-    pages = ["README.md", "docs/guides/check-a-history.md", "docs/guides/animate-a-trace.md"]
+    pages = ["README.md", "docs/guides/verify.md", "docs/guides/animate-a-trace.md"]
     lines = [line for page in pages for block in parse_blocks(read_page(page)) for line in block.text.splitlines()]
     runs = [line.split() for line in lines if line.startswith("paxoskv verify")]
     directories = [words[words.index("--out") + 1] if "--out" in words else "verify" for words in runs]

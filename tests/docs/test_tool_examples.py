@@ -10,7 +10,7 @@ from harness.examples import commands, invoke
 from harness.manual import example
 
 pytestmark = pytest.mark.extended
-CHECKING = "docs/guides/check-a-history.md"
+VERIFYING = "docs/guides/verify.md"
 ANIMATING = "docs/guides/animate-a-trace.md"
 SIMULATION = "docs/internals/simulation.md"
 UNDECIDED = 3
@@ -61,19 +61,19 @@ def test_the_readme_records_and_checks_a_history(shared_cluster):
 
 
 def test_the_lock_history_of_verify_can_be_checked_again():
-    [record] = commands(example(CHECKING, "paxoskv verify --duration"))
-    [check] = commands(example(CHECKING, "/locks.jsonl"))
+    [record] = commands(example(VERIFYING, "paxoskv verify --duration"))
+    [check] = commands(example(VERIFYING, "/locks.jsonl"))
     assert verify(record)["locks"]["violations"] == []
     assert all((output_of(record) / name).exists() for name in ("history.jsonl", "report.html", "locks.html"))
     assert invoke(check).endswith("\nlinearizable\n")
 
 
 def test_the_transaction_histories_of_verify_can_be_checked_again(shared_cluster):
-    plain, sharded = commands(example(CHECKING, "verify --transactions"))
+    plain, sharded = commands(example(VERIFYING, "verify --transactions"))
     endpoints = ",".join(shared_cluster("paxos").endpoints)
     assert verify(plain, "--no-locks", "--endpoints", endpoints)["workload"] == "transactions"
     assert verify(sharded, "--no-locks", "--nodes", 4)["workload"] == "transactions"
-    for check in commands(example(CHECKING, "/bank.jsonl")):
+    for check in commands(example(VERIFYING, "/bank.jsonl")):
         assert "consistency strict-serializable" in invoke(check, codes=[0, UNDECIDED])
 
 
