@@ -26,6 +26,23 @@ def interrupt_on_sigterm() -> Iterator[None]:
             signal.signal(number, handler)
 
 
+@contextlib.contextmanager
+def terminate_on_hangup() -> Iterator[None]:
+    """Treat the first SIGHUP within this block as SIGTERM, unless it is ignored. A closing terminal may send two."""
+
+    def on_hangup(number: int, frame: object) -> None:
+        signal.signal(signal.SIGHUP, lambda *_: None)
+        signal.raise_signal(signal.SIGTERM)
+
+    before = signal.getsignal(signal.SIGHUP)
+    if before is signal.SIG_DFL:
+        signal.signal(signal.SIGHUP, on_hangup)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, before)
+
+
 def run_until_sigterm(main: Coroutine[Any, Any, T]) -> T:
     """Like asyncio.run, but SIGTERM cancels the main task. A second SIGTERM interrupts immediately.
 

@@ -38,8 +38,8 @@ def _export(context: click.Context, parameter: click.Parameter, value: str | Non
         os.environ[str(parameter.envvar)] = value
 
 
-def endpoints_option(command: F) -> F:
-    """Add --endpoints, --user and --tls-ca."""
+def login_options(command: F) -> F:
+    """Add --user and --tls-ca."""
     for flag, variable, metavar, text in (
         ("--tls-ca", CA_VARIABLE, "FILE", "Connect with TLS, trusting this CA certificate."),
         ("--user", USER_VARIABLE, "NAME", f"Log in as this user, with the password in {PASSWORD_VARIABLE}."),
@@ -47,6 +47,11 @@ def endpoints_option(command: F) -> F:
         command = click.option(
             flag, envvar=variable, show_envvar=True, metavar=metavar, help=text, expose_value=False, callback=_export
         )(command)
+    return command
+
+
+def endpoints_option(command: F) -> F:
+    """Add --endpoints, --user and --tls-ca."""
     return click.option(
         "--endpoints",
         cls=ListOption,
@@ -56,7 +61,7 @@ def endpoints_option(command: F) -> F:
         metavar="HOST:PORT,...",
         help="Client addresses of the nodes, or tcp:// or redis:// URLs, separated by commas or whitespace.  [default: "
         "ports 7401 to 7403 of 127.0.0.1]",
-    )(command)
+    )(login_options(command))
 
 
 def timeout_option(command: F) -> F:

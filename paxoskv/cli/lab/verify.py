@@ -4,13 +4,17 @@ import contextlib
 import itertools
 import json
 import os
+import re
+import secrets
 import time
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
-from paxoskv.cli import Seconds, is_given, json_option, make_folder
-from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
+from paxoskv.cli import Number, Seconds, is_given, json_option, make_folder, streams
+from paxoskv.cli.data.keys import login_options
+from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm, terminate_on_hangup
 from paxoskv.cli.params import Keyword, ListOption, UserPath
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.nodes.endpoints import parse_endpoints
@@ -20,6 +24,7 @@ _DEFAULT_FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clo
 _FAULTS = (*_DEFAULT_FAULTS, "membership")
 # Transactions on the same keys run one at a time, so more clients would only add timeouts.
 _TRANSACTION_CLIENTS = 12
+_RUN_NAME_BYTES = 6
 _EXIT_CODES = {"ok": 0, "illegal": 1, "unknown": 3}
 
 
@@ -99,8 +104,47 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     "--endpoints",
     cls=ListOption,
     metavar="HOST:PORT,...",
-    help="Test a running cluster, using keys under paxoskv-verify/. No faults are injected by default; disk-stall "
-    "and clock are available if its nodes run with --fault-injection.",
+    help="Test a running cluster. No faults are injected by default. Give --fault-command, or the --faults disk-stall "
+    "and clock if its nodes run with --fault-injection.",
+)
+@login_options
+@click.option(
+    "--prefix",
+    default="paxoskv-verify/",
+    show_default=True,
+    metavar="PREFIX",
+    help="With --endpoints: each run adds a random name to this prefix, uses only keys under it, and deletes them.",
+)
+@click.option(
+    "--fault-command",
+    "fault_commands",
+    nargs=3,
+    multiple=True,
+    metavar="NAME START HEAL",
+    help="With --endpoints: shell commands that start and heal a fault on the node at $FAULT_HOST and $FAULT_PORT. "
+    "HEAL also runs if START fails or verify is interrupted. Repeat the option for several faults, which take turns.",
+)
+@click.option(
+    "--fault-duration",
+    type=Seconds(0, min_open=True),
+    metavar="SECONDS",
+    default=5.0,
+    show_default=True,
+    help="Time between START and HEAL of a --fault-command, and between HEAL and the next START.",
+)
+@click.option(
+    "--fault-timeout",
+    type=Seconds(0, min_open=True),
+    metavar="SECONDS",
+    default=60.0,
+    show_default=True,
+    help="Time after which START or HEAL is killed and counts as failed.",
+)
+@click.option(
+    "--rate",
+    type=Number(0, min_open=True),
+    metavar="N",
+    help="Begin at most N operations, transactions and lock acquires per second in total.  [default: no limit]",
 )
 @click.option(
     "--base-port",
@@ -124,6 +168,11 @@ def verify(
     locks: bool,
     seed: int,
     endpoints: str | None,
+    prefix: str,
+    fault_commands: tuple[tuple[str, str, str], ...],
+    fault_duration: float,
+    fault_timeout: float,
+    rate: float | None,
     base_port: int | None,
     trace: bool,
     as_json: bool,
@@ -141,7 +190,8 @@ def verify(
     accounts and audit them. --keys sets the number of lists and of accounts. Both histories must be strictly
     serializable. They are saved as list-append.jsonl and bank.jsonl, each with an HTML report.
 
-    Exits with 0 if no history has a violation, 1 if one has, and 3 if a check is undecided or a node did not recover.
+    Exits with 0 if no history has a violation, 1 if one has, and 3 if the run is undecided: a check gave up, no write
+    was acknowledged, a fault command failed, or a node did not recover or missed a final read.
 
     \b
     Examples:
@@ -151,12 +201,18 @@ def verify(
         paxoskv verify --nodes 7 --replicas 3 \\
             --faults membership,kill,pause,partition
         paxoskv verify --endpoints 127.0.0.1:7401,127.0.0.1:7402 --faults none
+        paxoskv verify --endpoints kv1:7401,kv2:7401,kv3:7401 --rate 200 \\
+            --fault-command stop \\
+            'ssh "$FAULT_HOST" systemctl stop paxoskv' \\
+            'ssh "$FAULT_HOST" systemctl start paxoskv'
 
     Of the faults, kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays,
     resets and one-way or two-way partitions. disk-stall delays a node's disk writes, and clock makes its clock jump.
     A seed fixes the faults and operations, but not their exact timing.
     """
     from paxoskv.cli.lab.verify_output import show, show_interruption
+    from paxoskv.tools.verify.availability import SEVERAL
+    from paxoskv.tools.verify.fault_commands import FaultCommand
     from paxoskv.tools.verify.nemesis import WITHOUT_PROCESSES
     from paxoskv.tools.verify.plan import Plan
     from paxoskv.tools.verify.run import judge, record
@@ -186,10 +242,16 @@ def verify(
             )
         if trace:
             raise click.UsageError("a running cluster writes its own traces: `paxoskv serve --trace`")
+        if not prefix.isprintable():
+            raise click.UsageError("--prefix must be printable text")
     else:
+        _refuse("--endpoints", "user", "tls_ca", "prefix", "fault_commands")
         # Exported credentials belong to another cluster. Joining nodes would inherit them too.
         for variable in (CA_VARIABLE, USER_VARIABLE, PASSWORD_VARIABLE):
             os.environ.pop(variable, None)
+    if not fault_commands:
+        _refuse("--fault-command", "fault_duration", "fault_timeout")
+    _check_fault_commands(fault_commands, {SEVERAL, *faults})
     if "membership" in faults and nodes == 1:
         raise click.UsageError("the membership fault needs at least two nodes")
     out = out or _free_folder()
@@ -210,15 +272,21 @@ def verify(
         replicas,
         locks,
         transactions,
+        prefix=f"{prefix}{secrets.token_hex(_RUN_NAME_BYTES)}/".encode() if endpoints else b"",
+        rate=rate or 0.0,
+        fault_commands=[FaultCommand(*each) for each in fault_commands],
+        fault_duration_s=fault_duration,
+        fault_timeout_s=fault_timeout,
     )
     began = time.monotonic()
 
     def say(text: str) -> None:
         if not as_json:
-            click.echo(f"{time.monotonic() - began:6.1f} s  {text}", err=True)
+            streams.say(f"{time.monotonic() - began:6.1f} s  {text}", err=True)
 
     try:
-        recording = run_until_sigterm(record(plan, say))
+        with terminate_on_hangup():
+            recording = run_until_sigterm(record(plan, say, streams.warn))
         # Outside the loop, in which a signal only cancels a task at its next await.
         with interrupt_on_sigterm():
             report = judge(recording, say)
@@ -233,6 +301,26 @@ def verify(
     else:
         show(report)
     raise SystemExit(_EXIT_CODES[report.verdict.value])
+
+
+def _refuse(missing: str, *names: str) -> None:
+    """Refuse the flags of these parameters, which have no effect without the option `missing`."""
+    context = click.get_current_context()
+    for parameter in context.command.params:
+        if parameter.name in names and context.get_parameter_source(parameter.name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"{parameter.opts[0]} needs {missing}")
+
+
+def _check_fault_commands(commands: tuple[tuple[str, str, str], ...], taken: set[str]) -> None:
+    for name, start, heal in commands:
+        if not re.fullmatch(r"\w[\w.-]*", name):
+            raise click.UsageError(f"--fault-command takes NAME START HEAL, and NAME is one word, not {name!r}")
+        if name in taken:
+            raise click.UsageError(f"the fault name {name!r} is in use; give --fault-command another")
+        # A forgotten HEAL would take the next option's place, and the fault would never end.
+        if any(not command.strip() or command.startswith("-") for command in (start, heal)):
+            raise click.UsageError(f"--fault-command {name} needs two commands, START and HEAL")
+        taken.add(name)
 
 
 def _free_folder() -> Path:

@@ -15,7 +15,8 @@ from paxoskv.cli import make_console
 from paxoskv.tools.verify.availability import SEVERAL
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
 from paxoskv.tools.verify.lock_history import LIMITS, LOCKS_NAME, LOCKS_REPORT_NAME, LockReport
-from paxoskv.tools.verify.run import Report
+from paxoskv.tools.verify.nemesis import Incident, describe_unhealed
+from paxoskv.tools.verify.run import NO_WRITE, Report
 from paxoskv.tools.verify.transaction_history import HISTORY_NAMES, WorkloadReport, check_command
 
 # Above this CPU utilization, this process distorts the latencies that it measures.
@@ -54,11 +55,12 @@ def show(report: Report) -> None:
     console.print(table)
     if recording.availability:
         table = Table(title="longest time without a success")
-        for name in ("fault", "times", "clients of other nodes", "clients of that node"):
+        for name in ("fault", "times", "clients of other nodes", "clients of that node", "calls succeeded"):
             table.add_column(name, justify="left" if name == "fault" else "right")
         for kind, seen in sorted(recording.availability.items(), key=lambda row: (row[0] == SEVERAL, row[0])):
             gaps = [f"{gap_s * 1000:,.0f} ms" if gap_s else "-" for gap_s in (seen.others_gap_s, seen.own_gap_s)]
-            table.add_row(kind, str(seen.incidents), *gaps)
+            calls = seen.succeeded + seen.failed
+            table.add_row(kind, str(seen.incidents), *gaps, f"{seen.succeeded:,} of {calls:,}" if calls else "-")
         console.print(table)
         if recording.busy > _BUSY:
             click.echo(
@@ -74,21 +76,50 @@ def show(report: Report) -> None:
         click.echo(f"locks were not tested: {recording.locks.skipped}")
     else:
         _show_locks(report.locks)
-    for sentence in recording.unmended:
-        click.echo(f"the cluster did not recover, so there is no verdict: {sentence}")
-    if recording.unread:
-        console.print(f"{recording.unread} reads after the faults got no answer; see the logs of the nodes")
+    _show_coverage(report)
     click.echo(f"seed {recording.plan.seed}; history and summary are in {recording.plan.out}")
     for page in [findings.page] if isinstance(findings, KeyReport) else [part.page for part in findings.parts]:
         click.echo(f"report: {page}")
+    for command in recording.heal_commands:
+        click.echo(describe_unhealed(command))
+
+
+def _show_coverage(report: Report) -> None:
+    """Print what the run did, and why it is not a pass."""
+    recording = report.recording
+    click.echo(f"writes acknowledged: {report.findings.writes:,}")
+    click.echo(f"faults: {_describe_faults(recording.incidents)}")
+    if recording.unread:
+        answered = ", ".join(node for node, missed in recording.unread.items() if not missed)
+        click.echo(f"final reads: every key was read through {answered or 'no node'}")
+    else:
+        click.echo("final reads: interrupted, so lost writes may not show")
+    if recording.keys_deleted is not None:
+        state = "deleted" if recording.keys_deleted else "NOT all deleted"
+        click.echo(f"keys under {recording.plan.prefix.decode()}: {state}")
+    for doubt in recording.doubts:
+        click.echo(f"not a pass: {doubt}")
+
+
+def _describe_faults(incidents: list[Incident]) -> str:
+    caused = sum(each.started for each in incidents)
+    counts = {
+        "failed to start": len(incidents) - caused,
+        "healed": sum(each.healed is True for each in incidents),
+        "NOT healed": sum(each.healed is False for each in incidents),
+        "left in place (clock or membership)": sum(each.healed is None for each in incidents),
+    }
+    return ", ".join([f"{caused or 'none'} caused", *[f"{count} {words}" for words, count in counts.items() if count]])
 
 
 def _show_keys(report: KeyReport) -> None:
     result = report.result
     why = "the search ran out of budget" if result.answered else "no call was answered"
+    if result.verdict is Verdict.OK:
+        why = NO_WRITE
     words = {"ok": "linearizable", "illegal": "NOT linearizable", "unknown": f"undecided: {why}"}
     make_console().print(
-        f"{result.operations:,} operations on {len(result.keys)} keys: [bold]{words[result.verdict.value]}[/bold] "
+        f"{result.operations:,} operations on {len(result.keys)} keys: [bold]{words[report.verdict.value]}[/bold] "
         f"(checked in {result.seconds:.2f} s)"
     )
     wrong = [key for key in result.keys if key.sentence]
@@ -132,14 +163,15 @@ def _show_locks(report: LockReport) -> None:
     for kind, limit in LIMITS.items():
         table.add_column(f"{kind} (limit {limit})", justify="right")
     for name in ("acquired", "during_faults", "lost", "timed_out", "cancelled", "failed"):
-        table.add_row(name.replace("_", " "), *[f"{counts[kind][name]:,}" for kind in LIMITS])
+        label = "during the load" if name == "during_faults" else name.replace("_", " ")
+        table.add_row(label, *[f"{counts[kind][name]:,}" for kind in LIMITS])
     console.print(table)
     words = {"ok": "limits kept and tokens rising", "illegal": "NOT safe", "unknown": "undecided"}
     acquired = sum(each["acquired"] for each in counts.values())
     console.print(f"{acquired:,} acquisitions: [bold]{words[report.verdict.value]}[/bold]")
     for kind, limit in LIMITS.items():
         if counts[kind]["during_faults"] <= limit:
-            click.echo(f"the {kind} was tested only before and after the faults; try a longer --duration")
+            click.echo(f"the {kind} was tested only before and after the load; try a longer --duration")
     for doubt in report.doubts:
         click.echo(doubt)
     for key in report.violations:

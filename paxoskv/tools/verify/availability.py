@@ -1,7 +1,6 @@
 """Measures how long clients were without service during faults."""
 
 import bisect
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
@@ -23,17 +22,27 @@ class Availability:
     """For clients that prefer an unaffected node."""
     own_gap_s: float = 0.0
     """For clients that prefer an affected node."""
+    succeeded: int = 0
+    failed: int = 0
+    """The calls that ended during these faults. They are not counted under SEVERAL."""
 
 
-def availability(incidents: Sequence[Incident], logs: Sequence[ClientLog], began: float) -> dict[str, Availability]:
-    """Return the longest gaps by fault kind. A gap that overlaps several faults counts only under SEVERAL."""
-    now = time.monotonic()
-    spans = [(each.start - began, (now if each.finish is None else each.finish) - began) for each in incidents]
+def availability(
+    incidents: Sequence[Incident], logs: Sequence[ClientLog], began: float, ended: float
+) -> dict[str, Availability]:
+    """Return the longest gaps by fault kind. A gap that overlaps several faults counts only under SEVERAL.
+
+    The logs count from the monotonic time `began`. The load stopped at `ended`, so nothing later is an outage.
+    """
+    spans = [(each.start - began, min(each.finish or ended, ended) - began) for each in incidents]
     found: dict[str, Availability] = {}
     together: set[int] = set()
     for incident, (start, finish) in zip(incidents, spans, strict=True):
-        found.setdefault(incident.kind, Availability()).incidents += 1
-        gaps = [(before, after, log.node) for log in logs for before, after in _gaps(log.successes, start, finish)]
+        of_kind = found.setdefault(incident.kind, Availability())
+        of_kind.incidents += 1
+        of_kind.succeeded += sum(_count(log.successes, start, finish) for log in logs)
+        of_kind.failed += sum(_count(log.failures, start, finish) for log in logs)
+        gaps = [(before, after, log.node) for log in logs for before, after in _gaps(log, start, finish)]
         first, last = min([gap[0] for gap in gaps], default=start), max([gap[1] for gap in gaps], default=finish)
         near = [index for index, span in enumerate(spans) if span[0] <= last and first <= span[1]]
         for before, after, node in gaps:
@@ -51,8 +60,17 @@ def availability(incidents: Sequence[Incident], logs: Sequence[ClientLog], began
     return found
 
 
-def _gaps(successes: Sequence[float], start: float, finish: float) -> Iterator[tuple[float, float]]:
-    """Return the gaps between successes that overlap `start` to `finish`. An open gap ends at `finish`."""
+def _count(times: Sequence[float], start: float, finish: float) -> int:
+    return max(0, bisect.bisect_right(times, finish) - bisect.bisect_left(times, start))
+
+
+def _gaps(log: ClientLog, start: float, finish: float) -> Iterator[tuple[float, float]]:
+    """Yield the gaps between successes that overlap `start` to `finish`. An open gap ends at `finish`."""
+    successes = log.successes
     first, last = bisect.bisect_left(successes, start), bisect.bisect_right(successes, finish)
-    before = successes[first - 1] if first else 0.0
-    return pairwise([before, *successes[first:last], successes[last] if last < len(successes) else finish])
+    earlier = successes[first - 1] if first else 0.0
+    later = successes[last] if last < len(successes) else finish
+    for success, after in pairwise([earlier, *successes[first:last], later]):
+        before = log.resumed.get(success, success)
+        if max(before, start) <= finish:
+            yield before, after

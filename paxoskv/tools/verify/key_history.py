@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from paxoskv import check
-from paxoskv.tools.verify.histories import Heartbeat
+from paxoskv.tools.verify.histories import Heartbeat, worst
 
 HISTORY_NAME: Final = "history.jsonl"
 REPORT_NAME: Final = "report.html"
@@ -25,8 +25,13 @@ class KeyReport:
 
     @property
     def verdict(self) -> check.Verdict:
-        """The checker's verdict."""
-        return self.result.verdict
+        """The checker's verdict, except that a history without a write proves nothing."""
+        return worst([self.result.verdict, check.Verdict.OK if self.writes else check.Verdict.UNKNOWN])
+
+    @property
+    def writes(self) -> int:
+        """The number of acknowledged calls that stored a value. A delete also succeeds on an absent key."""
+        return sum(counts["ok"] for kind, counts in self.outcomes.items() if kind not in ("get", "delete"))
 
     @property
     def violations(self) -> list[str]:

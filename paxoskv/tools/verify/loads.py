@@ -1,10 +1,8 @@
 """The two kinds of load that a run can apply, behind one interface: single-key operations or transactions."""
 
 import contextlib
-import secrets
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
 
 import paxoskv
 from paxoskv.check.history import Fault, History
@@ -17,23 +15,15 @@ from paxoskv.tools.verify.transaction_clients import TransactionClients
 from paxoskv.tools.verify.transaction_history import TransactionReport, judge_transactions, write_transactions
 from paxoskv.tools.verify.watchers import watching
 
-_RUN_NAME_BYTES: Final = 4
-
 
 class KeyLoad:
     """Single-key operations and watches, which must be linearizable."""
 
     def __init__(self, plan: Plan, endpoints: dict[int, str], recorder: CallRecorder) -> None:
         self.clients = Clients(endpoints, plan.clients, plan.keys, plan.seed, recorder, plan.workload, plan.prefix)
-        self._plan = plan
         self._endpoints = endpoints
         self._recorder = recorder
         self._written = History()
-
-    async def prepare(self) -> None:
-        """Establish the initial state. An external cluster may hold keys from an earlier run."""
-        if self._plan.endpoints:
-            await self.clients.record_initial_state()
 
     def running(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Return the context of the load and the final reads."""
@@ -54,22 +44,12 @@ class TransactionLoad:
     """The list-append and bank workloads, which must be strictly serializable."""
 
     def __init__(self, plan: Plan, endpoints: dict[int, str], recorder: CallRecorder) -> None:
-        # Lists must start empty, so each run has its own keys in an external cluster.
-        prefix = plan.prefix + f"{secrets.token_hex(_RUN_NAME_BYTES)}/".encode() if plan.endpoints else b""
-        self.clients = TransactionClients(endpoints, plan.clients, plan.keys, plan.seed, recorder.now, prefix)
-        self._plan = plan
+        self.clients = TransactionClients(endpoints, plan.clients, plan.keys, plan.seed, recorder.now, plan.prefix)
         self._faults: Sequence[Fault] = ()
 
-    async def prepare(self) -> None:
-        """Establish the initial state."""
-        await self.clients.prepare()
-
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        """Return the context of the load and the final reads. A complete run cleans up in an external cluster."""
-        yield
-        if self._plan.endpoints:
-            await self.clients.delete_keys()
+    def running(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return the context of the load and the final reads."""
+        return contextlib.nullcontext()
 
     def write(self, out: Path, faults: Sequence[Fault]) -> None:
         """Write both histories, with the faults."""

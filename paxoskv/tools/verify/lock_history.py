@@ -26,7 +26,7 @@ class LockHistory:
         self.skipped = ""
         """Why the cluster's locks could not be tested, if so."""
         self.unserved: list[str] = []
-        """The errors of acquires that did not succeed after all faults were healed."""
+        """The errors of acquires that did not succeed after the load had ended."""
         self._entries: list[dict[str, Any]] = []
 
     def add_failure(self, kind: str, client: str, start: float, finish: float, reason: str) -> None:
@@ -92,7 +92,7 @@ class LockReport:
         for kind, counts in self.history.counts.items():
             if counts["acquired"] <= LIMITS[kind]:
                 doubts.append(f"The {kind} was acquired too rarely to test its limit.")
-        doubts += [f"After all faults were healed: {error}" for error in dict.fromkeys(self.history.unserved)]
+        doubts += [f"After the load had ended: {error}" for error in dict.fromkeys(self.history.unserved)]
         return doubts
 
     @property

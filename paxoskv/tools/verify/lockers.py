@@ -17,6 +17,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import LockTimeout, PaxosKVError
 from paxoskv.tools.local.proxy import LinkProxy
 from paxoskv.tools.verify.lock_history import LIMITS, LockHistory
+from paxoskv.tools.verify.pace import Pace
 
 _CLIENTS: Final = 6
 _TTL_S: Final = 1.0
@@ -68,7 +69,7 @@ class Lockers:
                 if isinstance(error, CallsUnsupported):
                     self._history.skipped = str(error)
 
-    async def run(self, until: float, cuts_off_holders: bool) -> None:
+    async def run(self, until: float, cuts_off_holders: bool, pace: Pace | None = None) -> None:
         """Contend until the given monotonic time. `cuts_off_holders` stalls some until they lose the lock."""
         if self._history.skipped:
             return
@@ -81,7 +82,7 @@ class Lockers:
         async with asyncio.TaskGroup() as group:
             for kind in LIMITS:
                 for index, kv in enumerate([*self._roaming, *self._pinned], 1):
-                    group.create_task(self._contend(kv, kind, index, until))
+                    group.create_task(self._contend(kv, kind, index, until, pace or Pace()))
 
     async def finish(self) -> None:
         """Contend once after the faults, which must not have left anything taken for good."""
@@ -103,9 +104,9 @@ class Lockers:
             ]
         return [error for turn in turns if (error := turn.result())]
 
-    async def _contend(self, kv: paxoskv.Client, kind: str, index: int, until: float) -> None:
+    async def _contend(self, kv: paxoskv.Client, kind: str, index: int, until: float, pace: Pace) -> None:
         rng = random.Random(f"{self._seed} {kind} {index}")
-        while (left_s := until - time.monotonic()) > 0:
+        while await pace.wait(until) and (left_s := until - time.monotonic()) > 0:
             cancel_s = rng.uniform(0, rng.choice(_CANCEL_AFTER_S)) if rng.random() < _CANCEL_PROBABILITY else left_s
             hold_s = rng.uniform(0, _LONG_HOLD_S if rng.random() < _LONG_HOLD_PROBABILITY else _SHORT_HOLD_S)
             link = self._pinned.get(kv) if rng.random() < _CUT_OFF_PROBABILITY else None

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import random
 import signal
 import time
@@ -13,6 +14,7 @@ from paxoskv.client.nodes.dialing import open_connection
 from paxoskv.core.errors import ConfigurationError, NotReached, PaxosKVError, ProtocolError
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.local.proxy import Links
+from paxoskv.tools.verify.fault_commands import FaultCommand, Shell
 from paxoskv.tools.verify.membership import MembershipChanges
 
 KILL: Final = "kill"
@@ -48,9 +50,18 @@ class Incident:
     """The affected nodes."""
     start: float
     finish: float | None = None
+    started: bool = True
+    """False if starting the fault failed, perhaps halfway."""
+    healed: bool | None = None
+    """None for a change that is meant to stay: a shifted clock or a new membership."""
 
 
 Undo = Callable[[], Awaitable[None]]
+
+
+def describe_unhealed(command: str) -> str:
+    """Tell the user to heal a fault."""
+    return f"A FAULT MAY STILL BE ACTIVE. To heal it, run: {command}"
 
 
 class Nemesis:
@@ -68,6 +79,10 @@ class Nemesis:
         self.incidents: list[Incident] = []
         self.unmended: list[str] = []
         """Descriptions of faults that could not be healed, such as a node that did not restart."""
+        self.unstarted: list[str] = []
+        """Descriptions of the user's faults whose start command failed."""
+        self.heal_commands: list[str] = []
+        """The commands that the user must run, because they have not succeeded here."""
         self._kinds = [kind for kind in kinds if kind != MEMBERSHIP]
         self._rng = random.Random(f"{seed} nemesis")
         self._endpoints = endpoints
@@ -107,6 +122,56 @@ class Nemesis:
             if self._changes is not None:
                 group.create_task(self._change_members(self._changes, until))
             await self._inject_faults(until)
+
+    async def run_commands(
+        self,
+        faults: Sequence[FaultCommand],
+        shell_of: Callable[[str], Shell],
+        duration_s: float,
+        until: float,
+        warn: Callable[[str], None],
+    ) -> None:
+        """Apply the user's faults in turn, one at a time, until the given monotonic time or the first failure."""
+        task, pause_s = asyncio.current_task(), min(_PAUSE_S[1], duration_s)
+        assert task is not None
+        for fault in itertools.cycle(faults):
+            if time.monotonic() + pause_s >= until or self.unstarted or self.unmended or task.cancelling():
+                return
+            await asyncio.sleep(pause_s)
+            number = self._node()
+            shell = shell_of(self._endpoints[number])
+            incident = Incident(fault.name, f"{fault.name} {shell.endpoint}", (number,), time.monotonic(), None, False)
+            self.incidents.append(incident)
+            self.heal_commands.append(shell.describe(fault.heal))
+            # The log is all that remains if this process is killed.
+            shell.log(f"to heal {incident.text}: {self.heal_commands[-1]}")
+            try:
+                self._say(incident.text)
+                if problem := await shell.run(fault.start):
+                    self.unstarted.append(f"the command that starts {incident.text} {problem}")
+                    warn(f"{self.unstarted[-1]}; no further fault command will be started")
+                incident.started = not problem
+                if incident.started and not task.cancelling():
+                    await asyncio.sleep(min(duration_s, until - time.monotonic()))
+            finally:
+                await self._heal_by_command(incident, shell, fault.heal, warn)
+            pause_s = duration_s
+
+    async def _heal_by_command(
+        self, incident: Incident, shell: Shell, command: str, warn: Callable[[str], None]
+    ) -> None:
+        problem = "was interrupted"
+        try:
+            problem = await shell.run(command)
+        finally:
+            incident.healed = not problem
+            if problem:
+                self.unmended.append(f"the command that heals {incident.text} {problem}")
+                warn(f"{self.unmended[-1]}\n{describe_unhealed(self.heal_commands[-1])}")
+            else:
+                incident.finish = time.monotonic()
+                self.heal_commands.pop()
+                self._say(f"healed: {incident.text}")
 
     async def _change_members(self, changes: MembershipChanges, until: float) -> None:
         """Make one change after another, so that the other faults strike during moves."""
@@ -163,8 +228,10 @@ class Nemesis:
         try:
             await asyncio.sleep(duration_s)
         finally:
+            incident.healed = False
             try:
                 await undo()
+                incident.healed = None if kind == CLOCK else True
             except ConfigurationError as error:
                 self.unmended.append(f"after {incident.text}: {error}")
                 self._say(self.unmended[-1])
@@ -269,7 +336,10 @@ class Nemesis:
         incident.nodes = tuple(numbers)
         self._stalled += numbers
         for number in numbers:
-            await self._inject(number, "disk-stall", True)
+            try:
+                await self._inject(number, "disk-stall", True)
+            except TimeoutError:
+                incident.started = False  # The request was sent, so the stall must be ended anyway.
 
         async def undo() -> None:
             if dies:
@@ -313,11 +383,11 @@ class Nemesis:
 
     async def _inject(self, number: int, name: str, argument: bool | float) -> None:
         host, _, port = self._endpoints[number].rpartition(":")
-        async with asyncio.timeout(_FAULT_REQUEST_S):
-            connection = await open_connection(
-                host.removeprefix("[").removesuffix("]"), int(port), _FAULT_REQUEST_S, lambda *_: None
-            )
-            try:
+        connection = await open_connection(
+            host.removeprefix("[").removesuffix("]"), int(port), _FAULT_REQUEST_S, lambda *_: None
+        )
+        try:
+            async with asyncio.timeout(_FAULT_REQUEST_S):
                 await connection.inject_fault(name, argument)
-            finally:
-                connection.close()
+        finally:
+            connection.close()

@@ -3,11 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from paxoskv.tools.verify import nemesis
-
-_FOREIGN_PREFIX: Final = b"paxoskv-verify/"
+from paxoskv.tools.verify.fault_commands import FaultCommand
 
 
 @dataclass(slots=True)
@@ -33,8 +31,11 @@ class Plan:
     """Whether further clients compete for a lock and a semaphore."""
     transactions: bool = False
     """Whether the clients run the list-append and bank workloads in place of `workload`."""
-
-    @property
-    def prefix(self) -> bytes:
-        """The prefix of all keys. An external cluster gets a separate key range."""
-        return _FOREIGN_PREFIX if self.endpoints else b""
+    prefix: bytes = b""
+    """The prefix of all keys. In an external cluster it is unique to the run, and its keys are deleted afterwards."""
+    rate: float = 0.0
+    """The most calls that all clients together begin per second, or 0 for no limit."""
+    fault_commands: Sequence[FaultCommand] = ()
+    fault_duration_s: float = 5.0
+    """How long each of `fault_commands` lasts, and the pause after it."""
+    fault_timeout_s: float = 60.0

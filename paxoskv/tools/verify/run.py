@@ -3,30 +3,34 @@
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import json
+import shlex
 import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 import paxoskv
 from paxoskv import __version__, check
 from paxoskv.check.history import Fault
-from paxoskv.core.errors import ConfigurationError
+from paxoskv.core.errors import ConfigurationError, OutcomeUnknown, PaxosKVError, PermissionDenied, Unavailable
 from paxoskv.sim.history.calls import CallRecorder
 from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
-from paxoskv.tools.verify.clients import INITIAL_TIMEOUT_S
+from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, INITIAL_TIMEOUT_S
+from paxoskv.tools.verify.fault_commands import LOG_NAME, Shell
 from paxoskv.tools.verify.histories import worst
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
 from paxoskv.tools.verify.loads import KeyLoad, Load, TransactionLoad
 from paxoskv.tools.verify.lock_history import LockHistory, LockReport, judge_locks
 from paxoskv.tools.verify.lockers import Lockers
 from paxoskv.tools.verify.nemesis import Incident, Nemesis
+from paxoskv.tools.verify.pace import Pace
 from paxoskv.tools.verify.plan import Plan
 from paxoskv.tools.verify.transaction_history import HISTORY_NAMES, TransactionReport
 from paxoskv.wire.net import collector
@@ -37,6 +41,7 @@ SUMMARY_NAME: Final = "summary.json"
 TRACE_NAME: Final = "trace.jsonl"
 _TRACES_NAME: Final = "traces"
 CLUSTER_NAME: Final = "cluster"
+NO_WRITE: Final = "no write was acknowledged"
 # Pause between the last fault and the final reads.
 _CALM_S: Final = 1.0
 
@@ -54,8 +59,8 @@ class Recording:
     availability: dict[str, Availability]
     busy: float
     """CPU utilization of this process, which runs all clients and proxies, during the load."""
-    unread: int
-    """Number of final reads that failed."""
+    unread: dict[str, int]
+    """The number of final reads that each endpoint missed. Empty if the run ended before they did."""
     unmended: list[str]
     """Faults that could not be healed. Any entry rules out the verdict ok."""
     incidents: list[Incident]
@@ -63,6 +68,22 @@ class Recording:
     began: float
     """Monotonic start time."""
     locks: LockHistory
+    unstarted: list[str] = field(default_factory=list)
+    """The user's faults whose start command failed."""
+    heal_commands: list[str] = field(default_factory=list)
+    """The commands that the user must run to heal the cluster."""
+    keys_deleted: bool | None = None
+    """None unless the cluster is external."""
+
+    @property
+    def doubts(self) -> list[str]:
+        """The reasons, apart from the histories, why the run is not a pass."""
+        doubts = [f"the cluster did not recover: {sentence}" for sentence in self.unmended] + self.unstarted
+        tried = {incident.kind for incident in self.incidents}
+        untried = [fault.name for fault in self.plan.fault_commands if fault.name not in tried]
+        if untried and not doubts and not self.interrupted:
+            doubts.append(f"there was no time for {', '.join(untried)}; give a longer --duration")
+        return doubts + [f"{node} missed {count:,} of the final reads" for node, count in self.unread.items() if count]
 
 
 @dataclass(slots=True)
@@ -77,9 +98,9 @@ class Report:
 
     @property
     def verdict(self) -> check.Verdict:
-        """The worse of the verdicts on the load and locks, with ok downgraded to unknown if a fault was not healed."""
-        healing = check.Verdict.UNKNOWN if self.recording.unmended else check.Verdict.OK
-        return worst([self.findings.verdict, self.locks.verdict if self.locks else check.Verdict.OK, healing])
+        """The worse of the verdicts on the load and locks, with ok downgraded to unknown if the run has a doubt."""
+        run = check.Verdict.UNKNOWN if self.recording.doubts else check.Verdict.OK
+        return worst([self.findings.verdict, self.locks.verdict if self.locks else check.Verdict.OK, run])
 
     def to_json(self) -> dict[str, Any]:
         """summary.json."""
@@ -104,13 +125,22 @@ class Report:
                     "incidents": seen.incidents,
                     "longest_gap_s_clients_of_other_nodes": round(seen.others_gap_s, 3),
                     "longest_gap_s_clients_of_that_node": round(seen.own_gap_s, 3),
+                    "calls_succeeded": seen.succeeded,
+                    "calls_failed": seen.failed,
                 }
                 for kind, seen in recording.availability.items()
             },
             "busy": round(recording.busy, 2),
             "faults": [dataclasses.asdict(incident) for incident in recording.incidents],
-            "unread": recording.unread,
+            "writes_acknowledged": findings.writes,
+            "final_reads": {node: not missed for node, missed in recording.unread.items()},
+            "unread": sum(recording.unread.values()),
             "unmended": recording.unmended,
+            "heal_commands": recording.heal_commands,
+            "doubts": recording.doubts + ([] if findings.writes else [NO_WRITE]),
+            "interrupted": recording.interrupted,
+            "prefix": plan.prefix.decode(),
+            "keys_deleted": recording.keys_deleted,
             "violations": findings.violations,
             "locks": self.locks.to_json() if self.locks else None,
             "check_s": round(findings.seconds, 3),
@@ -121,10 +151,10 @@ class Report:
         return summary
 
 
-async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
+async def record(plan: Plan, say: Callable[[str], None], warn: Callable[[str], None]) -> Recording:
     """Run the plan and write the history to the existing directory `plan.out`, even if interrupted.
 
-    Raises ConfigurationError and NotReached.
+    `say` gets the progress, and `warn` what the user must act on even if no report follows. Raises PaxosKVError.
     """
     if any((plan.out / name).exists() for name in (CLUSTER_NAME, HISTORY_NAME, *HISTORY_NAMES.values())):
         raise ConfigurationError(f"{plan.out} holds an earlier run; give another --out, or remove it")
@@ -144,10 +174,10 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     adversary = Nemesis(plan.faults, plan.seed, endpoints, cluster, links, say)
     try:
         if plan.endpoints:
-            await adversary.check_fault_injection()
-        await load.prepare()
-        if plan.endpoints:
             mode = await _read_mode(plan.endpoints)
+            await adversary.check_fault_injection()
+            say(f"using keys under {plan.prefix.decode()}")
+        await _prepare(plan, load, warn)
     except BaseException:
         await _stop(cluster, links)
         raise
@@ -155,9 +185,31 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     locks.skipped = "" if plan.locks else "--no-locks was given"
     lockers = Lockers(list(endpoints.values()), plan.seed, plan.prefix, recorder.now, locks)
     interrupted = False
-    unread = 0
+    unread: dict[str, int] = {}
+    pace = Pace(plan.rate)
+    shell_of = functools.partial(Shell, log_path=plan.out / LOG_NAME, timeout_s=plan.fault_timeout_s)
     loaded_at, ran_s = time.monotonic(), time.process_time()
     until = loaded_at + plan.duration_s
+
+    async def apply_load() -> None:
+        nonlocal until
+        try:
+            await clients.run(until, pace)
+        except asyncio.CancelledError:
+            until = min(until, time.monotonic())
+            if adversary.heal_commands and not adversary.unmended:
+                warn(f"stopping once the fault is healed with: {adversary.heal_commands[-1]}")
+            raise
+
+    async def end() -> bool | None:
+        try:
+            await _end(plan, load, recorder.began, locks, adversary.incidents, cluster, links, say)
+        finally:
+            if plan.endpoints:
+                say("deleting this run's keys")
+            deleted = await _delete_keys(plan, warn)
+        return deleted
+
     try:
         async with contextlib.aclosing(lockers), load.running():
             await lockers.begin()
@@ -166,20 +218,23 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
             with collector.suspended():
                 async with asyncio.TaskGroup() as group:
                     group.create_task(adversary.run(until))
-                    group.create_task(clients.run(until))
-                    group.create_task(lockers.run(until, cuts_off_holders=nemesis.PARTITION in plan.faults))
-            say("all faults healed; reading every key through every node")
+                    group.create_task(
+                        adversary.run_commands(plan.fault_commands, shell_of, plan.fault_duration_s, until, warn)
+                    )
+                    group.create_task(apply_load())
+                    group.create_task(lockers.run(until, nemesis.PARTITION in plan.faults, pace))
+            say("the load has ended; starting the final reads")
             await asyncio.sleep(_CALM_S)
-            unread = await clients.read_everything()
+            unread = dict(zip(endpoints.values(), await clients.read_everything(), strict=True))
             await lockers.finish()
     except asyncio.CancelledError:
         interrupted = True
         say("interrupted; checking what was recorded so far")
     finally:
         busy = (time.process_time() - ran_s) / (min(time.monotonic(), until) - loaded_at)
-        ending = asyncio.create_task(_end(plan, load, recorder.began, locks, adversary.incidents, cluster, links, say))
+        ending = asyncio.create_task(end())
         try:
-            await asyncio.shield(ending)
+            keys_deleted = await asyncio.shield(ending)
         except asyncio.CancelledError:
             await ending  # A signal here skips the check but keeps the history.
             raise
@@ -188,7 +243,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         mode,
         load,
         _faults_of(adversary.incidents, recorder.began),
-        availability(adversary.incidents, clients.logs, recorder.began),
+        availability(adversary.incidents, clients.logs, recorder.began, min(until, time.monotonic())),
         min(busy, 1.0),
         unread,
         adversary.unmended,
@@ -196,7 +251,45 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         interrupted,
         began,
         locks,
+        adversary.unstarted,
+        adversary.heal_commands,
+        keys_deleted,
     )
+
+
+async def _prepare(plan: Plan, load: Load, warn: Callable[[str], None]) -> None:
+    """Establish the initial state, and leave no key behind if that fails."""
+    try:
+        await load.clients.prepare()
+    except PermissionDenied as error:
+        advice = f"verify reads and writes keys under {plan.prefix.decode()}, which --prefix changes"
+        raise PermissionDenied(f"{error}; {advice}") from None
+    except OutcomeUnknown as error:
+        await _delete_keys(plan, warn)
+        # Nothing will use these keys, so it is definite that the run did not happen.
+        raise Unavailable(f"the run did not start, because its first transaction got no answer: {error}") from None
+    except asyncio.CancelledError:
+        await _delete_keys(plan, warn)
+        raise
+
+
+async def _delete_keys(plan: Plan, warn: Callable[[str], None]) -> bool | None:
+    """Delete the run's keys from an external cluster, and return whether that succeeded."""
+    if not plan.endpoints:
+        return None
+    problem = "interrupted"
+    try:
+        async with paxoskv.connect(plan.endpoints, timeout=FINAL_TIMEOUT_S) as kv:
+            await kv.delete_prefix(plan.prefix)
+        problem = ""
+    except PaxosKVError as error:
+        problem = f"{error.code}: {error}"
+    finally:
+        if problem:
+            words = ["paxoskv", "delete", "--endpoints", ",".join(plan.endpoints), "--prefix", "--"]
+            command = shlex.join([*words, plan.prefix.decode()])
+            warn(f"some of this run's keys may remain ({problem})\nTo delete them, run with the same login: {command}")
+    return not problem
 
 
 async def _read_mode(endpoints: Sequence[str]) -> str:
@@ -251,8 +344,7 @@ def judge(recording: Recording, say: Callable[[str], None]) -> Report:
     findings = recording.load.judge(plan.out, source, say)
     locks = None if recording.locks.skipped else judge_locks(recording.locks, plan.out, recording.faults, source)
     report = Report(recording, findings, time.monotonic() - recording.began, locks)
-    summary = {**report.to_json(), "interrupted": recording.interrupted}
-    (plan.out / SUMMARY_NAME).write_text(json.dumps(summary, indent=2) + "\n", encoding="utf-8")
+    (plan.out / SUMMARY_NAME).write_text(json.dumps(report.to_json(), indent=2) + "\n", encoding="utf-8")
     return report
 
 

@@ -1,15 +1,13 @@
 """Clients that run the list-append and bank workloads side by side."""
 
 import asyncio
-import contextlib
 import random
-import time
 from collections.abc import Callable
 from typing import Final
 
 import paxoskv
-from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
-from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, PAUSE_AFTER_ERROR_S, THINK_S, ClientLog
+from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, PAUSE_AFTER_ERROR_S, THINK_S, ClientLog, connect_to_one
+from paxoskv.tools.verify.pace import Pace
 from paxoskv.tools.verify.transaction_workloads import Bank, ListAppend, Workload
 
 _TIMEOUTS_S: Final = (0.3, 4.0)
@@ -31,20 +29,13 @@ class TransactionClients:
         self._count = count
         self._seed = seed
         self._now = now
-        self._prefix = prefix
 
     async def prepare(self) -> None:
         """Open the bank's accounts. No key with the prefix may exist yet. Raises PaxosKVError."""
         async with paxoskv.connect(list(self._endpoints.values()), timeout=_OPENING_TIMEOUT_S) as kv:
-            try:
-                await self._bank.open_accounts(kv)
-            except OutcomeUnknown as error:
-                # Nothing will use these keys, so it is definite that the run did not happen.
-                raise Unavailable(
-                    f"the run did not start, because its first transaction got no answer: {error}"
-                ) from None
+            await self._bank.open_accounts(kv)
 
-    async def run(self, until: float) -> None:
+    async def run(self, until: float, pace: Pace) -> None:
         """Run all clients until the given monotonic time."""
         numbers = list(self._endpoints)
         async with asyncio.TaskGroup() as group:
@@ -52,34 +43,26 @@ class TransactionClients:
                 rank, position = divmod(index, len(self.workloads))
                 log = ClientLog(numbers[(rank + position) % len(numbers)])
                 self.logs.append(log)
-                group.create_task(self._client(index + 1, self.workloads[position], log, until))
+                group.create_task(self._client(index + 1, self.workloads[position], log, until, pace))
 
-    async def read_everything(self) -> int:
-        """Read every key through every node to expose lost writes. Return the number of reads without an answer."""
-        missed = 0
+    async def read_everything(self) -> list[int]:
+        """Read every key through every node to expose lost writes. Return the number of missed reads by node."""
+        missed = []
         for workload in self.workloads:
-            workload.final_reads_missed = sum([await self._read_through(node, workload) for node in self._endpoints])
-            missed += workload.final_reads_missed
-        return missed
+            missed.append(await asyncio.gather(*[self._read_through(node, workload) for node in self._endpoints]))
+            workload.final_reads_missed = sum(missed[-1])
+        return [sum(of_node) for of_node in zip(*missed, strict=True)]
 
-    async def delete_keys(self) -> None:
-        """Delete the run's keys, as far as the cluster answers. The prefix must not be empty."""
-        with contextlib.suppress(PaxosKVError):
-            async with paxoskv.connect(list(self._endpoints.values())) as kv:
-                await kv.delete_prefix(self._prefix)
-
-    def _connect(self, node: int) -> paxoskv.Client:
-        return paxoskv.connect(list(self._endpoints.values()), prefer=self._endpoints[node])
-
-    async def _client(self, client: int, workload: Workload, log: ClientLog, until: float) -> None:
+    async def _client(self, client: int, workload: Workload, log: ClientLog, until: float, pace: Pace) -> None:
         rng = random.Random(f"{self._seed} client {client}")
-        kv = self._connect(log.node)
+        kv = paxoskv.connect(list(self._endpoints.values()), prefer=self._endpoints[log.node])
         try:
-            while time.monotonic() < until:
+            while await log.wait_for_turn(pace, until, self._now):
                 if await workload.record(kv, client, workload.draw(rng), rng.uniform(*_TIMEOUTS_S)):
                     log.successes.append(self._now())
                     await asyncio.sleep(rng.uniform(0, 2 * THINK_S))
                 else:
+                    log.failures.append(self._now())
                     await asyncio.sleep(PAUSE_AFTER_ERROR_S)
         finally:
             await kv.close()
@@ -87,7 +70,7 @@ class TransactionClients:
     async def _read_through(self, node: int, workload: Workload) -> int:
         """Return the number of reads left at the first failure. Each of them could take another timeout."""
         calls = workload.final_reads()
-        kv = self._connect(node)
+        kv = connect_to_one(self._endpoints[node])
         try:
             for index, call in enumerate(calls):
                 if not await workload.record(kv, f"final-{node}", call, FINAL_TIMEOUT_S):

@@ -73,7 +73,7 @@ class WorkloadReport:
         # Without a time limit, the checker is undecided only if nothing committed, which is a shortfall.
         doubts = self.shortfalls
         if self.workload.final_reads_missed:
-            doubts.append("not every key could be read through every node after the faults had healed")
+            doubts.append("not every key could be read through every node at the end")
         return doubts
 
     @property
@@ -132,6 +132,11 @@ class TransactionReport:
             for kind, counts in part.workload.outcomes.items():
                 outcomes.setdefault(kind, Counter()).update(counts)
         return outcomes
+
+    @property
+    def writes(self) -> int:
+        """The number of acknowledged calls that changed a key."""
+        return sum(counts["ok"] for kind, counts in self.outcomes.items() if kind in ("atomic", "append", "transfer"))
 
     @property
     def violations(self) -> list[str]:

@@ -58,7 +58,7 @@ def test_locks_that_were_not_tested_or_stay_taken_do_not_pass(tmp_path):
     for history, doubt in (
         (LockHistory(), "too rarely"),
         (never_served, "too rarely"),
-        (stuck, "After all faults were healed: still taken"),
+        (stuck, "After the load had ended: still taken"),
     ):
         summary = judged(history, tmp_path).to_json()
         assert summary["verdict"] == "unknown"

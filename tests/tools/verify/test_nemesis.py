@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import Counter
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -65,9 +66,9 @@ def test_an_unhealed_fault_prevents_the_verdict_ok() -> None:
         result = Result(found, [], 0, 0)
         plan = Plan(cast(Any, None))
         recording = Recording(
-            plan, "paxos", cast(Any, None), [], {}, 0.0, 0, list(unmended), [], False, time.monotonic(), LockHistory()
+            plan, "paxos", cast(Any, None), [], {}, 0.0, {}, list(unmended), [], False, time.monotonic(), LockHistory()
         )
-        return Report(recording, KeyReport(result, {}, Path()), 0.0, None).verdict
+        return Report(recording, KeyReport(result, {"put": Counter(ok=1)}, Path()), 0.0, None).verdict
 
     assert verdict(Verdict.OK) is Verdict.OK
     assert verdict(Verdict.OK, "node 1 is not ready") is Verdict.UNKNOWN
@@ -79,6 +80,21 @@ async def test_a_single_node_gets_no_link_faults(kind: str) -> None:
     adversary = Nemesis([kind], 1, {1: "never dialed"}, None, {}, lambda text: None)
     await adversary.run_fault(kind, 0.0)
     assert (adversary.incidents, adversary.unmended) == ([], [])
+
+
+async def test_a_disk_stall_whose_request_got_no_answer_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    adversary = Nemesis([nemesis.DISK_STALL], 1, {1: "never dialed"}, None, None, lambda text: None)
+    requests = []
+
+    async def inject(number: int, name: str, stalls: bool) -> None:
+        requests.append(stalls)
+        if stalls:
+            raise TimeoutError
+
+    monkeypatch.setattr(adversary, "_inject", inject)
+    await adversary.run_fault(nemesis.DISK_STALL, 0.0)
+    assert requests == [True, False]
+    assert [(each.started, each.healed) for each in adversary.incidents] == [(False, True)]
 
 
 async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

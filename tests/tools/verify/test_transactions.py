@@ -30,7 +30,7 @@ def verify(monkeypatch, tmp_path, closed_port):
             for _ in range(40):
                 await workload.record(store, number, workload.draw(rng), 1.0)
 
-        async def run_clients(clients, until):
+        async def run_clients(clients, until, pace):
             await asyncio.gather(*[client(workload, number) for workload in clients.workloads for number in range(3)])
             if then is not None:
                 then()
@@ -57,7 +57,7 @@ def test_a_correct_store_passes_with_failed_and_unanswered_calls(verify):
     store.values[b"mine"] = b"kept"
     done, summary = verify(store, "--json")
     assert done.exit_code == 0
-    assert {**json.loads(done.stdout), "interrupted": False} == summary
+    assert json.loads(done.stdout) == summary
     assert summary["outcomes"]["transfer"].keys() == {"ok", "declined", "failed", "unknown"}
     assert summary["operations"] == sum(len(read_history(part)) for part in summary["transactions"].values())
     for part in summary["transactions"].values():

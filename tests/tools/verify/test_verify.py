@@ -36,11 +36,7 @@ def test_the_history_under_all_faults_is_linearizable(tmp_path: Path) -> None:
     done = verify("--duration", "5", "--seed", "3", "--out", str(tmp_path / "out"), "--trace", "--json")
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout)
-    assert summary == {
-        name: value
-        for name, value in json.loads((tmp_path / "out" / "summary.json").read_text()).items()
-        if name != "interrupted"
-    }
+    assert summary == json.loads((tmp_path / "out" / "summary.json").read_text())
     assert summary["verdict"] == "ok"
     assert summary["operations"] > 100
     assert summary["faults"]
@@ -216,9 +212,8 @@ def test_an_external_cluster_can_be_verified_twice_and_keeps_its_other_keys(tmp_
             assert "linearizable" in done.stdout
             with paxoskv.sync.connect(cluster.endpoints) as kv:
                 assert kv.get("a") == (b"mine", version)
-                kv.put("paxoskv-verify/a", "1")  # So short a run may have left no key.
-    lines = (tmp_path / "2" / "history.jsonl").read_text().splitlines()
-    assert any("initial" in json.loads(line) for line in lines), "the second run sees the first run's keys"
+                assert not list(kv.scan("paxoskv-verify/"))
+            assert "left in place" in done.stdout or "none caused" in done.stdout
 
 
 @pytest.mark.slow
