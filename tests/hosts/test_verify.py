@@ -36,13 +36,13 @@ def test_verify_isolates_hosts_with_the_commands_of_the_guide(network, mode):
     [command] = commands(example(GUIDE, "--fault-command isolate"))
     ca = environment.pop("PAXOSKV_TLS_CA")
     login = ("--tls-ca", ca, "--user", "tester", "--prefix", "tests/")
-    print(cluster.check(*shlex.split(command)[1:], *login, "--duration", 12, "--fault-duration", 3))
+    cluster.check(*shlex.split(command)[1:], *login, "--duration", 12, "--fault-duration", 3)
 
     summary = json.loads((cluster.app.directory / "verify-hosts" / "summary.json").read_text())
     assert (summary["verdict"], summary["locks"]["verdict"], summary["keys_deleted"]) == ("ok", "ok", True)
     assert summary["final_reads"] == dict.fromkeys(map(cluster.endpoint, cluster.hosts), True)
     assert {(fault["started"], fault["healed"]) for fault in summary["faults"]} == {(True, True)}
     assert summary["availability"]["isolate"]["calls_succeeded"]
-    assert any('event="peer lost"' in cluster.log(node) for node in cluster.hosts), "the fault had an effect"
+    assert any('event="peer silent"' in cluster.log(node) for node in cluster.hosts), "the fault had an effect"
     assert [host.check("nft", "list", "ruleset") for host in cluster.hosts.values()] == [""] * 3
-    assert cluster.check("scan", "--tls-ca", ca) == ""
+    assert "no keys" in cluster.run("scan", "--tls-ca", ca).stdout

@@ -13,11 +13,12 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 from harness.processes import running_cluster, started
-from harness.waiting import eventually
+from harness.waiting import eventually, eventually_async
 
 import paxoskv
 from paxoskv.cli import main
 from paxoskv.tools.verify import clients, pace, run
+from paxoskv.tools.verify.fault_commands import Shell
 
 VERIFY = (sys.executable, "-m", "paxoskv", "verify")
 SHORT = ("--duration", "0.5", "--clients", "3", "--no-locks")
@@ -159,7 +160,7 @@ def test_a_fault_that_never_ran_is_not_a_pass(verify):
 
 
 @extended
-@pytest.mark.parametrize(("ending", "words"), [("exit 7", "exit code 7"), ("sleep 600", "did not finish")])
+@pytest.mark.parametrize(("ending", "words"), [("exit 7", "exit code 7"), ("sleep 600 & wait", "did not finish")])
 def test_a_start_that_fails_or_hangs_is_healed_and_is_the_last(verify, ending, words):
     os.mkfifo("alive")
     with open(os.open("alive", os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as alive:
@@ -169,6 +170,14 @@ def test_a_start_that_fails_or_hangs_is_healed_and_is_the_last(verify, ending, w
     assert (done.exit_code, fault["started"], fault["healed"], len(read_calls())) == (3, False, True, 1)
     assert words in doubt
     assert "none caused, 1 failed to start, 1 healed" in done.stdout
+
+
+@extended
+async def test_the_background_processes_of_a_finished_command_keep_running():
+    shell = Shell("never-dialed:1", Path("no such directory/faults.log"), timeout_s=60)
+    assert await shell.run(f"(until test -e go; do sleep 0.05; done; {HEAL}) &") == ""
+    await asyncio.to_thread(Path("go").touch)
+    await eventually_async(lambda: read_calls() == ["heal never-dialed:1"])
 
 
 @extended
@@ -230,9 +239,10 @@ def test_a_user_needs_rights_only_for_the_prefix(tmp_path):
 @extended
 @pytest.mark.parametrize("options", [(), ("--transactions",)])
 def test_the_rate_limits_all_clients_together(verify, options):
-    _, summary = verify("--rate", "10", *options)
+    _, summary = verify("--rate", "10", "--locks", *options)
     calls = [sum(counts.values()) for kind, counts in summary["outcomes"].items() if kind not in ("get", "final read")]
-    assert 0 < sum(calls) <= 5
+    acquires = [summary["locks"][kind]["during_faults"] for kind in ("lock", "semaphore")]
+    assert 0 < sum(calls + acquires) <= 5
 
 
 async def test_turns_are_evenly_spaced_and_unused_ones_are_not_saved(monkeypatch):
