@@ -32,7 +32,7 @@ def _version(program: str) -> str:
     return text.partition("etcd Version: ")[2].split()[0]
 
 
-def _find_program() -> str:
+def find_program() -> str:
     """Prefer the etcd on PATH unless it is older than 3.5. Debian 13's package also runs on Debian 12."""
     with contextlib.suppress(Missing):
         if tuple(map(int, _version("etcd").split(".")[:2])) >= (3, 5):
@@ -58,7 +58,7 @@ class Etcd(System):
     program: ClassVar[str] = "etcd"
 
     def install(self) -> dict[str, str]:
-        Etcd.program = _find_program()
+        Etcd.program = find_program()
         versions = {"etcd": _version(self.program), "go": go_driver()}
         with contextlib.suppress(Missing):
             versions["clientv3"] = output(["dpkg-query", "--show", "--showformat=${source:Upstream-Version}", _CLIENT])

@@ -1,5 +1,6 @@
 """The benchmarks run and report every metric. The measured values are not checked."""
 
+import http.server
 import json
 import shutil
 import socketserver
@@ -9,9 +10,11 @@ import threading
 from pathlib import Path
 from unittest.mock import Mock
 
+import click
 import pytest
+from click.testing import CliRunner
 
-from bench import clusters, locks, multi_key, redis_door
+from bench import clusters, http_api, locks, multi_key, redis_door
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.scenario import Pace
 
@@ -143,6 +146,53 @@ def test_each_redis_run_is_compared_with_the_preceding_etcd_run(
     etcd = {"set": 300.0, "get": 100.0}
     redis_door.show(redis_door.run([redis_door.Target("ours", [], [])], 1, 1, 1, etcd.__getitem__))
     assert "ours 600 (2.0x) 600 (6.0x) 600 (2.0x) 600 (6.0x)" in " ".join(capsys.readouterr().out.split())
+
+
+needs_wrk = pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed; on Debian: apt-get install wrk")
+
+
+@needs_wrk
+@pytest.mark.slow
+def test_the_http_api_is_measured_with_wrk(tmp_path: Path) -> None:
+    run("bench.http_api", "--quick", "--systems", "paxos", "--json", str(tmp_path / "figures.json"))
+    written = json.loads((tmp_path / "figures.json").read_text())
+    assert len(written) == 12
+    for row in written.values():
+        assert list(row["paxos"]) == ["requests_per_s", "p99_ms"]
+        assert row["paxos"]["requests_per_s"] > 0
+
+
+@needs_wrk
+@pytest.mark.extended
+def test_wrk_reaches_every_port_and_an_error_status_ends_the_benchmark() -> None:
+    ports = set()
+
+    class Refusing(http.server.BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self) -> None:
+            ports.add(self.connection.getsockname()[1])
+            self.send_error(503)
+
+    with (
+        socketserver.TCPServer(("127.0.0.1", 0), Refusing) as one,
+        socketserver.TCPServer(("127.0.0.1", 0), Refusing) as other,
+    ):
+        for server in (one, other):
+            threading.Thread(target=server.serve_forever, daemon=True).start()
+        both = [one.server_address[1], other.server_address[1]]
+        try:
+            with pytest.raises(click.ClickException, match=r"'error_statuses': [1-9]"):
+                http_api.measure(both, [http_api.Request("GET", "/", "")], False, connections=2, seconds=1)
+        finally:
+            one.shutdown()
+            other.shutdown()
+    assert ports == {*both}
+
+
+def test_the_http_benchmark_names_a_missing_wrk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    assert "wrk is not installed" in CliRunner().invoke(http_api.main, ["--quick"]).stderr
 
 
 class _FakeRedis(socketserver.StreamRequestHandler):

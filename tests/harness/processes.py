@@ -25,6 +25,7 @@ def running_cluster(
     mode: str | None = None,
     replicas: int | None = None,
     http: bool = False,
+    api: bool = False,
     ports_for: int | None = None,
 ) -> Iterator[LocalCluster]:
     """Yield a ready cluster and stop it afterwards. The nodes' logs are in `folder`.
@@ -32,7 +33,7 @@ def running_cluster(
     `ports_for` is the number of nodes that need free ports, if the cluster will grow.
     """
     cluster = LocalCluster(
-        prepare(folder, nodes, free_base_port(ports_for or nodes), mode, replicas), options, http=http
+        prepare(folder, nodes, free_base_port(ports_for or nodes), mode, replicas), options, http=http, api=api
     )
     cluster.start_all()
     try:
