@@ -123,6 +123,7 @@ class Routes:
         write_id, limit = request.retry(), transaction.bytes_max(self._dispatcher.value_bytes_max)
         actions = transaction_json.read_actions(await request.read_body(2 * limit))
         if not actions:
+            request.timeout_s()  # Refuses a malformed parameter.
             return respond_json({"results": []})
         carried, writes = transaction.Request(actions), any([action.writes for action in actions])
         operation = Operation(TRANSACTION, carried.keys()[0], transaction.encode_request(carried))
