@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from check.formats.jepsen_lines import call
 from check.transactions.examples import NEEDS_SEARCH, parse
 from paxoskv.check import Unreadable, check_transactions, read_transactions, write
+from paxoskv.check.formats.jsonl import write_jsonl
 from paxoskv.cli import main
 
 STALE = call("txn", "[[:append :x 1] [:append :y 1]]") + call("txn", "[[:r :x nil]]", result="[[:r :x []]]")
@@ -78,7 +79,7 @@ def test_a_nested_field_does_not_make_a_key_value_history_transactional():
 
 
 def test_an_unconfirmed_pass_says_so_first_and_exits_with_3_on_request(tmp_path):
-    write(path := tmp_path / "history.jsonl", parse("rw-register", NEEDS_SEARCH))
+    write_jsonl(path := tmp_path / "history.jsonl", parse("rw-register", NEEDS_SEARCH))
     arguments = ["check", "--consistency", "serializable", "--budget", "1", str(path)]
     done = CliRunner().invoke(main, arguments)
     assert (done.exit_code, done.stdout.partition(":")[0]) == (0, "This pass is unconfirmed")
