@@ -340,6 +340,11 @@ class Nemesis:
                 await self._inject(number, "disk-stall", True)
             except TimeoutError:
                 incident.started = False  # The request was sent, so the stall must be ended anyway.
+            except (NotReached, ProtocolError):
+                if len(numbers) == 1:
+                    self._stalled.remove(number)
+                    raise
+                incident.started = False  # Other disks may have stalled already.
 
         async def undo() -> None:
             if dies:
@@ -382,6 +387,7 @@ class Nemesis:
         return undo
 
     async def _inject(self, number: int, name: str, argument: bool | float) -> None:
+        """Raises NotReached or ProtocolError if the request had no effect, and TimeoutError if it got no answer."""
         host, _, port = self._endpoints[number].rpartition(":")
         connection = await open_connection(
             host.removeprefix("[").removesuffix("]"), int(port), _FAULT_REQUEST_S, lambda *_: None
@@ -389,5 +395,7 @@ class Nemesis:
         try:
             async with asyncio.timeout(_FAULT_REQUEST_S):
                 await connection.inject_fault(name, argument)
+        except NotReached as error:
+            raise TimeoutError(str(error)) from None
         finally:
             connection.close()

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from paxoskv.check import Result, Verdict
-from paxoskv.core.errors import ConfigurationError
+from paxoskv.core.errors import ConfigurationError, NotReached
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.key_history import KeyReport
@@ -109,3 +109,40 @@ async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(nemesis, "time", SimpleNamespace(monotonic=lambda: len(adversary.unmended)))
     await asyncio.wait_for(adversary.run(until=1), 60)
     assert "IndexError('of nothing')" in adversary.unmended[0]
+
+
+async def test_a_disk_stall_whose_connection_broke_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    adversary = Nemesis([nemesis.DISK_STALL], 1, {1: "never-dialed:1"}, None, None, lambda text: None)
+    requests = []
+
+    async def inject_fault(name: str, stalls: bool) -> None:
+        requests.append(stalls)
+        if stalls:
+            raise NotReached("connection reset")
+
+    async def open_connection(*arguments: object) -> object:
+        return SimpleNamespace(inject_fault=inject_fault, close=lambda: None)
+
+    monkeypatch.setattr(nemesis, "open_connection", open_connection)
+    await adversary.run_fault(nemesis.DISK_STALL, 0.0)
+    assert requests == [True, False]
+
+
+@pytest.mark.parametrize("numbers", [[2], [1, 2, 3]])
+async def test_a_disk_stall_that_misses_a_node_leaves_none_stalled(
+    monkeypatch: pytest.MonkeyPatch, numbers: list[int]
+) -> None:
+    cluster, endpoints = cast(LocalCluster, Cluster(comes_back=True)), dict.fromkeys(numbers, "never dialed")
+    adversary = Nemesis([nemesis.DISK_STALL, nemesis.KILL], 1, endpoints, cluster, None, lambda text: None)
+    stalled = {}
+
+    async def inject(number: int, name: str, stalls: bool) -> None:
+        if stalls and number == 2:
+            raise NotReached("connection refused")
+        stalled[number] = stalls
+
+    monkeypatch.setattr(adversary, "_inject", inject)
+    monkeypatch.setattr(nemesis, "_POWER_FAILS", 1.0)
+    await adversary.run_fault(nemesis.DISK_STALL, 0.0)
+    assert not any(stalled.values())
+    assert (adversary._stalled, adversary.unmended) == ([], [])
