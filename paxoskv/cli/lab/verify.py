@@ -251,6 +251,10 @@ def verify(
             os.environ.pop(variable, None)
     if not fault_commands:
         _refuse("--fault-command", "fault_duration", "fault_timeout")
+    elif "disk-stall" in faults:
+        raise click.UsageError(
+            "a disk stall cannot be ended while a --fault-command cuts off its node; use them in separate runs"
+        )
     _check_fault_commands(fault_commands, {SEVERAL, *faults})
     if "membership" in faults and nodes == 1:
         raise click.UsageError("the membership fault needs at least two nodes")

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from paxoskv.client.nodes.credentials import PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.core.address import Address
 from paxoskv.tools.local.child import describe_exit
 
@@ -75,6 +76,8 @@ class Shell:
         return f"{describe_exit(code)}; its output is in {self.log_path}" if code else ""
 
     def _spawn(self, command: str) -> "subprocess.Popen[bytes]":
+        # A command could print the password to the log, or send it to another host.
+        inherited = {name: text for name, text in os.environ.items() if name not in (USER_VARIABLE, PASSWORD_VARIABLE)}
         # A full disk or a removed directory must not prevent healing.
         with open(self.log_path if os.access(self.log_path, os.W_OK) else os.devnull, "ab") as log:
             return subprocess.Popen(
@@ -82,7 +85,7 @@ class Shell:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=os.environ | self._variables,
+                env=inherited | self._variables,
                 start_new_session=True,
             )
 

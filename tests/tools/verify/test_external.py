@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from harness.manual import read_page
 from harness.processes import running_cluster, started
 from harness.waiting import eventually, eventually_async
 
@@ -181,6 +182,32 @@ async def test_the_background_processes_of_a_finished_command_keep_running():
 
 
 @extended
+async def test_a_fault_command_gets_the_environment_without_the_login(monkeypatch):
+    for name in ("PAXOSKV_USER", "PAXOSKV_PASSWORD", "KUBECONFIG"):
+        monkeypatch.setenv(name, f"the {name}")
+    log = Path("faults.log")
+    shell = Shell("never-dialed:1", log, timeout_s=60)
+    assert await shell.run('echo "$PAXOSKV_USER,$PAXOSKV_PASSWORD,$KUBECONFIG"') == ""
+    assert (await asyncio.to_thread(log.read_text)).splitlines()[-1] == ",,the KUBECONFIG"
+
+
+@extended
+def test_the_reference_names_every_key_of_the_summary(verify):
+    def keys_in(value):
+        if isinstance(value, list):
+            return set().union(*map(keys_in, value))
+        return set(value).union(*map(keys_in, value.values())) if isinstance(value, dict) else set()
+
+    _, summary = verify("--transactions", "--locks", "--fault-command", "cut", "true", "true")
+    # The keys of these objects are data.
+    summary.update(outcomes={}, final_reads={}, availability=summary["availability"]["cut"])
+    for part in summary["transactions"].values():
+        part["errors"] = {}
+    page = read_page("docs/reference/verify-summary.md")
+    assert [key for key in keys_in(summary) if f"`{key}`" not in page] == []
+
+
+@extended
 def test_a_failed_heal_is_reported_with_a_command_that_repeats_it(verify):
     done, summary = verify("--fault-command", "cut", START, f"test -e 'it works' && {HEAL}", "--json")
     [fault], [command] = summary["faults"], summary["heal_commands"]
@@ -268,6 +295,7 @@ async def test_turns_are_evenly_spaced_and_unused_ones_are_not_saved(monkeypatch
         ("--endpoints {} --fault-command 'echo start' true true", "one word"),
         ("--endpoints {} --fault-command cut true --json", "two commands"),
         ("--endpoints {} --fault-command cut true true --fault-command cut true true", "in use"),
+        ("--endpoints {} --fault-command cut true true --faults disk-stall", "in separate runs"),
         ("--endpoints {} --prefix '\t'", "printable"),
     ],
 )
