@@ -12,7 +12,7 @@ from paxoskv.storage.database.schema import PAGE_BYTES
 
 RESTORE_OR_REPLACE = (
     "Restore the intact data directory (an older copy is unsafe: it lacks recent votes). Otherwise keep this node "
-    "stopped and replace it (docs/guides/replace-a-node.md); the cluster stays available while a majority is up. "
+    "stopped and replace it (docs/guides/scale.md); the cluster stays available while a majority is up. "
     "If no majority is left, use `paxoskv salvage --skip-damaged` (docs/guides/recover.md)."
 )
 

@@ -187,7 +187,7 @@ def _moved(table: Table, host: str, zone: str) -> Table:
         elif address and not (name.startswith("listen_") and address.host in _LOCAL_HOSTS):
             raise ValueError(
                 f"node {table['id']} has a second address, {address}, whose counterpart on {host} is unknown; edit the "
-                "file by hand, as described in docs/guides/replace-a-node.md"
+                "file by hand, as described in docs/guides/scale.md"
             )
     return moved
 

@@ -237,5 +237,5 @@ def test_keys_are_escaped_and_the_node_names_the_way_out(tmp_path):
     nodes.execute(1, "INSERT INTO records VALUES (?, ?, 1, x'', x'00')", key, checksum.of_key(key))
     assert "  a\\x0a\\x1b[2J\\xff\tdamaged in" in nodes.run((1,), "--skip-damaged").stderr
     assert "key_base64" in json.loads(nodes.run((1,), "--skip-damaged", "--json").stdout)["damaged_keys"][0]
-    with pytest.raises(StorageError, match=r"replace-a-node.*paxoskv salvage --skip-damaged"):
+    with pytest.raises(StorageError, match=r"scale\.md.*paxoskv salvage --skip-damaged"):
         datafile.read_identity(nodes.path(1))

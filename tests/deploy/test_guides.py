@@ -24,7 +24,7 @@ NOT_RUN = {
     ("deploy", r"^make wheel$"): "takes minutes; `make test-compiled` runs it and tests the wheel",
     ("deploy", r"^python3 -m venv "): "installs from the network; the tests use the package under test",
     ("deploy", r"^useradd "): "changes the machine's users",
-    ("replace-a-node", r"^chown "): "needs the user from useradd",
+    ("scale", r"^chown "): "needs the user from useradd",
 }
 FOLLOWED = []
 
@@ -130,12 +130,11 @@ def install(hosts, lines, *machines):
 @follows(
     configure=("deploy", r"^paxoskv config "),
     install=INSTALL,
-    put_aside=("replace-a-node", r"^(systemctl stop|mv) "),
-    replace=("replace-a-node", r"^printf "),
-    restart=("replace-a-node", r"^systemctl restart "),
-    add=("scale", r"^(printf|systemctl) "),
-    tidy_added=("scale", r"^sed "),
-    tidy_replaced=("replace-a-node", r"^sed "),
+    put_aside=("scale", r"^(systemctl stop|mv) "),
+    replace=("scale", r"^printf .*REPLACE"),
+    restart=("scale", r"^systemctl restart "),
+    add=("scale", r"^printf .*ADVERTISE"),
+    tidy=("scale", r"^sed "),
     members=("scale", r"^paxoskv member (list|abort|set-replicas)"),
     remove=("scale", r"^paxoskv member remove 4"),
 )
@@ -148,7 +147,7 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     assert hosts.exit_code(3) == 2
     settle(hosts, 1, 2, 3)
     expected = write_keys(hosts)
-    on_machine(hosts, 3, steps.add)
+    on_machine(hosts, 3, steps.add + steps.restart[:1])
     settle(hosts, 1, 2, 3, 4)
 
     on_machine(hosts, 2, steps.put_aside)
@@ -161,10 +160,10 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     assert "--join is ignored" not in capfd.readouterr().err
 
     hosts.stop(2, 3)
-    for host, tidy in ((2, steps.tidy_replaced), (3, steps.tidy_added)):
+    for host in (2, 3):
         variables = hosts.path(host, "/etc/paxoskv/paxoskv.env")
         variables.write_text(variables.read_text() + "PAXOSKV_USER=root\nPAXOSKV_PASSWORD=secret\n")
-        on_machine(hosts, host, tidy)
+        on_machine(hosts, host, steps.tidy)
         assert all(line.startswith("PAXOSKV_ADVERTISE_") for line in variables.read_text().splitlines())
         on_machine(hosts, host, steps.restart[:1])
     hosts.wait_ready()
@@ -180,12 +179,12 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
 
 @follows(
     install=INSTALL,
-    join=("scale", r"^paxoskv serve --join 10\."),
+    join=("scale", r"^paxoskv serve --join .*--zone"),
     serve_again=("scale", r"^paxoskv serve --data "),
     set_id=("scale", r"^echo PAXOSKV_NODE="),
-    replace=("replace-a-node", r"^paxoskv serve --join "),
-    admit=("replace-a-node", r"^paxoskv member replace "),
-    restart=("replace-a-node", r"^systemctl restart "),
+    replace=("scale", r"^paxoskv serve --join .*--replace"),
+    admit=("scale", r"^paxoskv member replace "),
+    restart=("scale", r"^systemctl restart "),
 )
 @pytest.mark.parametrize("standby", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, standby):
@@ -219,16 +218,17 @@ def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, stand
 
 @follows(
     deploy=("deploy", r"^kubectl "),
-    replace=("replace-a-node", r"^kubectl "),
+    replace=("scale", r"^kubectl delete .*paxoskv-2"),
+    wait=("scale", r"^kubectl rollout "),
     grow=("scale", r"^kubectl (set env|rollout|scale .*=4)"),
-    shrink=("scale", r"^kubectl (scale .*=3|delete)"),
+    shrink=("scale", r"^kubectl (scale .*=3|delete .*paxoskv-3)"),
 )
 def test_pods_are_replaced_added_and_removed(steps, hosts):
     def kubectl(lines):
         for line in lines:
             kubernetes.run(line)
 
-    kubernetes, replace = Kubernetes(hosts), steps.replace
+    kubernetes, replace = Kubernetes(hosts), steps.replace + steps.wait[-1:]
     kubectl(steps.deploy)
     expected = write_keys(hosts)
     kubectl(replace)
@@ -255,7 +255,7 @@ def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
 
 @follows(
     serve=("monitor", r"^paxoskv serve "),
-    rejoin=("replace-a-node", r"^paxoskv serve --config "),
+    rejoin=("scale", r"^paxoskv serve --config "),
     backup=("backup", r"^paxoskv (backup |compact|restore .*--dry-run)"),
     restore=("backup", r"^paxoskv restore [\w.]+$"),
     start_over=("backup", r"^paxoskv (restore --abandon|delete )"),
@@ -298,7 +298,7 @@ def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
 
 @follows(
     start=("deploy", r"^paxoskv cluster "),
-    replace=("replace-a-node", r"^paxoskv cluster "),
+    replace=("scale", r"^paxoskv cluster .*--replace"),
     with_http=("monitor", r"^paxoskv cluster "),
 )
 def test_a_local_cluster_restarts_and_replaces_a_node(steps, hosts):
@@ -318,7 +318,7 @@ def test_a_local_cluster_restarts_and_replaces_a_node(steps, hosts):
 
 
 @follows(
-    start=("scale", r"^paxoskv cluster "),
+    start=("scale", r"^paxoskv cluster --nodes "),
     log_in=("scale", r"^\. "),
     certs=("scale", r"^paxoskv certs "),
     join=("scale", r"^paxoskv serve --join 127\."),

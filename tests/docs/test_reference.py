@@ -23,7 +23,7 @@ def quoted_names(page: str) -> set[str]:
 def test_the_table_of_findings_matches_the_code() -> None:
     rows = ["| Kind | Severity | Meaning | Remedy |", "| --- | --- | --- | --- |"]
     rows += [f"| `{name}` | {kind.severity} | {kind.meaning} | {kind.remedy} |" for name, kind in KINDS.items()]
-    assert_generated("docs/reference/findings.md", "findings", "\n".join(rows))
+    assert_generated("docs/guides/troubleshoot.md", "findings", "\n".join(rows))
 
 
 def test_every_error_has_its_own_description_and_code() -> None:

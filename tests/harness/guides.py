@@ -6,7 +6,7 @@ from typing import NamedTuple
 from harness.examples import commands
 from harness.manual import parse_blocks, read_page
 
-GUIDES = ("deploy", "replace-a-node", "scale", "recover", "backup", "upgrade", "monitor", "secure")
+GUIDES = ("deploy", "scale", "recover", "backup", "upgrade", "monitor", "secure")
 
 
 class Command(NamedTuple):

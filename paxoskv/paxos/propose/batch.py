@@ -33,7 +33,7 @@ def lost_writes(key: bytes) -> StorageError:
     """Build the error for a node that finds steps of its own ballot of which it has no record."""
     return StorageError(
         f"this node's disk has lost writes to key {key[:64]!r} that other replicas have. "
-        "Keep the node stopped and replace it (docs/guides/replace-a-node.md)."
+        "Keep the node stopped and replace it (docs/guides/scale.md)."
     )
 
 

@@ -121,7 +121,7 @@ class PeerRegistry:
             raise peer.IdTaken(
                 f"node {number} has a different disk from the one this cluster knows (storage {hello.storage_uuid}, "
                 f"not {known}). A node that lost its disk would break its promises: restore the old disk, or replace "
-                "it with a node that has a new id (docs/guides/replace-a-node.md)"
+                "it with a node that has a new id (docs/guides/scale.md)"
             )
         if hello.process_nonce == self._previous_nonces.get(number):
             raise ProtocolError(
@@ -134,7 +134,7 @@ class PeerRegistry:
             raise ProtocolError(
                 f"node {number} has lost votes: its disk had {commits} commits and was started with "
                 f"{hello.commits}. It was restored from a copy or has lost durable writes. Replace it with a "
-                "node that has a new id (docs/guides/replace-a-node.md)"
+                "node that has a new id (docs/guides/scale.md)"
             )
         if hello.incarnation < self.incarnations.get(number, 0) + is_another:
             raise ProtocolError(

@@ -224,7 +224,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
         written.unlink()
         raise ConfigurationError(
             f"{path} cannot be edited automatically; increment its epoch, and give {named} another id and "
-            "data directory (docs/guides/replace-a-node.md)"
+            "data directory (docs/guides/scale.md)"
         )
     written.rename(path)
     # The file must be durable before any node stores the new file epoch and starts rejecting the old one.

@@ -61,13 +61,13 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
         data.rename(tmp_path / "disk")
         log = start_and_wait_for("event=refused")
         assert "event=ready" not in log
-        assert "replace-a-node.md" in log
+        assert "scale.md" in log
         shown = status()
         table, _, findings = shown.stdout.rpartition("┘")
         assert table.count("refused") == 1
         assert "joining" not in shown.stdout
         assert "critical: node 3 is refused by its peers" in findings
-        assert "replace-a-node.md" in findings
+        assert "scale.md" in findings
         cluster.stop(3)
         shutil.rmtree(data)
         (tmp_path / "disk").rename(data)

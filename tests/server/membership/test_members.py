@@ -1,4 +1,4 @@
-"""Membership changes on real processes: docs/guides/scale.md and docs/guides/replace-a-node.md.
+"""Membership changes on real processes: docs/guides/scale.md.
 
 These tests cover the commands and the data directories. tests/sim/system/test_members.py has the faults, in both modes.
 """

@@ -83,7 +83,7 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(mode):
         await stage.stop(3)
         log = stage.log(3).removeprefix(earlier)
         assert "event=refused" in log
-        assert "replace-a-node.md" in log
+        assert "scale.md" in log
         assert "event=ready" not in log
 
         restore_disk(stage, 3, disk)

@@ -1,4 +1,4 @@
-"""Replacing and adding nodes through cluster.toml: docs/guides/replace-a-node.md."""
+"""Replacing and adding nodes through cluster.toml: docs/guides/scale.md."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Growing, shrinking and repairing a cluster: docs/guides/scale.md and docs/guides/replace-a-node.md."""
+"""Growing, shrinking and repairing a cluster: docs/guides/scale.md."""
 
 import asyncio
 import random
