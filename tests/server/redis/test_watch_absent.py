@@ -55,6 +55,19 @@ def test_exec_succeeds_if_its_connection_has_only_seen_the_key_absent(mode):
     run_with_clients(script, mode)
 
 
+@pytest.mark.parametrize(("watched", "commits"), [("busy", True), ("data", False)])
+def test_an_absent_busy_flag_protects_nothing_but_the_data_key_does(watched, commits):
+    """The manual states this limit. Redis would fail both transactions."""
+
+    async def script(_stage, client, other, _):
+        await other("SET data 1")
+        assert await client(f"WATCH {watched}", "GET busy", "GET data") == ["+OK", None, "1"]
+        await other("SET busy 1 NX", "INCR data", "DEL busy")
+        assert await client.transact("SET copy 1") == (["+OK"] if commits else None)
+
+    run_with_clients(script)
+
+
 def test_a_read_before_watch_does_not_fail_exec():
     async def script(_stage, client, _other, _):
         replies = await client("SET k 1", "GET k", "DEL k", "WATCH k", "GET k", "MULTI", "SET k 2", "EXEC")
