@@ -9,14 +9,13 @@ import griffe
 import pytest
 from harness.api_reference import Reference, anchor
 from harness.examples import with_long_timeouts
-from harness.manual import assert_generated, code_blocks, read_page
+from harness.manual import assert_generated, example, read_page
 
 import paxoskv
 import paxoskv.sync
 from paxoskv.core.errors import PaxosKVError, all_errors
 
 ASYNCIO_PAGE = "docs/reference/python-api.md"
-BLOCKING_PAGE = "docs/reference/sync-api.md"
 ERRORS_PAGE = "docs/reference/errors.md"
 DOCUMENTED_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 
@@ -47,11 +46,6 @@ DESCRIBED_BY_HAND = dict.fromkeys(["Data", "Value", "Seconds", "__version__"], "
 def asyncio_reference(groups=GROUPS):
     elsewhere = DESCRIBED_BY_HAND | {name: f"errors.md{anchor(name)}" for name in ERRORS}
     return Reference("paxoskv", groups, elsewhere, compact=COMPACT)
-
-
-def blocking_names(names):
-    mirrored = [name if name == "connect" else f"Blocking{name}" for name in names]
-    return [name for name in mirrored if name.partition(".")[0] in paxoskv.sync.__all__]
 
 
 def hierarchy_rows(error, stem="", branch=""):
@@ -86,20 +80,18 @@ def test_blocking_methods_have_the_arguments_and_defaults_of_the_asyncio_ones(na
 
 @pytest.mark.extended
 def test_the_pages_match_the_docstrings():
-    original = asyncio_reference()
-    links = original.links | original.links_from_elsewhere("python-api.md")
-    blocking = Reference(
-        "paxoskv.sync",
-        {group: blocking_names(names) for group, names in GROUPS.items()},
-        {name: target for name, target in links.items() if name != "connect"} | {"paxoskv.connect": links["connect"]},
-        original=original,
-        compact=blocking_names(COMPACT),
-    )
+    client = asyncio_reference()
     for group in GROUPS:
-        assert_generated(ASYNCIO_PAGE, group, original.render(group))
-        assert_generated(BLOCKING_PAGE, group, blocking.render(group))
-    errors = Reference("paxoskv", {"classes": ERRORS}, original.links_from_elsewhere("python-api.md"))
-    assert_generated(ERRORS_PAGE, "classes", errors.render("classes"))
+        assert_generated(ASYNCIO_PAGE, group, client.render(group))
+    errors = Reference("paxoskv", {"classes": ERRORS}, client.links_from_elsewhere("python-api.md"))
+    # The hierarchy shows the bases, which is all that a declaration would add.
+    assert_generated(ERRORS_PAGE, "classes", re.sub(r"```python\nclass .*\n```\n\n", "", errors.render("classes")))
+
+
+def test_the_blocking_connect_only_adds_wait():
+    ours, theirs = (inspect.signature(module.connect).parameters for module in (paxoskv.sync, paxoskv))
+    defaults = {name: each.default for name, each in theirs.items()}
+    assert {name: each.default for name, each in ours.items()} == defaults | {"wait": True}
 
 
 @pytest.mark.extended
@@ -132,9 +124,10 @@ def test_the_generator_keeps_the_text_before_a_colon(monkeypatch, title):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("page", [ASYNCIO_PAGE, BLOCKING_PAGE, ERRORS_PAGE])
-def test_the_example_prints_what_its_comment_shows(page, endpoints):
-    [program] = [block for block in code_blocks(page, "python") if not re.match("(async )?def |class ", block)]
+@pytest.mark.parametrize(
+    "program", [example(ASYNCIO_PAGE, "users/ada"), example(ASYNCIO_PAGE, "staff/ada")], ids=["asyncio", "blocking"]
+)
+def test_the_example_prints_what_its_comment_shows(program, endpoints):
     assert DOCUMENTED_ENDPOINTS in program
     command = [sys.executable, "-c", with_long_timeouts(program).replace(DOCUMENTED_ENDPOINTS, endpoints)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -17,7 +17,6 @@ from harness.monitoring import require_program
 import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.cli.data.txn import txn
 
 pytestmark = pytest.mark.cluster("paxos", "raft")
 
@@ -104,27 +103,6 @@ def test_only_the_first_claim_succeeds(kv):
     claim = example("claim")
     assert [claim(kv, 7, "worker-a"), claim(kv, 7, "worker-b")] == ["worker-a", "worker-a"]
     assert kv.get("jobs/7/state").value == b"running"
-
-
-@pytest.mark.extended
-def test_the_txn_command_prints_what_is_shown_and_then_fails(kv, endpoints):
-    actions, shown = block_with("paxoskv txn", "console").removeprefix("$ paxoskv txn <<'EOF'\n").split("EOF\n")
-    first, second = (CliRunner(env=VARIABLES).invoke(txn, ["--endpoints", endpoints], input=actions) for _ in range(2))
-    assert re.fullmatch(re.sub(r"\d{7}", r"[1-9]\\d*", shown), first.stdout)
-    assert (first.exit_code, second.exit_code) == (0, 1)
-    assert kv.get("jobs/7/owner").value == b"worker-a"
-
-
-@pytest.mark.extended
-def test_a_follower_sees_a_service_come_and_go(kv):
-    kv.put("services/db", "10.0.0.5:5432")
-    before = {b"services/db": b"10.0.0.5:5432"}
-    states = example("follow_services")(kv)
-    seen = [next(states)]
-    example("run_registered")(kv, "api-1", "10.0.0.7:8080", serve=lambda: seen.append(next(states)))
-    seen.append(next(states))
-    states.close()
-    assert seen == [before, before | {b"services/api-1": b"10.0.0.7:8080"}, before]
 
 
 @pytest.mark.extended

@@ -1,11 +1,11 @@
-"""The tests that the guarantees page cites as evidence exist."""
+"""The tests that are cited as evidence for the guarantees exist."""
 
 import re
 
 from harness.manual import read_page
 
-PAGE = "docs/guarantees.md"
-CITATION = re.compile(r"\[`(test_\w+)`\]\(\.\./(tests/[\w/]+\.py)\)")
+PAGE = "tests/GUARANTEES.md"
+CITATION = re.compile(r"\[`(test_\w+)`\]\(([\w/]+\.py)\)")
 
 
 def test_every_cited_test_is_defined_in_the_linked_file():
@@ -14,7 +14,7 @@ def test_every_cited_test_is_defined_in_the_linked_file():
     missing = [
         f"{path}::{name}"
         for name, path in citations
-        if not re.search(rf"^(async )?def {name}\(", read_page(path), re.M)
+        if not re.search(rf"^(async )?def {name}\(", read_page(f"tests/{path}"), re.M)
     ]
     assert not missing, f"{PAGE} cites tests that are gone; cite their successors, or withdraw the promises"
 

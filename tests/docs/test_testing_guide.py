@@ -54,8 +54,7 @@ def test_the_fastapi_example_passes_on_both_kinds_of_cluster():
 
 
 @pytest.mark.extended
-def test_the_examples_of_a_real_cluster_pass():
-    load(example(GUIDE, "with start_cluster()"))
+def test_the_example_of_a_real_cluster_passes():
     test = load(example(GUIDE, "paxoskv_sync_client.put"))["test_a_value_survives_the_loss_of_a_node"]
     with start_cluster() as cluster, cluster.connect_sync() as kv:
         test(cluster, kv)

@@ -24,7 +24,6 @@ VARYING = {
     r"pid \d+": "pid PID",
     r"\b\d{7,}\b": "VERSION",
     r"(took|read in|checked in) [\d.]+": r"\1 TIME",
-    r'(?s)\A"offer": .*? returned .*?\n\n': "EXPLANATION ",
     r"(?m)^bash: .* Killed .*$": "",
 }
 

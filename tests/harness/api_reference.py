@@ -19,6 +19,10 @@ from harness.manual import REPOSITORY
 WIDTH = 120
 CODE_WIDTH = 88
 SECTIONS = {"parameters": "Arguments", "returns": "Returns", "yields": "Yields", "raises": "Raises"}
+# Descriptions of arguments that help in a docstring, but that a page would repeat for method after method.
+OBVIOUS = re.compile(
+    r"(Seconds allowed, or `None` for the client's default|The keys? to \w+|The new value|One or more node numbers)\."
+)
 
 
 class ApiFinder(griffe.ModuleFinder):
@@ -157,15 +161,13 @@ class Reference:
         elsewhere: Link targets of names that are described on another page, or by hand. A type alias among them
             appears by name in signatures; any other is expanded.
         level: The level of the headings.
-        original: The reference of an API that this one mirrors. A method that both share is described only there.
         compact: Classes whose methods mirror others. The methods are listed, and get no headings.
     """
 
-    def __init__(self, module, groups, elsewhere=None, level=3, original=None, compact=()):
+    def __init__(self, module, groups, elsewhere=None, level=3, compact=()):
         self.compact = compact
         self.module = load_package()[module.partition(".")[2]] if "." in module else load_package()
         self.level = level
-        self.shared = {original.find(name).path: name for name in original.headings} if original else {}
         listed = [name for names in groups.values() for name in names]
         self.groups = {
             group: [
@@ -281,9 +283,6 @@ class Reference:
 
     def render_description(self, name):
         item = self.find(name)
-        if item.path in self.shared:
-            yield self.link(f"See `{self.shared[item.path]}`.", name)
-            return
         for section in parse_docstring(item):
             kind = section.kind.value
             if kind == "text":
@@ -291,10 +290,12 @@ class Reference:
             elif kind in ("returns", "yields"):
                 yield self.wrap(f"**{SECTIONS[kind]}:** {section_text(item, SECTIONS[kind])}", name)
             elif kind in ("parameters", "raises"):
-                yield f"**{SECTIONS[kind]}:**"
-                labels = [each.name if kind == "parameters" else each.annotation for each in section.value]
-                entries = zip(labels, section.value, strict=True)
-                yield "\n".join(self.wrap(f"- `{label}`: {each.description}", name, "  ") for label, each in entries)
+                items = [each for each in section.value if not OBVIOUS.fullmatch(each.description)]
+                labels = [each.name if kind == "parameters" else each.annotation for each in items]
+                entries = zip(labels, items, strict=True)
+                if lines := [self.wrap(f"- `{label}`: {each.description}", name, "  ") for label, each in entries]:
+                    yield f"**{SECTIONS[kind]}:**"
+                    yield "\n".join(lines)
             else:
                 assert kind == "attributes", f"{name}: the generator does not render a section of kind {kind}"
         if name not in self.compact and (attributes := self.attributes(item)):
