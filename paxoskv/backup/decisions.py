@@ -2,6 +2,11 @@
 
 A decision is stored in its transaction's smallest key, so a pass in key order meets it before the keys that it writes.
 Locks without a surviving decision are dropped: a locked record's own value is always a committed one.
+
+The decision in an anchor's newest surviving record is applied. One in an older record may come from a Commit that only
+a minority accepted, so it counts only if the anchor's version proves that the Commit took effect. Each write replaces
+its key's record if that has the transaction's lock, or is older than the lock. A key without a record gets the write
+too, unless its lock must have reached the surviving nodes, in which case the key has been deleted since.
 """
 
 import heapq

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from harness.api_reference import Reference, format_signature
+from harness.api_reference import Reference, format_signature, section_items
 from harness.manual import assert_generated, code_blocks
 
 PAGE = "docs/reference/check-api.md"
@@ -21,11 +21,63 @@ GROUPS = {
 }
 
 
+# Only the checker creates these, so their attributes are all that a reader needs.
+RESULTS = {"Result", "KeyVerdict", "Counterexample", "TransactionResult", "Anomaly", "Edge", "Keying"}
+# The page's introduction states these once.
+GENERAL_ERRORS = r"- `(TypeError`: .* has the wrong type|RuntimeError`: This was called outside the call's block)\."
+
+
 class CheckReference(Reference):
-    """Also describes the pytest plugin, whose fixtures have other names than the functions that define them."""
+    """Describes what several names share only once, and adds the fixtures of the pytest plugin."""
 
     def find(self, name):
         return self.module[name] if name.startswith("pytest_plugin.") else super().find(name)
+
+    def methods(self, name):
+        """Leave out the methods that all recorders inherit, except for the first recorder."""
+        shared = ("now", "fault") if name in ("ModelRecorder", "TransactionRecorder") else ()
+        return [each for each in super().methods(name) if each.partition(".")[2] not in shared]
+
+    def format_declaration(self, name):
+        return f"class {name}" if name in RESULTS else super().format_declaration(name)
+
+    def format_attribute(self, owner, attribute, text):
+        if re.search(rf"[ (]{attribute.name}: ", self.format_declaration(owner)):  # The signature has its type.
+            return self.wrap(f"- `{attribute.name}`: {text}", owner, "  ")
+        return super().format_attribute(owner, attribute, text)
+
+    def render_description(self, name):
+        blocks = iter(super().render_description(name))
+        for block in blocks:
+            if block not in ("**Arguments:**", "**Raises:**"):
+                yield block
+                continue
+            entries = re.split(r"\n(?=- )", next(blocks))
+            if block == "**Arguments:**":
+                entries = self.shorten_arguments(name, entries)
+            if entries := [each for each in entries if not re.fullmatch(GENERAL_ERRORS, each)]:
+                yield from (block, "\n".join(entries))
+
+    def shorten_arguments(self, name, entries):
+        """Drop descriptions that only repeat the name, and link to an earlier entry that has the same one."""
+        own, repeated = [], {}
+        for entry, argument in zip(entries, section_items(self.find(name), "parameters"), strict=True):
+            if re.fullmatch(rf"The {argument.name}( to \w+)?\.", argument.description):
+                continue
+            first = next(each for each in (*self.headings, name) if self.describes(each, argument))
+            if first == name or len(argument.description.split()) < 8:
+                own.append(entry)
+            else:
+                repeated.setdefault(first, []).append(f"`{argument.name}`")
+        return own + [
+            f"- {', '.join(names)}: See [`{first}`]({self.links[first]})." for first, names in repeated.items()
+        ]
+
+    def describes(self, name, argument):
+        return any(
+            (each.name, each.description.split()) == (argument.name, argument.description.split())
+            for each in section_items(self.find(name), "parameters")
+        )
 
     def render_fixtures(self):
         plugin = self.module["pytest_plugin"]
@@ -38,7 +90,6 @@ class CheckReference(Reference):
                     call = f"pytest_plugin.{function.returns}.__call__"
                     assert not list(self.find_problems(call))
                     yield f"```python\n{format_signature(f'def {name}', self.find(call), self.links)}\n```"
-                    yield from self.render_description(call)
 
 
 @pytest.fixture(scope="module")

@@ -87,11 +87,10 @@ def test_the_model_example_passes_with_a_lock(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "operations", "faults"),
     [
-        (example(GUIDE, '"fault": "kill"'), 3, 1),
         (example(FORMATS, '"if_version": 1') + example(FORMATS, '"fault": "partition"'), 5, 1),
         (example(FORMATS, ":timed-out"), 2, 0),
     ],
-    ids=["recorded", "jsonl", "edn"],
+    ids=["jsonl", "edn"],
 )
 def test_the_example_histories_are_linearizable(text: str, operations: int, faults: int) -> None:
     history = read(io.BytesIO(text.encode()))

@@ -91,7 +91,7 @@ def encoded_pieces(value):
 
 def test_the_annotations_say_what_the_bytes_hold():
     frames = list(annotated_frames())
-    assert len(frames) == 4
+    assert len(frames) == 3
     for _, ((length, length_note), *lines) in frames:
         assert int.from_bytes(length, "big") == sum(len(data) for data, _ in lines) == int(length_note.split()[2])
         for data, note in lines:

@@ -3,6 +3,7 @@
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator
 
 import click
@@ -10,8 +11,11 @@ import click
 from paxoskv.cli import _SECTIONS, main
 
 _WIDTH = 125
+_CONNECTION, _COMMON, _WORKLOAD = "Connection options", "Common options", "Workload options"
 # Options that compute their default describe it at the end of their help.
 _DESCRIBED_DEFAULT = re.compile(r"\s*\[default: (.*)\]$")
+# The page's introduction says this much about `--json`, and names its variable.
+_PLAIN_JSON = re.compile(r"(Print|Report) (the [\w ,]+|an error) as (JSON|one JSON object)\.")
 # Help is plain text. Match its code spans, and the flags, variables and file names that should become one.
 _CODE = re.compile(
     r"`[^`]+`|(?<![\w-])--(?:(?:op|driver|distribution) [a-z-]+|[a-z][a-z-]*(?: \d\w*| N\b)?)|(?<!\S)--?(?=[\s,])"
@@ -52,8 +56,13 @@ def _description(command: click.Command) -> Iterator[str]:
         title = ""
         if not block.startswith(" "):
             title, _, block = block.partition("\n")
+        if title == "Examples:":
+            if not isinstance(command, click.Group):  # Its subcommands have their own.
+                yield _fenced("sh", block)
+            continue
+        if title:
             yield _prose(title)
-        yield _fenced("sh" if title == "Examples:" else "text", block)
+        yield _fenced("text", block)
 
 
 def _number(value: float) -> str:
@@ -95,20 +104,28 @@ def _default(option: click.Option) -> str:
     return f"`{_number(value) if isinstance(value, float) else value}`"
 
 
-def _option_row(option: click.Option) -> str:
+def _option_row(option: click.Option, command: click.Command) -> str:
     takes_placeholder = not option.is_flag and not isinstance(option.type, click.Choice)
     placeholder = f" {option.make_metavar(click.Context(main))}" if takes_placeholder else ""
     names = ", ".join(f"`{flag}{placeholder}`" for flag in (*option.opts, *option.secondary_opts))
     description = _prose(_DESCRIBED_DEFAULT.sub("", option.help))
     for choice in getattr(option.type, "choices", ()):
         description = re.sub(rf"(^|\. ){choice}(?=[ :])", rf"\1`{choice}`", description)
-    if option.envvar:
+    if option.envvar and not re.search(r"Every option .*has an\s+environment variable", command.help):
         description += f" Variable: `{option.envvar}`."
     return f"| {names} | {_type(option)} | {_default(option)} | {description} |"
 
 
+def _options(command: click.Command) -> list[click.Option]:
+    return [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
+
+
 def _option_rows(command: click.Command) -> list[str]:
-    return [_option_row(each) for each in command.params if isinstance(each, click.Option) and not each.hidden]
+    return [_option_row(each, command) for each in _options(command) if "--json" not in each.opts]
+
+
+def _flags(rows: list[str]) -> str:
+    return ", ".join(f"`{re.search(r'--[a-z-]+', row)[0]}`" for row in rows)
 
 
 def _table(rows: list[str]) -> str:
@@ -120,7 +137,7 @@ def _argument(argument: click.Argument) -> str:
     if not argument.required:
         default = argument.to_info_dict()["default"]
         facts.append(f"default `{default}`" if default else "optional")
-    return f"`{argument.human_readable_name.strip('[]').removeprefix('-- ')}` ({'; '.join(facts)})"
+    return f"`{argument.human_readable_name.strip('[].')}` ({'; '.join(facts)})"
 
 
 def _anchor(heading: str) -> str:
@@ -129,39 +146,72 @@ def _anchor(heading: str) -> str:
 
 def _command(name: str, command: click.Command, shared: dict[str, list[str]]) -> Iterator[str]:
     yield f"{'#' * (name.count(' ') + 2)} `{name}`"
-    yield _fenced("text", " ".join([name, *command.collect_usage_pieces(click.Context(command))]))
+    if not isinstance(command, click.Group):
+        yield _fenced("text", " ".join([name, *command.collect_usage_pieces(click.Context(command))]))
     yield from _description(command)
     if isinstance(command, click.Group):
-        yield "\n".join(f"- [`{path}`]({_anchor(path)}): {each.short_help}" for path, each in commands(command, name))
-    if arguments := [_argument(each) for each in command.params if isinstance(each, click.Argument)]:
-        yield _wrap(f"Arguments: {', '.join(arguments)}.")
+        links = [f"[`{path.split()[-1]}`]({_anchor(path)})" for path, _ in commands(command, name)]
+        yield _wrap(f"Subcommands: {', '.join(links)}.")
+        return
+    # The usage line already says all there is to say about text and paths.
+    arguments = [each for each in command.params if isinstance(each, click.Argument)]
+    if typed := [_argument(each) for each in arguments if _type(each) not in ("text", "file", "directory", "path")]:
+        yield _wrap(f"Arguments: {', '.join(typed)}.")
     rows = _option_rows(command)
     if own := [row for row in rows if not any(row in each for each in shared.values())]:
         yield _table(own)
-    for heading, group in shared.items():
-        link = f"[{heading.lower()}]({_anchor(heading)})"
-        flags = [re.search(r"--[\w-]+", row)[0] for row in group if row in rows]
-        if len(flags) == len(group):
-            yield f"It also takes all {link}."
-        elif flags:
-            yield _wrap(f"It also takes these {link}: {', '.join(f'`{flag}`' for flag in flags)}.")
+    notes = []
+    if all(row in rows for row in shared[_WORKLOAD]):
+        notes.append(f"It also takes all [workload options]({_anchor(_WORKLOAD)}).")
+    if common := [row for row in rows if row in shared[_COMMON]]:
+        notes.append(f"[Common options]({_anchor(_COMMON)}): {_flags(common)}.")
+    [json] = [each for each in _options(command) if "--json" in each.opts]
+    if not _PLAIN_JSON.fullmatch(json.help):
+        notes.append(f"`--json`: {_prose(json.help)}")
+    if notes:
+        yield _wrap(" ".join(notes))
+
+
+def _takers(rows: list[str], by_name: dict[str, click.Command]) -> str:
+    """List the commands by the options among `rows` that they take. A group stands for all its subcommands."""
+    taken = {name: _flags([row for row in rows if row in _option_rows(each)]) for name, each in by_name.items()}
+    for name, command in by_name.items():
+        if isinstance(command, click.Group):
+            below = [path for path, _ in commands(command, name)]
+            if len({taken[path] for path in below}) == 1:
+                taken[name] = taken[below[0]]
+                taken |= dict.fromkeys(below, "")
+    lines = ["| Options | Commands that take them |", "| --- | --- |"]
+    for flags in sorted(set(taken.values()) - {""}, key=lambda each: (-len(each), each)):
+        names = ", ".join(f"`{name.removeprefix('paxoskv ')}`" for name in taken if taken[name] == flags)
+        lines.append(f"| {'All' if flags == _flags(rows) else flags} | {names} |")
+    return "\n".join(lines)
 
 
 def render() -> str:
     """Return the shared options, and then the commands in the sections of `paxoskv --help`."""
     by_name = dict(commands())
 
-    def common_rows(first: str, second: str) -> list[str]:
+    def rows_of_both(first: str, second: str) -> list[str]:
         others = _option_rows(by_name[second])
-        return [row for row in _option_rows(by_name[first]) if row in others and not row.startswith("| `--json`")]
+        return [row for row in _option_rows(by_name[first]) if row in others]
 
-    shared = {
-        "Connection options": common_rows("paxoskv get", "paxoskv put"),
-        "Workload options": common_rows("paxoskv bench", "paxoskv compare"),
-    }
-    parts = ["## Shared options", "Each command below says which of these options it takes."]
-    for heading, rows in shared.items():
-        parts += [f"### {heading}", _table(rows)]
+    connection = rows_of_both("paxoskv get", "paxoskv put")
+    workload = rows_of_both("paxoskv bench", "paxoskv compare")
+    uses = Counter(row for command in by_name.values() for row in _option_rows(command))
+    common = sorted(row for row, count in uses.items() if count >= 3 and row not in connection + workload)
+    shared = {_CONNECTION: connection, _COMMON: common, _WORKLOAD: workload}
+    parts = [
+        "## Shared options",
+        f"### {_CONNECTION}",
+        _table(connection),
+        _takers(connection, by_name),
+        f"### {_COMMON}",
+        "Each command below says which of these it takes.",
+        _table(common),
+        f"### {_WORKLOAD}",
+        _table(workload),
+    ]
     for title, names in _SECTIONS.items():
         parts.append(f"## {title}")
         for name, command in by_name.items():

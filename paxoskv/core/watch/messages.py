@@ -1,6 +1,13 @@
 """The request and the reply of the watch call.
 
 Release e889a799 knows only the first `PLAIN_FIELDS` fields of each, and refuses a longer tuple.
+
+Its client with a current node: the node keeps the cursors of recently forgotten watches, so W5 holds until the client
+changes nodes. W8 does not hold. After five seconds with unread slots the node fails the poll, so that the client tries
+another. A scan with unread slots is not marked as ended, so a delete that only a scan can find waits for the shard.
+
+A current client with its node: the client sends plain polls on that connection, and W5 and W6 do not hold. The watch
+counts as current after any batch that leaves no scan unfinished.
 """
 
 from collections.abc import Sequence

@@ -37,7 +37,7 @@ def test_the_guides_model_checks_a_history_of_maps(tmp_path, monkeypatch):
     good = (CASES / "map-result-never-equals-dict.good.edn").read_text()
     run(good, code=0)
     run(good, "--initial", "{0 70, 1 30}", code=1)
-    assert "read() -> {0 45, 1 50} by client 2 (lines 11 to 13, " in run(example(GUIDE, ":f :transfer"), code=1)
+    assert "read() -> {0 45, 1 50} by client 2 (lines 2 to 4" in run(example(GUIDE, ":f :transfer"), code=1)
     assert "Longest valid order" in Path("report.html").read_text(encoding="utf-8")
 
 
