@@ -42,7 +42,7 @@ def render(history: TransactionHistory, result: TransactionResult, source: str) 
         sections.append(f'<section id="{_anchor(number)}">{body}</section>')
     substitutions = document.parts(__package__, ("model.css", "transaction.css"), ()) | {
         "title": to_html(f"{headline}: {source}" if source else headline),
-        "verdict": result.verdict.value,
+        "verdict": result.verdict.value if result.confirmed or result.anomalies else "unknown",
         "headline": to_html(headline),
         "summary": to_html(_summary(history, result, source)),
         "sections": "\n".join(sections),

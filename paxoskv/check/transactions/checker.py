@@ -1,6 +1,7 @@
 """Checks a history of transactions against a consistency level."""
 
 import contextlib
+import math
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -42,6 +43,8 @@ _WEAKEST_VIOLATED: Final = {
 }
 """The weakest isolation that an anomaly is known to rule out. It saves checking the levels from there on."""
 _WEAKER_BUDGET_SHARE: Final = 10
+_WEAKER_S: Final = 10.0
+"""The weaker levels may take this long, and twice the time of the check itself."""
 
 
 def check_transactions(
@@ -88,9 +91,10 @@ def check_transactions(
     if history.model == BANK and not level.applies_to_bank:
         raise ValueError(BANK_LEVELS)
     began = time.perf_counter()
-    progress = Progress(timeout, tick)
-    result = _Check(history, level, budget, progress).run(overdrafts)
+    result = _Check(history, level, budget, Progress(timeout, tick)).run(overdrafts)
     if result.anomalies and not result.timed_out:
+        spent = time.perf_counter() - began
+        progress = Progress(min(_WEAKER_S + 2 * spent, math.inf if timeout is None else timeout - spent), tick)
         result.weaker_level = _find_weaker_level(history, result, overdrafts, budget // _WEAKER_BUDGET_SHARE, progress)
     result.seconds = time.perf_counter() - began
     return result
@@ -104,6 +108,8 @@ def _find_weaker_level(
     for level in LEVELS:
         is_ruled_out = any(_WEAKEST_VIOLATED[name] <= level.isolation for name in names & _WEAKEST_VIOLATED.keys())
         if not level.is_weaker_than(violated) or is_ruled_out or (history.model == BANK and not level.applies_to_bank):
+            continue
+        if level.ordering is Ordering.SESSION and failure.clients == len(history):
             continue
         with contextlib.suppress(InvalidTransaction, MemoryError):  # A session level refuses overlapping transactions.
             result = _Check(history, level, budget, progress).run(overdrafts)
@@ -151,6 +157,10 @@ class _Check:
     def _check_dependencies(self) -> None:
         history, level, progress = self._history, self._level, self._progress
         sessions = find_sessions(history, progress) if level.ordering is Ordering.SESSION else []
+        if level.ordering is Ordering.SESSION and not sessions:
+            self._result.warnings.append(
+                "no client began a transaction after another had committed, so no session was checked"
+            )
         inference = (ListAppend if history.model == LIST_APPEND else RwRegister)(history, level, progress)
         self._findings = inference.findings
         inference.run()

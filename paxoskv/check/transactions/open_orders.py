@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxoskv.check.key_value.normal import OutOfBudget
-from paxoskv.check.transactions.events import Events, Group, find_groups
+from paxoskv.check.transactions.events import Events, find_groups
 from paxoskv.check.transactions.forcing import Forcing
 from paxoskv.check.transactions.inference import Inference
 from paxoskv.check.transactions.levels import Ordering
@@ -12,36 +12,54 @@ from paxoskv.check.transactions.proof import explain_contradiction
 from paxoskv.check.transactions.result import Anomaly
 
 _QUICK_STATES_PER_NODE: Final = 4
+_STATES_PER_TURN: Final = 20_000
 
 
 def decide_open_orders(inference: Inference, budget: int) -> Anomaly | None:
     """None if an execution explains the history. Raises OutOfBudget if that stays unknown for some group."""
     undecided = []
+    is_strict = inference.level.ordering is Ordering.REAL_TIME
     for group in find_groups(inference):
-        if _has_obvious_order(inference, group, budget):
+        # Short searches cost less than forcing. They confirm a store that respects real time, promised or not, and
+        # one that commits in the order in which transactions finish.
+        quick = min(budget, _QUICK_STATES_PER_NODE * len(group.nodes))
+        if _finds_order(OrderSearch(events := Events(inference, group, respects_real_time=True), guesses=True), quick):
             continue
-        events = Events(inference, group, respects_real_time=inference.level.ordering is Ordering.REAL_TIME)
+        events = events if is_strict else Events(inference, group, respects_real_time=False)
+        if _finds_order(OrderSearch(events, guesses=False), quick):
+            continue
         if not (forcing := Forcing(events)).run():
             return explain_contradiction(forcing)
         undecided.append(events)
-    is_decided, remaining = True, float(budget)
-    for number, events in enumerate(undecided):
-        search = OrderSearch(events)
-        try:
-            if (anomaly := search.run(remaining / (len(undecided) - number))) is not None:
-                return anomaly
-        except OutOfBudget:
-            is_decided = False
-        remaining -= search.states
-    if not is_decided:
-        raise OutOfBudget
-    return None
+    return _search_in_turns(
+        [[OrderSearch(each, guesses=True), OrderSearch(each, guesses=False)] for each in undecided], budget
+    )
 
 
-def _has_obvious_order(inference: Inference, group: Group, budget: int) -> bool:
-    """Most stores respect real time even where they do not promise it. A short search then costs less than forcing."""
-    events = Events(inference, group, respects_real_time=True)
+def _finds_order(search: OrderSearch, budget: int) -> bool:
     try:
-        return OrderSearch(events).run(min(budget, _QUICK_STATES_PER_NODE * len(group.nodes))) is None
+        return search.run(budget) is None
     except OutOfBudget:
         return False
+
+
+def _search_in_turns(groups: list[list[OrderSearch]], budget: float) -> Anomaly | None:
+    """Run the searches of all groups in turn, so that a hard one hides no violation in another."""
+    while groups:
+        if budget < 0:
+            raise OutOfBudget
+        share = min(_STATES_PER_TURN, budget / sum(map(len, groups)))
+        for searches in groups:
+            for search in list(searches):
+                before = search.states
+                try:
+                    if (anomaly := search.run(before + share)) is not None:
+                        return anomaly
+                    searches.clear()
+                    break
+                except OutOfBudget:
+                    continue
+                finally:
+                    budget -= search.states - before
+        groups = [searches for searches in groups if searches]
+    return None

@@ -62,6 +62,10 @@ class _Wait(NamedTuple):
     cause: _Key | _Conflict | None
     """None for edges of the graph."""
 
+    def needed(self) -> list[int]:
+        """Events that end the wait once they are placed."""
+        return self.events[:1] if isinstance(self.cause, _Conflict) else self.events
+
 
 def _guess_order(order: OpenOrder, transactions: Sequence[Transaction]) -> list[int]:
     """The writers by the middle of the time in which their values were seen, which tolerates somewhat stale reads."""
@@ -74,9 +78,9 @@ def _guess_order(order: OpenOrder, transactions: Sequence[Transaction]) -> list[
 
 
 class OrderSearch:
-    """One search."""
+    """One search. Guesses help if reads are nearly fresh, and mislead if they come from a replica that lags."""
 
-    def __init__(self, events: Events) -> None:
+    def __init__(self, events: Events, *, guesses: bool) -> None:
         self._events = events
         self._progress = progress = events.progress
         self._transactions = transactions = events.inference.transactions
@@ -95,7 +99,7 @@ class OrderSearch:
         self._guesses: defaultdict[int, list[int]] = defaultdict(list)
         """For each writer's snapshot, the commits that probably precede it."""
         for key in map(_Key, events.orders):
-            for earlier, later in itertools.pairwise(_guess_order(key.order, transactions)):
+            for earlier, later in itertools.pairwise(_guess_order(key.order, transactions) if guesses else ()):
                 self._guesses[events.snapshot(later)].append(events.commit(earlier))
             for writer in progress.over(key.order.values):
                 for event in {events.snapshot(writer), events.commit(writer)}:
@@ -108,7 +112,7 @@ class OrderSearch:
         """The work that dead ends have caused."""
 
     def run(self, budget: float) -> Anomaly | None:
-        """None if there is an execution. Raises OutOfBudget after `budget` states."""
+        """None if there is an execution. Raises OutOfBudget once `states` exceeds `budget`, and can then go on."""
         rank = 0
         while rank < len(self._goals):
             if (conflict := self._reach(self._goals[rank], budget)) is None:
@@ -137,8 +141,8 @@ class OrderSearch:
             if (awaited := next((each for each in pending if each not in placed), None)) is None:
                 if self.states > budget:
                     raise OutOfBudget
-                if (wait := self._wait_of(event)) is not None:
-                    path[event] = iter(wait.events[:1] if isinstance(wait.cause, _Conflict) else wait.events)
+                if (wait := next(waits := self._waits_of(event), None)) is not None:
+                    path[event] = (each for one in itertools.chain([wait], waits) for each in one.needed())
                 elif event in self._guesses and event not in guessed:
                     guessed.add(event)
                     path[event] = iter([each for each in self._guesses[event] if each not in path])
@@ -152,24 +156,23 @@ class OrderSearch:
                 return conflict
         return None
 
-    def _wait_of(self, event: int) -> _Wait | None:
+    def _waits_of(self, event: int) -> Iterator[_Wait]:
         """What keeps an event from being placed, the earliest transaction first."""
         if awaited := self._unplaced(self._predecessors[event]):
-            return _Wait(awaited, None)
+            yield _Wait(awaited, None)
         events = self._events
         for key in self._written.get(event, ()):
             previous = self._previous_writer(key, waiter := self._writer(event))
             if previous is not None and events.commit(previous) not in self._placed:
-                return _Wait([events.commit(previous)], key)
+                yield _Wait([events.commit(previous)], key)
             if event == events.commit(waiter):
                 readers = key.order.initial_readers if previous is None else key.order.readers[previous]
                 if awaited := self._unplaced([events.snapshot(each) for each in readers if each != waiter]):
-                    return _Wait(awaited, key)
+                    yield _Wait(awaited, key)
         for conflict in self._conflicts.get(event, ()):
             self.states += 1
             if all(self._would_hold(choice, event) for choice in conflict.choices):
-                return _Wait(self._unplaced([second for first, second in conflict.choices if first == event]), conflict)
-        return None
+                yield _Wait(self._unplaced([second for first, second in conflict.choices if first == event]), conflict)
 
     def _unplaced(self, events: list[int]) -> list[int]:
         self._progress.advance(len(events))
@@ -214,7 +217,7 @@ class OrderSearch:
 
         def follow(event: int) -> list[int]:
             self.states += 1
-            if (wait := self._wait_of(event)) is None:
+            if (wait := next(self._waits_of(event), None)) is None:
                 return []
             waits[event] = wait
             return (

@@ -19,7 +19,7 @@ _CASES_MAX: Final = 50
 _FORCED_EDGE_COST: Final = 8
 """A longer cycle is easier to follow than one that needs another case."""
 _OVERWROTE: Final = "{second} wrote {new} to {key} after {first} wrote {old}"
-_MISSED: Final = "{source} read {key} = {old} from {first}, and {second} wrote {new} after that"
+_MISSED: Final = "{source} read {key} = {old}, which {first} wrote before {second} wrote {new}"
 
 _Edge = tuple[int, int]
 
@@ -133,6 +133,7 @@ class _Proof:
         case = to_anomaly(links := shortened(links), transactions)
         key = show_key(events.orders[assumed.key].key)
         sentence = f"If {first} wrote {key} before {second}, {len(links):,} transactions form a {case.name} cycle."
+        sentence += f" So {second} would have to be first."
         return replace(case, sentence=sentence)
 
     def _dependency(self, order: WriteOrder, source: int, reason: str) -> Dependency:

@@ -1,5 +1,6 @@
 """The order in which each client ran its transactions, for the strong session levels."""
 
+import math
 from typing import Final
 
 from paxoskv.check.transactions.graph import PROCESS, Dependency
@@ -19,7 +20,11 @@ def find_sessions(history: TransactionHistory, progress: Progress) -> list[tuple
     """
     transactions, pairs = history.transactions, []
     latest: dict[int | str, int] = {}
-    ranks = [(each.start, each.deadline if history.has_real_time else 0, each.number) for each in transactions]
+    # Of two that start at one tick of the clock, one that also finishes at it came first. So may an unanswered one.
+    ranks = [
+        (each.start, history.has_real_time and each.start < each.deadline < math.inf, each.number)
+        for each in transactions
+    ]
     for index in progress.over(sorted(range(len(transactions)), key=ranks.__getitem__)):
         transaction = transactions[index]
         if transaction.outcome == "failed":

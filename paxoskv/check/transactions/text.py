@@ -97,6 +97,6 @@ def _details(anomaly: Anomaly, unit: str) -> list[str]:
 def describe_weaker_level(result: TransactionResult) -> list[str]:
     """A sentence about the levels below a violated one, if there are any."""
     if result.weaker_level is not None:
-        return [f"The history still satisfies the weaker level {result.weaker_level}."]
+        return [f"The strongest weaker level that was confirmed is {result.weaker_level}."]
     has_weaker = result.anomalies and find_level(result.consistency) != LEVELS[-1]
     return ["No weaker level was confirmed."] if has_weaker else []

@@ -44,7 +44,7 @@ def to_outcome(
     findings = [line for anomaly in result.anomalies for line in (*explain(anomaly, history.time_unit), "")]
     is_unconfirmed = result.verdict is Verdict.OK and not result.confirmed
     if is_unconfirmed:
-        findings = [f"This pass is unconfirmed: {result.reason}."]
+        findings = [f"This pass is unconfirmed, and the history may still violate the level: {result.reason}."]
     return Outcome(
         UNDECIDED if is_unconfirmed and require_confirmed else EXIT_CODES[result.verdict],
         result.headline,

@@ -17,7 +17,9 @@ def checks(model):
 def _with_sessions(history):
     """The history with as few clients as can run its transactions one at a time, but two if there are five."""
     free_from, transactions = [], []
-    for each in sorted(history, key=lambda each: (each.start, each.deadline, each.number)):
+    for each in sorted(
+        history, key=lambda each: (each.start, each.outcome == "ok" and each.finish > each.start, each.number)
+    ):
         idle = [client for client, time in enumerate(free_from) if time <= each.start]
         if not idle or (len(transactions) == 4 and len(free_from) == 1):
             idle = [len(free_from)]

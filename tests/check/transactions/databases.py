@@ -94,6 +94,16 @@ class SnapshotIsolation(Serializable):
         return written_keys(session.writes)
 
 
+class LaggingReplica(StrictSerializable):
+    """Serializable: transactions that only read go to a replica that is up to 100 commits behind."""
+
+    def begin(self, client, plan):
+        session = super().begin(client, plan)
+        if not written_keys(plan):
+            session.snapshot = self.rng.randint(max(0, session.snapshot - 100), session.snapshot)
+        return session
+
+
 class _Sessions:
     """A client's snapshot includes all that its earlier transactions saw and wrote."""
 

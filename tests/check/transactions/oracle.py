@@ -12,8 +12,6 @@ transaction's writes to the latest state. The levels differ in what a transactio
 At a strong session level, a transaction also commits after its client's earlier ones, and its snapshot includes them.
 """
 
-import math
-
 STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = LEVELS = (
     "strict-serializable",
     "serializable",
@@ -27,7 +25,7 @@ ALL_LEVELS = (STRICT, *(prefix + level for level in (*LEVELS[1:], UNCOMMITTED) f
 
 def precedes_in_session(first, second):
     def rank(each):
-        return each.start, each.finish if each.outcome == "ok" else math.inf, each.number
+        return each.start, each.outcome == "ok" and each.finish > each.start, each.number
 
     return first.outcome == "ok" and first.client == second.client and rank(first) < rank(second)
 

@@ -5,7 +5,7 @@ import pytest
 from check.transactions.evidence import Evidence
 from check.transactions.examples import EXAMPLES, LISTS, NEEDS_SEARCH, forbids, parse
 from check.transactions.oracle import ALL_LEVELS, COMMITTED, SERIALIZABLE, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
-from paxoskv.check import Verdict, check_transactions
+from paxoskv.check import Transaction, TransactionHistory, Verdict, check_transactions
 from paxoskv.check.transactions import cycles, forcing
 from paxoskv.check.transactions.levels import find_level
 from paxoskv.check.transactions.order_search import OrderSearch
@@ -27,6 +27,7 @@ def test_an_anomaly_fails_its_level_and_the_stronger_ones_only(model, name, weak
         assert (result.verdict, result.confirmed) == ((Verdict.ILLEGAL, False) if is_forbidden else (Verdict.OK, True))
         assert [Evidence(history, level).error(each) for each in result.anomalies] == [None] * len(result.anomalies)
         holding = (each for each in ALL_LEVELS if forbids(level, each) and not forbids(each, weakest))
+        holding = (each for each in holding if "#" in text or not each.startswith(SESSION))
         assert result.weaker_level == (next(holding, None) if is_forbidden else None)
 
 
@@ -53,6 +54,23 @@ def test_overlapping_transactions_of_a_client_form_no_session():
 
 def test_nothing_in_a_session_has_to_follow_an_unanswered_transaction():
     assert not names(parse("list-append", "#1 @1 x+1 !unknown | #1 @2 x? | #1 @3 x?1"), SESSION + SERIALIZABLE)
+
+
+def test_an_unanswered_transaction_keeps_its_place_in_a_session_at_equal_times():
+    assert not names(parse("rw-register", "#1 @5 x=1 !unknown | #1 @5 x?1"), SESSION + SERIALIZABLE)
+
+
+def test_a_session_level_warns_if_there_is_no_session():
+    [warning] = check_transactions(parse("list-append", "x+1 | x?1"), consistency=SESSION + SERIALIZABLE).warnings
+    assert "no session was checked" in warning
+
+
+def test_the_work_for_a_wide_transaction_is_linear():
+    keys, steps = range(300), []
+    writers = [Transaction(at, at, at, at + 0.5, "ok", tuple(("w", key, at) for key in keys)) for at in (1, 2)]
+    readers = [Transaction(3 + key, 3 + key, 2, 3, "ok", (("r", key, 1),)) for key in keys]
+    assert check_transactions(TransactionHistory("rw-register", writers + readers), tick=steps.append).confirmed
+    assert sum(steps) < 100 * len(keys)
 
 
 def test_a_dirty_read_of_a_failed_attempt_does_not_order_its_retry():

@@ -121,8 +121,8 @@ MUTANTS = [
     *_mutants(
         "order_search:OrderSearch.",
         "search",
-        ("writers of a key may overlap", "_wait_of", "if previous is not None and events", "if False and events"),
-        ("a write need not wait for readers", "_wait_of", "if event == events.commit(waiter):", "if False:"),
+        ("writers of a key may overlap", "_waits_of", "if previous is not None and events", "if False and events"),
+        ("a write need not wait for readers", "_waits_of", "if event == events.commit(waiter):", "if False:"),
         ("the first dead end is final", "run", "elif not conflict.choices:", "elif True:"),
     ),
     *_mutants(

@@ -82,7 +82,7 @@ def test_an_unconfirmed_pass_says_so_first_and_exits_with_3_on_request(tmp_path)
     write_jsonl(path := tmp_path / "history.jsonl", parse("rw-register", NEEDS_SEARCH))
     arguments = ["check", "--consistency", "serializable", "--budget", "1", str(path)]
     done = CliRunner().invoke(main, arguments)
-    assert (done.exit_code, done.stdout.partition(":")[0]) == (0, "This pass is unconfirmed")
+    assert (done.exit_code, done.stdout.partition(",")[0]) == (0, "This pass is unconfirmed")
     assert CliRunner().invoke(main, [*arguments, "--require-confirmed"]).exit_code == 3
     assert "2 passed (2 unconfirmed)" in CliRunner().invoke(main, [*arguments, str(path)]).stdout
 
@@ -94,7 +94,7 @@ def test_a_failure_names_the_weaker_level_that_holds():
     )
     done = run(STALE, "--consistency", "strong-session-serializable", "--require-confirmed")
     assert (done.exit_code, done.stdout.splitlines()[-1]) == (1, "NOT strong session serializable: G-single-process")
-    assert "still satisfies the weaker level serializable." in done.stdout
+    assert "confirmed is serializable." in done.stdout
 
 
 def test_a_history_without_invocations_has_no_real_time():

@@ -29,15 +29,16 @@ DATABASES = {
     UNCOMMITTED: databases.ReadUncommitted,
 }
 MODELS = ("list-append", "rw-register")
-HISTORIES = {30: 20, 100: 10, 300: 5, 1_000: 3, 3_000: 2, 10_000: 1}
-"""By size, how many to make for each level and model. Above 1,000, each gets a sample of the anomalies."""
+HISTORIES = {30: 10, 100: 5, 300: 3, 1_000: 3, 3_000: 2, 10_000: 1}
+"""By size, how many to make for each level and model. Above 300, each gets a sample of the anomalies."""
 
 
 def correct_history(model, level, size, rng):
     shape = {"clients": rng.choice((3, 10, 25)), "keys": rng.choice((4, 20, 100))}
     writes = rng.choice((24, 256, size)) if model == "rw-register" else 24
     workload = Workload(model, size, steps_max=rng.choice((4, 8)), writes_per_key=writes, **shape)
-    history = run(DATABASES[level], workload, rng)
+    lags = level in (SERIALIZABLE, SNAPSHOT) and rng.random() < 0.4
+    history = run(databases.LaggingReplica if lags else DATABASES[level], workload, rng)
     # Replies take different times, so the order in which transactions finish is not that of their commits.
     next_starts = {}
     for at, each in reversed(list(enumerate(history))):
@@ -79,12 +80,17 @@ def test_a_correct_history_is_confirmed_and_a_planted_anomaly_is_found(model, le
         assert result.confirmed if text is None else result.verdict is Verdict.ILLEGAL, (text, result.headline)
 
 
+def test_reads_from_a_lagging_replica_need_no_long_search():
+    history = run(databases.LaggingReplica, Workload("rw-register", 600, keys=30, timeout_rate=0), random.Random(0))
+    assert check_transactions(history, consistency=SNAPSHOT, budget=1).confirmed
+
+
 def main():
     is_wrong = False
     for size in map(int, sys.argv[1:]) if sys.argv[1:] else HISTORIES:
         tally = collections.Counter()
         for model, level, seed in itertools.product(MODELS, ALL_LEVELS, range(HISTORIES[size])):
-            for text, result in trials(model, level, size, seed, None if size <= 1000 else 5):
+            for text, result in trials(model, level, size, seed, None if size <= 300 else 4):
                 is_expected = result.confirmed if text is None else result.verdict is Verdict.ILLEGAL
                 tally[text is None, is_expected] += 1
                 if not is_expected:

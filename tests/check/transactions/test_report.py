@@ -155,7 +155,7 @@ def test_a_contradiction_has_a_drawing_for_each_case(render):
     result = check_transactions(history, consistency="serializable")
     page = render(history, result)
     assert page.count("<figure>") == page.count("<h3>Case ") == len(result.anomalies[0].cases) > 1
-    assert "still satisfies the weaker level read-committed" in page
+    assert "confirmed is read-committed" in page
 
 
 def test_shaded_steps_outlast_the_others(render):
