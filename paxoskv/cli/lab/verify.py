@@ -213,6 +213,7 @@ def verify(
     from paxoskv.cli.lab.verify_output import show, show_interruption
     from paxoskv.tools.verify.availability import SEVERAL
     from paxoskv.tools.verify.fault_commands import FaultCommand
+    from paxoskv.tools.verify.leftovers import Leftovers
     from paxoskv.tools.verify.nemesis import WITHOUT_PROCESSES
     from paxoskv.tools.verify.plan import Plan
     from paxoskv.tools.verify.run import judge, record
@@ -282,7 +283,7 @@ def verify(
         fault_duration_s=fault_duration,
         fault_timeout_s=fault_timeout,
     )
-    began = time.monotonic()
+    began, leftovers = time.monotonic(), Leftovers()
 
     def say(text: str) -> None:
         if not as_json:
@@ -290,11 +291,12 @@ def verify(
 
     try:
         with terminate_on_hangup():
-            recording = run_until_sigterm(record(plan, say, streams.warn))
+            recording = run_until_sigterm(record(plan, say, streams.warn, leftovers))
         # Outside the loop, in which a signal only cancels a task at its next await.
         with interrupt_on_sigterm():
             report = judge(recording, say)
     except BaseException as error:
+        leftovers.report(streams.warn)
         if isinstance(error, KeyboardInterrupt):
             show_interruption(out)
         with contextlib.suppress(OSError):

@@ -16,7 +16,7 @@ from paxoskv.tools.verify.availability import SEVERAL
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
 from paxoskv.tools.verify.lock_history import LIMITS, LOCKS_NAME, LOCKS_REPORT_NAME, LockReport
 from paxoskv.tools.verify.nemesis import Incident, describe_unhealed
-from paxoskv.tools.verify.run import NO_WRITE, Report
+from paxoskv.tools.verify.run import NO_WRITE, Recording, Report
 from paxoskv.tools.verify.transaction_history import HISTORY_NAMES, WorkloadReport, check_command
 
 # Above this CPU utilization, this process distorts the latencies that it measures.
@@ -71,11 +71,11 @@ def show(report: Report) -> None:
         _show_keys(findings)
     else:
         for part in findings.parts:
-            _show_workload(part)
+            _show_workload(part, recording)
     if report.locks is None:
         click.echo(f"locks were not tested: {recording.locks.skipped}")
     else:
-        _show_locks(report.locks)
+        _show_locks(report.locks, recording)
     _show_coverage(report)
     click.echo(f"seed {recording.plan.seed}; history and summary are in {recording.plan.out}")
     for page in [findings.page] if isinstance(findings, KeyReport) else [part.page for part in findings.parts]:
@@ -131,7 +131,7 @@ def _show_keys(report: KeyReport) -> None:
         click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX} more keys, which the report shows")
 
 
-def _show_workload(report: WorkloadReport) -> None:
+def _show_workload(report: WorkloadReport, recording: Recording) -> None:
     result, model = report.result, report.workload.model
     if report.verdict is Verdict.UNKNOWN:
         words = "undecided"
@@ -148,15 +148,15 @@ def _show_workload(report: WorkloadReport) -> None:
     if report.verdict is not Verdict.ILLEGAL:
         for sentence in report.doubts or report.caveats:
             click.echo(f"    {sentence}")
-        if report.shortfalls:
-            click.echo("    try a longer --duration or fewer --clients")
+        if report.shortfalls and not recording.interrupted:
+            click.echo(f"    {_advise(recording)} or fewer --clients")
         return
     for anomaly in result.anomalies[:_ANOMALIES_SHOWN_MAX]:
         click.echo("\n".join(explain(anomaly, "s")))
     click.echo(f"see {report.page} for all anomalies, or check again: {check_command(report.out, model)}")
 
 
-def _show_locks(report: LockReport) -> None:
+def _show_locks(report: LockReport, recording: Recording) -> None:
     console, counts = make_console(), report.history.counts
     table = Table(title="acquires")
     table.add_column("outcome")
@@ -171,7 +171,8 @@ def _show_locks(report: LockReport) -> None:
     console.print(f"{acquired:,} acquisitions: [bold]{words[report.verdict.value]}[/bold]")
     for kind, limit in LIMITS.items():
         if counts[kind]["during_faults"] <= limit:
-            click.echo(f"the {kind} was tested only before and after the load; try a longer --duration")
+            advice = "" if recording.interrupted else f"; {_advise(recording)}"
+            click.echo(f"the {kind} was tested only before and after the load{advice}")
     for doubt in report.doubts:
         click.echo(doubt)
     for key in report.violations:
@@ -180,6 +181,11 @@ def _show_locks(report: LockReport) -> None:
             click.echo(f"    {line}")
     if report.violations:
         click.echo(f"see {report.out / LOCKS_REPORT_NAME}, or check again: {_lock_check_command(report.out)}")
+
+
+def _advise(recording: Recording) -> str:
+    """Name the options that give a run more calls."""
+    return "try a higher --rate or a longer --duration" if recording.plan.rate else "try a longer --duration"
 
 
 def _lock_check_command(out: Path) -> str:

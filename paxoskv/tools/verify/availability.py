@@ -38,6 +38,8 @@ def availability(
     found: dict[str, Availability] = {}
     together: set[int] = set()
     for incident, (start, finish) in zip(incidents, spans, strict=True):
+        if not incident.started:
+            continue  # It stays in `spans`, because it may have started halfway.
         of_kind = found.setdefault(incident.kind, Availability())
         of_kind.incidents += 1
         of_kind.succeeded += sum(_count(log.successes, start, finish) for log in logs)

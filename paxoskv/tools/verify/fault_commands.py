@@ -11,6 +11,7 @@ import shlex
 import signal
 import subprocess
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -42,18 +43,22 @@ class Shell:
     def describe(self, command: str) -> str:
         """Return a line that runs the command in the same way from the user's shell."""
         variables = [f"{name}={shlex.quote(value)}" for name, value in self._variables.items()]
-        return " ".join([*variables, "sh -c", shlex.quote(command)])
+        line = " ".join([*variables, "sh -c", shlex.quote(command)])
+        try:
+            return f"(cd {shlex.quote(os.getcwd())} && {line})"
+        except OSError:
+            return line  # A removed directory must not prevent healing.
 
     def log(self, text: str) -> None:
         """Add a line to the log, if it can be written."""
         with contextlib.suppress(OSError), self.log_path.open("ab") as log:
             log.write(os.fsencode(f"# {text}\n"))
 
-    async def run(self, command: str) -> str:
+    async def run(self, command: str, on_cancel: Callable[[], None] = lambda: None) -> str:
         """Run a command to its end or its timeout. Return "" if it succeeded, or else a phrase that says why not.
 
-        Cancellation is ignored, so the caller must check `Task.cancelling`. Killing ssh does not stop the remote
-        command, which could then start the fault after its healing.
+        Cancellation only calls `on_cancel`, so the caller must check `Task.cancelling`. Killing ssh does not stop the
+        remote command, which could then start the fault after its healing.
         """
         self.log(self.describe(command))
         try:
@@ -63,8 +68,10 @@ class Shell:
         deadline = time.monotonic() + self.timeout_s
         try:
             while (code := process.poll()) is None and time.monotonic() < deadline:
-                with contextlib.suppress(asyncio.CancelledError):
+                try:
                     await asyncio.sleep(_POLL_S)
+                except asyncio.CancelledError:
+                    on_cancel()
         finally:
             if process.returncode is None:
                 # A command under sudo may be out of reach.

@@ -1,5 +1,6 @@
 """What the checks of a run's histories share."""
 
+import html
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -17,6 +18,13 @@ def write_history(path: Path, history: check.History | check.TransactionHistory)
     with unfinished.open("w", encoding="utf-8") as file:
         jsonl.write(history, file)
     unfinished.replace(path)
+
+
+def add_doubts(page: Path, doubts: Collection[str]) -> None:
+    """Add the reasons why the run is not a pass to the header of an HTML report."""
+    items = "".join(f"<li>{html.escape(doubt)}</li>" for doubt in doubts)
+    notice = f'<div role="alert"><b>This run of verify is not a pass:</b><ul>{items}</ul></div></header>'
+    page.write_bytes(page.read_bytes().replace(b"</header>", notice.encode(errors="replace"), 1))
 
 
 def worst(verdicts: Collection[check.Verdict]) -> check.Verdict:

@@ -64,6 +64,13 @@ def describe_unhealed(command: str) -> str:
     return f"A FAULT MAY STILL BE ACTIVE. To heal it, run: {command}"
 
 
+def _warn_if_repeated(warn: Callable[[str], None]) -> None:
+    """Answer a second signal during a fault command. The run itself answers the first."""
+    task = asyncio.current_task()
+    if task is not None and task.cancelling() > 1:
+        warn("still waiting for the fault to be healed; another Ctrl-C quits at once and leaves the cleanup to you")
+
+
 class Nemesis:
     """Injects faults into a cluster and heals them."""
 
@@ -147,7 +154,7 @@ class Nemesis:
             shell.log(f"to heal {incident.text}: {self.heal_commands[-1]}")
             try:
                 self._say(incident.text)
-                if problem := await shell.run(fault.start):
+                if problem := await shell.run(fault.start, lambda: _warn_if_repeated(warn)):
                     self.unstarted.append(f"the command that starts {incident.text} {problem}")
                     warn(f"{self.unstarted[-1]}; no further fault command will be started")
                 incident.started = not problem
@@ -162,7 +169,7 @@ class Nemesis:
     ) -> None:
         problem = "was interrupted"
         try:
-            problem = await shell.run(command)
+            problem = await shell.run(command, lambda: _warn_if_repeated(warn))
         finally:
             incident.healed = not problem
             if problem:

@@ -24,10 +24,11 @@ from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
 from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, INITIAL_TIMEOUT_S
 from paxoskv.tools.verify.fault_commands import LOG_NAME, Shell
-from paxoskv.tools.verify.histories import worst
+from paxoskv.tools.verify.histories import add_doubts, worst
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
+from paxoskv.tools.verify.leftovers import Leftovers
 from paxoskv.tools.verify.loads import KeyLoad, Load, TransactionLoad
-from paxoskv.tools.verify.lock_history import LockHistory, LockReport, judge_locks
+from paxoskv.tools.verify.lock_history import LOCKS_REPORT_NAME, LockHistory, LockReport, judge_locks
 from paxoskv.tools.verify.lockers import Lockers
 from paxoskv.tools.verify.nemesis import Incident, Nemesis
 from paxoskv.tools.verify.pace import Pace
@@ -74,16 +75,22 @@ class Recording:
     """The commands that the user must run to heal the cluster."""
     keys_deleted: bool | None = None
     """None unless the cluster is external."""
+    down: dict[str, str] = field(default_factory=dict)
+    """The error of each endpoint that did not answer at the start."""
 
     @property
     def doubts(self) -> list[str]:
         """The reasons, apart from the histories, why the run is not a pass."""
-        doubts = [f"the cluster did not recover: {sentence}" for sentence in self.unmended] + self.unstarted
+        doubts = [f"recovery is not confirmed: {sentence}" for sentence in self.unmended] + self.unstarted
         tried = {incident.kind for incident in self.incidents}
         untried = [fault.name for fault in self.plan.fault_commands if fault.name not in tried]
         if untried and not doubts and not self.interrupted:
             doubts.append(f"there was no time for {', '.join(untried)}; give a longer --duration")
-        return doubts + [f"{node} missed {count:,} of the final reads" for node, count in self.unread.items() if count]
+        for node, count in self.unread.items():
+            if count:
+                reason = f", and did not answer at the start ({self.down[node]})" if node in self.down else ""
+                doubts.append(f"{node} missed {count:,} of the final reads{reason}")
+        return doubts
 
 
 @dataclass(slots=True)
@@ -101,6 +108,11 @@ class Report:
         """The worse of the verdicts on the load and locks, with ok downgraded to unknown if the run has a doubt."""
         run = check.Verdict.UNKNOWN if self.recording.doubts else check.Verdict.OK
         return worst([self.findings.verdict, self.locks.verdict if self.locks else check.Verdict.OK, run])
+
+    @property
+    def doubts(self) -> list[str]:
+        """The reasons why the run is not a pass, apart from those of the locks and the transaction workloads."""
+        return self.recording.doubts + ([] if self.findings.writes else [NO_WRITE])
 
     def to_json(self) -> dict[str, Any]:
         """summary.json."""
@@ -137,7 +149,7 @@ class Report:
             "unread": sum(recording.unread.values()),
             "unmended": recording.unmended,
             "heal_commands": recording.heal_commands,
-            "doubts": recording.doubts + ([] if findings.writes else [NO_WRITE]),
+            "doubts": self.doubts,
             "interrupted": recording.interrupted,
             "prefix": plan.prefix.decode(),
             "keys_deleted": recording.keys_deleted,
@@ -151,10 +163,13 @@ class Report:
         return summary
 
 
-async def record(plan: Plan, say: Callable[[str], None], warn: Callable[[str], None]) -> Recording:
+async def record(
+    plan: Plan, say: Callable[[str], None], warn: Callable[[str], None], leftovers: Leftovers
+) -> Recording:
     """Run the plan and write the history to the existing directory `plan.out`, even if interrupted.
 
     `say` gets the progress, and `warn` what the user must act on even if no report follows. Raises PaxosKVError.
+    After any exception, the caller must report `leftovers`.
     """
     if any((plan.out / name).exists() for name in (CLUSTER_NAME, HISTORY_NAME, *HISTORY_NAMES.values())):
         raise ConfigurationError(f"{plan.out} holds an earlier run; give another --out, or remove it")
@@ -172,12 +187,14 @@ async def record(plan: Plan, say: Callable[[str], None], warn: Callable[[str], N
     clients = load.clients
     mode = plan.mode
     adversary = Nemesis(plan.faults, plan.seed, endpoints, cluster, links, say)
+    leftovers.heal_commands = adversary.heal_commands
+    down: dict[str, str] = {}
     try:
         if plan.endpoints:
-            mode = await _read_mode(plan.endpoints)
+            mode, down = await _survey(plan.endpoints, warn)
             await adversary.check_fault_injection()
             say(f"using keys under {plan.prefix.decode()}")
-        await _prepare(plan, load, warn)
+        await _prepare(plan, load, leftovers, warn)
     except BaseException:
         await _stop(cluster, links)
         raise
@@ -207,7 +224,7 @@ async def record(plan: Plan, say: Callable[[str], None], warn: Callable[[str], N
         finally:
             if plan.endpoints:
                 say("deleting this run's keys")
-            deleted = await _delete_keys(plan, warn)
+            deleted = await _delete_keys(plan, leftovers, warn)
         return deleted
 
     try:
@@ -223,7 +240,7 @@ async def record(plan: Plan, say: Callable[[str], None], warn: Callable[[str], N
                     )
                     group.create_task(apply_load())
                     group.create_task(lockers.run(until, nemesis.PARTITION in plan.faults, pace))
-            say("the load has ended; starting the final reads")
+            say(f"the load has ended; starting the final reads, which wait up to {FINAL_TIMEOUT_S:g} s for a node")
             await asyncio.sleep(_CALM_S)
             unread = dict(zip(endpoints.values(), await clients.read_everything(), strict=True))
             await lockers.finish()
@@ -254,48 +271,56 @@ async def record(plan: Plan, say: Callable[[str], None], warn: Callable[[str], N
         adversary.unstarted,
         adversary.heal_commands,
         keys_deleted,
+        down,
     )
 
 
-async def _prepare(plan: Plan, load: Load, warn: Callable[[str], None]) -> None:
+async def _prepare(plan: Plan, load: Load, leftovers: Leftovers, warn: Callable[[str], None]) -> None:
     """Establish the initial state, and leave no key behind if that fails."""
+    if plan.endpoints:
+        words = ["paxoskv", "delete", "--endpoints", ",".join(plan.endpoints), "--prefix", "--"]
+        leftovers.delete_command = shlex.join([*words, plan.prefix.decode()])
     try:
         await load.clients.prepare()
-    except PermissionDenied as error:
-        advice = f"verify reads and writes keys under {plan.prefix.decode()}, which --prefix changes"
-        raise PermissionDenied(f"{error}; {advice}") from None
     except OutcomeUnknown as error:
-        await _delete_keys(plan, warn)
+        await _delete_keys(plan, leftovers, warn)
         # Nothing will use these keys, so it is definite that the run did not happen.
         raise Unavailable(f"the run did not start, because its first transaction got no answer: {error}") from None
+    except PaxosKVError as error:
+        leftovers.delete_command = ""  # A definite failure wrote nothing.
+        if not isinstance(error, PermissionDenied):
+            raise
+        advice = f"verify reads and writes keys under {plan.prefix.decode()}, which --prefix changes"
+        raise PermissionDenied(f"{error}; {advice}") from None
     except asyncio.CancelledError:
-        await _delete_keys(plan, warn)
+        await _delete_keys(plan, leftovers, warn)
         raise
 
 
-async def _delete_keys(plan: Plan, warn: Callable[[str], None]) -> bool | None:
+async def _delete_keys(plan: Plan, leftovers: Leftovers, warn: Callable[[str], None]) -> bool | None:
     """Delete the run's keys from an external cluster, and return whether that succeeded."""
     if not plan.endpoints:
         return None
-    problem = "interrupted"
     try:
         async with paxoskv.connect(plan.endpoints, timeout=FINAL_TIMEOUT_S) as kv:
             await kv.delete_prefix(plan.prefix)
-        problem = ""
     except PaxosKVError as error:
-        problem = f"{error.code}: {error}"
-    finally:
-        if problem:
-            words = ["paxoskv", "delete", "--endpoints", ",".join(plan.endpoints), "--prefix", "--"]
-            command = shlex.join([*words, plan.prefix.decode()])
-            warn(f"some of this run's keys may remain ({problem})\nTo delete them, run with the same login: {command}")
-    return not problem
+        leftovers.report_keys(f"{error.code}: {error}", warn)
+        return False
+    leftovers.delete_command = ""
+    return True
 
 
-async def _read_mode(endpoints: Sequence[str]) -> str:
+async def _survey(endpoints: Sequence[str], warn: Callable[[str], None]) -> tuple[str, dict[str, str]]:
+    """Return the cluster's mode, and the error of each endpoint that is down."""
     async with paxoskv.connect(endpoints, timeout=INITIAL_TIMEOUT_S) as kv:
-        modes = {status["mode"] for status in await kv.status() if status["up"]}
-    return str(modes.pop()) if modes else ""
+        statuses = await kv.status()
+    modes = {status["mode"] for status in statuses if status["up"]}
+    down = {status["address"]: status["error"] for status in statuses if not status["up"]}
+    # If all are down, the first call fails with the reasons.
+    for error in down.values() if modes else ():
+        warn(f"{error}; the run cannot pass unless this node answers the final reads")
+    return str(modes.pop()) if modes else "", down
 
 
 async def _end(
@@ -344,8 +369,26 @@ def judge(recording: Recording, say: Callable[[str], None]) -> Report:
     findings = recording.load.judge(plan.out, source, say)
     locks = None if recording.locks.skipped else judge_locks(recording.locks, plan.out, recording.faults, source)
     report = Report(recording, findings, time.monotonic() - recording.began, locks)
+    _mark_pages(report)
     (plan.out / SUMMARY_NAME).write_text(json.dumps(report.to_json(), indent=2) + "\n", encoding="utf-8")
     return report
+
+
+def _mark_pages(report: Report) -> None:
+    """Tell on each HTML report why the run is not a pass. A page's own verdict covers only one history."""
+    findings, locks = report.findings, report.locks
+    parts = findings.parts if isinstance(findings, TransactionReport) else []
+    doubts = report.doubts + [f"{part.workload.model}: {doubt}" for part in parts for doubt in part.doubts]
+    doubts += [f"{part.workload.model}: a violation, shown in {part.page.name}" for part in parts if part.violations]
+    pages = [part.page for part in parts] or [findings.page]
+    if isinstance(findings, KeyReport) and findings.result.verdict is not check.Verdict.OK:
+        doubts.append(f"keys: {'a violation' if findings.violations else 'no verdict'}, shown in {findings.page.name}")
+    if locks is not None:
+        doubts += [f"locks: {doubt}" for doubt in locks.doubts]
+        doubts += [f"locks: a violation, shown in {LOCKS_REPORT_NAME}"] if locks.violations else []
+        pages += [locks.out / LOCKS_REPORT_NAME] if locks.keys else []
+    for page in pages if doubts else ():
+        add_doubts(page, doubts)
 
 
 def _write_trace(out: Path, incidents: Sequence[Incident]) -> None:

@@ -18,8 +18,10 @@ from harness.waiting import eventually, eventually_async
 
 import paxoskv
 from paxoskv.cli import main
+from paxoskv.cli.lab import verify_output
 from paxoskv.tools.verify import clients, pace, run
 from paxoskv.tools.verify.fault_commands import Shell
+from paxoskv.tools.verify.lock_history import LockHistory, LockReport
 
 VERIFY = (sys.executable, "-m", "paxoskv", "verify")
 SHORT = ("--duration", "0.5", "--clients", "3", "--no-locks")
@@ -100,6 +102,9 @@ def test_a_node_that_is_down_is_not_said_to_have_answered(verify, endpoints, clo
     assert (done.exit_code, summary["final_reads"][down]) == (3, False)
     assert f"read through {endpoints.replace(',', ', ')}\n" in done.stdout
     assert f"{down} missed" in done.stdout
+    assert "refused" in done.stdout.partition("did not answer at the start")[2]
+    assert "refused" in done.stderr.partition("using keys")[0]
+    assert f"<li>{down} missed" in Path(summary["report"]).read_text()
 
 
 @extended
@@ -171,6 +176,7 @@ def test_a_start_that_fails_or_hangs_is_healed_and_is_the_last(verify, ending, w
     assert (done.exit_code, fault["started"], fault["healed"], len(read_calls())) == (3, False, True, 1)
     assert words in doubt
     assert "none caused, 1 failed to start, 1 healed" in done.stdout
+    assert summary["availability"] == {}
 
 
 @extended
@@ -215,7 +221,9 @@ def test_a_failed_heal_is_reported_with_a_command_that_repeats_it(verify):
     assert f"STILL BE ACTIVE. To heal it, run: {command}\n" in done.stderr
     assert command in Path("verify/faults.log").read_text()
     Path("it works").touch()
-    subprocess.run(["sh", "-c", command], check=True)
+    assert summary["doubts"][0].startswith("recovery is not confirmed: the command")
+    assert "not a pass:</b><ul><li>recovery is not confirmed" in Path(summary["report"]).read_text()
+    subprocess.run(["sh", "-c", command], check=True, cwd="verify")
     start, heal = read_calls()
     assert heal == start.replace("start", "heal")
 
@@ -244,6 +252,40 @@ def test_a_signal_lets_start_finish_and_then_heals_and_deletes(endpoints, kv, nu
     if len(numbers) == 1:
         summary = read_summary()
         assert (summary["interrupted"], summary["final_reads"], summary["faults"][0]["healed"]) == (True, {}, True)
+
+
+@extended
+def test_repeated_interrupts_during_heal_are_answered_and_print_the_cleanup(endpoints, kv):
+    heal = "touch began; until test -e go; do sleep 0.05; done"
+    options = ["--endpoints", endpoints, "--prefix", "thrice/", "--clients", "3", "--duration", "600", "--json"]
+    command = [*VERIFY, *options, "--fault-duration", "0.01", "--fault-command", "cut", "true", heal]
+    with started(command, stderr=subprocess.PIPE) as process:
+        try:
+            eventually(lambda: Path("began").exists() and keys_under(kv, "thrice/"))
+            for words in ("once the fault is healed", "another Ctrl-C"):
+                process.send_signal(signal.SIGINT)
+                assert words in process.stderr.readline()
+            process.send_signal(signal.SIGINT)
+            _, errors = process.communicate(timeout=60)
+        finally:
+            Path("go").touch()
+    assert process.returncode in (130, -signal.SIGINT)
+    assert "To heal it, run: (cd " in errors
+    assert "same login: paxoskv delete" in errors
+
+
+@pytest.mark.parametrize(
+    ("interrupted", "rate", "advice"),
+    [
+        (True, 0, ""),
+        (False, 0, "; try a longer --duration"),
+        (False, 1, "; try a higher --rate or a longer --duration"),
+    ],
+)
+def test_the_advice_fits_the_reason_for_too_few_calls(capsys, interrupted, rate, advice):
+    recording = SimpleNamespace(interrupted=interrupted, plan=SimpleNamespace(rate=rate))
+    verify_output._show_locks(LockReport(LockHistory(), Path(), []), recording)
+    assert f"after the load{advice}\n" in capsys.readouterr().out
 
 
 @extended
