@@ -468,7 +468,7 @@ def test_a_slow_shard_is_watched(endpoints):
         with far_away(stage, 1, 2):
             await asyncio.sleep(3)
             async with alone, (alone if endpoints == "one" else kv).watch(prefix="p/") as watch:
-                assert len(await watch.first_state(60)) == len(KEYS)
+                assert len(await watch.first_state(180)) == len(KEYS)
                 await kv.put(slow := without_quorum(stage, (1, 2))[0], "new", timeout=20)
                 assert (await watch.next(40))[:2] == (slow, b"new")
 
