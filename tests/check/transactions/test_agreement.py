@@ -13,6 +13,7 @@ from check.transactions.agreement import checks, disagreement
 from check.transactions.evidence import FORBIDDEN
 from check.transactions.generator import MODELS, generate
 from check.transactions.oracle import LEVELS, SNAPSHOT, STRICT
+from paxoskv.check.transactions import forcing, open_orders
 from paxoskv.check.transactions.history import TransactionHistory
 
 
@@ -59,6 +60,22 @@ def test_the_checker_agrees_with_exhaustive_search(seeds):
     assert tally["proof"], "the sample lacks a contradiction among forced orders"
     searched = [("list-append", SNAPSHOT), ("bank", STRICT), *(("rw-register", level) for level in LEVELS[:-1])]
     assert all(tally[model, level, "no-valid-order"] for model, level in searched), "the sample lacks a failed search"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("forces", [True, False])
+def test_forcing_and_the_search_each_agree_on_their_own(monkeypatch, forces):
+    """Otherwise a short search confirms these small histories first, and forcing refutes them first."""
+    if forces:
+        monkeypatch.setattr(open_orders, "_finds_order", lambda search, budget: False)
+    else:
+        monkeypatch.setattr(forcing, "_ROUNDS_MAX", 0)
+    tally = collections.Counter()
+    for seed in (seed for seed in range(800) if MODELS[seed % len(MODELS)] == "rw-register"):
+        found = compare_seed(seed, tally)
+        assert not found, found
+    assert tally["no-valid-order"] > 20
+    assert bool(tally["proof"]) == forces
 
 
 def main():

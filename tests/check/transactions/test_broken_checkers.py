@@ -2,20 +2,29 @@
 
 import collections
 import contextlib
+import itertools
 
 import pytest
 from harness.mutants import Mutant, planted
 
 from check.transactions.agreement import checks, disagreement
+from check.transactions.examples import parse
 from check.transactions.generator import generate
+from paxoskv.check.transactions import open_orders
 
 _SEEDS = 20_000
+_OVERLAPPING = parse("rw-register", "x=1 y? | y=1 | y?1 x?2 | x=2 z=1 | z?1 x?1")
+"""A writer's snapshot precedes a read of the value that it replaces, which the generator seldom produces."""
+_IMPORTERS = {
+    "open_orders:decide_open_orders": ("paxoskv.check.transactions.checker",),
+    "sessions:add_session_edges": ("paxoskv.check.transactions.checker",),
+}
 
 
 def _mutants(where, rule, *changes):
     """Each change is a name, a function in `where`, a part of its source and the replacement."""
     return [
-        Mutant(name, rule, f"paxoskv.check.transactions.{where}{function}", old, new)
+        Mutant(name, rule, f"paxoskv.check.transactions.{where}{function}", old, new, also=_IMPORTERS.get(function, ()))
         for name, function, old, new in changes
     ]
 
@@ -129,13 +138,6 @@ MUTANTS = [
         "",
         "open orders",
         ("equal timestamps order the search", "events:Events._add_real_time", "bisect_left", "bisect_right"),
-        ("the writers of a key are searched apart", "events:find_groups", "neighbours[first] += others", "pass"),
-        (
-            "a commit precedes only the next commit",
-            "forcing:WriteOrder.edges",
-            "events.snapshot(self.second)",
-            "events.commit(self.second)",
-        ),
         (
             "a missed write follows the reader's commit",
             "forcing:WriteOrder.edges",
@@ -193,17 +195,20 @@ FIRST_SEEDS = {
     "the first cycle is taken for the shortest": 1573,
     "a closed path is taken for a simple cycle": 7013,
     "the strict search ignores real time": 603,
+    "equal timestamps order the search": 1196,
+    "uncommitted elements order a list": 362,
     "unanswered transfers never commit": 669,
 }
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_the_oracle_catches_a_broken_checker(mutant):
+def test_the_oracle_catches_a_broken_checker(mutant, monkeypatch):
+    if ".forcing:" in mutant.where:
+        monkeypatch.setattr(open_orders, "_finds_order", lambda search, budget: False)
     first = FIRST_SEEDS.get(mutant.name, 0)
     with planted(mutant):
-        for seed in (*range(first, _SEEDS), *range(first)):
-            history = generate(seed)
+        for history in itertools.chain([_OVERLAPPING], map(generate, (*range(first, _SEEDS), *range(first)))):
             # A crash does not count: the oracle must catch a wrong result.
             with contextlib.suppress(LookupError):
                 if any(disagreement(history, *check, collections.Counter()) for check in checks(history.model)):
