@@ -6,7 +6,7 @@ from check.transactions.evidence import Evidence
 from check.transactions.examples import EXAMPLES, LISTS, NEEDS_SEARCH, forbids, parse
 from check.transactions.oracle import ALL_LEVELS, COMMITTED, SERIALIZABLE, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
 from paxoskv.check import Transaction, TransactionHistory, Verdict, check_transactions
-from paxoskv.check.transactions import cycles, forcing
+from paxoskv.check.transactions import cycles, forcing, open_orders
 from paxoskv.check.transactions.levels import find_level
 from paxoskv.check.transactions.order_search import OrderSearch
 from paxoskv.check.transactions.progress import Progress, TimedOut
@@ -84,6 +84,11 @@ def test_a_contradiction_names_the_key_the_writers_and_both_cycles():
     assert anomaly.sentence.startswith('T1 and T2 both wrote "')
     assert {each.number for case in anomaly.cases for each in case.transactions} <= {1, 2, 3}
     assert Evidence(history, SERIALIZABLE).error(anomaly) is None
+
+
+def test_a_snapshot_before_a_read_of_another_value_forces_no_order(monkeypatch):
+    monkeypatch.setattr(open_orders, "_finds_order", lambda search, budget: False)
+    assert not names(parse("rw-register", "x=1 y? | y=1 | y?1 x?2 | x=2 z=1 | z?1 x?1"), SNAPSHOT)
 
 
 def test_forcing_gives_the_same_verdicts_in_several_passes(monkeypatch):

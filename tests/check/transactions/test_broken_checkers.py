@@ -2,19 +2,14 @@
 
 import collections
 import contextlib
-import itertools
 
 import pytest
 from harness.mutants import Mutant, planted
 
 from check.transactions.agreement import checks, disagreement
-from check.transactions.examples import parse
 from check.transactions.generator import generate
-from paxoskv.check.transactions import open_orders
 
 _SEEDS = 20_000
-_OVERLAPPING = parse("rw-register", "x=1 y? | y=1 | y?1 x?2 | x=2 z=1 | z?1 x?1")
-"""A writer's snapshot precedes a read of the value that it replaces, which the generator seldom produces."""
 _IMPORTERS = {
     "open_orders:decide_open_orders": ("paxoskv.check.transactions.checker",),
     "sessions:add_session_edges": ("paxoskv.check.transactions.checker",),
@@ -144,12 +139,6 @@ MUTANTS = [
             "events.snapshot(reader)",
             "events.commit(reader)",
         ),
-        (
-            "a snapshot before a read forces an order",
-            "forcing:Forcing._find_later_writes",
-            "events.commit(writer)) >> size",
-            "events.snapshot(writer)) >> size",
-        ),
         ("a case may rest on itself", "proof:_Proof._successors", "< known", "< len(self._forcing.forced)"),
         ("the strict search ignores real time", "open_orders:decide_open_orders", "is Ordering.REAL_TIME", "is None"),
         ("every search respects real time", "open_orders:decide_open_orders", "is Ordering.REAL_TIME", "is not None"),
@@ -197,18 +186,18 @@ FIRST_SEEDS = {
     "the strict search ignores real time": 603,
     "equal timestamps order the search": 1196,
     "uncommitted elements order a list": 362,
+    "the first dead end is final": 303,
     "unanswered transfers never commit": 669,
 }
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_the_oracle_catches_a_broken_checker(mutant, monkeypatch):
-    if ".forcing:" in mutant.where:
-        monkeypatch.setattr(open_orders, "_finds_order", lambda search, budget: False)
+def test_the_oracle_catches_a_broken_checker(mutant):
     first = FIRST_SEEDS.get(mutant.name, 0)
     with planted(mutant):
-        for history in itertools.chain([_OVERLAPPING], map(generate, (*range(first, _SEEDS), *range(first)))):
+        for seed in (*range(first, _SEEDS), *range(first)):
+            history = generate(seed)
             # A crash does not count: the oracle must catch a wrong result.
             with contextlib.suppress(LookupError):
                 if any(disagreement(history, *check, collections.Counter()) for check in checks(history.model)):
