@@ -288,7 +288,7 @@ def own_base_ports() -> range:
     therefore has its own share, which the commands that it runs inherit through the environment.
     """
     worker = re.fullmatch(r"gw(\d+)/([1-9]\d*)", "/".join(os.environ.get(name, "") for name in _WORKER_VARIABLES))
-    count = min(int(worker[2]), len(FREE_BASE_PORTS) // (2 * _CLUSTER_SPAN)) if worker else 1
+    count = min(int(worker[2]), len(FREE_BASE_PORTS) // (_CLUSTER_SPAN + PEER_PORT_OFFSET)) if worker else 1
     if worker is None or count < 2:
         return FREE_BASE_PORTS
     share = len(FREE_BASE_PORTS) // count

@@ -35,7 +35,7 @@ HISTORIES = {30: 10, 100: 5, 300: 3, 1_000: 3, 3_000: 2, 10_000: 1}
 
 def correct_history(model, level, size, rng):
     shape = {"clients": rng.choice((3, 10, 25)), "keys": rng.choice((4, 20, 100))}
-    writes = rng.choice((24, 256, size)) if model == "rw-register" else 24
+    writes = rng.choice((24, 256, min(size, 1000))) if model == "rw-register" else 24
     workload = Workload(model, size, steps_max=rng.choice((4, 8)), writes_per_key=writes, **shape)
     lags = level in (SERIALIZABLE, SNAPSHOT) and rng.random() < 0.4
     history = run(databases.LaggingReplica if lags else DATABASES[level], workload, rng)

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from paxoskv.check import NotConsistent, TransactionRecorder, check_transactions, read_transactions
+from paxoskv.check import HistoryWarning, NotConsistent, TransactionRecorder, check_transactions, read_transactions
 from paxoskv.check import assert_consistent as assert_without_pytest
 
 
@@ -20,7 +20,8 @@ def write_skew(history):
 
 def test_the_fixture_passes_one_level_and_fails_a_stronger_one(transaction_history, assert_consistent, tmp_path):
     history = write_skew(transaction_history("list-append"))
-    assert assert_consistent(history, consistency="snapshot-isolation").confirmed
+    with pytest.warns(HistoryWarning, match="no read shows"):
+        assert assert_consistent(history, consistency="snapshot-isolation").confirmed
     with pytest.raises(pytest.fail.Exception, match="NOT strictly serializable: G2-item") as failure:
         assert_consistent(history)
     assert f"report: {tmp_path / 'history.html'}" in str(failure.value)

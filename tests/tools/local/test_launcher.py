@@ -308,7 +308,7 @@ def test_parallel_test_workers_never_share_a_port(workers, monkeypatch):
         monkeypatch.setenv("PYTEST_XDIST_WORKER", f"gw{worker}")
         bases = launcher.own_base_ports()
         assert bases[0] > highest
-        highest = bases[-1] + launcher.HTTP_PORT_OFFSET + 99
+        highest = bases[-1] + launcher.API_PORT_OFFSET + 99
 
 
 @pytest.mark.extended
