@@ -45,8 +45,8 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
 
 
 def allow_unlisted_files(app: Sphinx, doctree: nodes.document) -> None:
-    """Files outside docs/ are in the site because a page links to them, and need no place in the navigation."""
-    if not app.env.docname.startswith("docs/"):
+    """Source files, and pages outside docs/, are in the site because a page links to them, and are not listed."""
+    if not app.env.docname.startswith("docs/") or "no-search" in app.env.metadata[app.env.docname]:
         app.env.metadata[app.env.docname]["orphan"] = True
 
 
