@@ -10,6 +10,10 @@
 """
 
 import importlib
+
+# Fork handlers run in reverse order of registration. That of logging takes a lock which the lazy imports need, so it
+# must be registered before the handler that waits for them.
+import logging  # noqa: F401
 import os
 from typing import TYPE_CHECKING
 
