@@ -230,9 +230,10 @@ async def record(
     try:
         async with contextlib.aclosing(lockers), load.running():
             await lockers.begin()
-            loaded_at, ran_s = time.monotonic(), time.process_time()
-            until = loaded_at + plan.duration_s
             with collector.suspended():
+                # Entering collects garbage, which must not count towards the duration.
+                loaded_at, ran_s = time.monotonic(), time.process_time()
+                until = loaded_at + plan.duration_s
                 async with asyncio.TaskGroup() as group:
                     group.create_task(adversary.run(until))
                     group.create_task(

@@ -7,6 +7,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,6 +23,7 @@ from paxoskv.cli.lab import verify_output
 from paxoskv.tools.verify import clients, pace, run
 from paxoskv.tools.verify.fault_commands import Shell
 from paxoskv.tools.verify.lock_history import LockHistory, LockReport
+from paxoskv.wire.net import collector
 
 VERIFY = (sys.executable, "-m", "paxoskv", "verify")
 SHORT = ("--duration", "0.5", "--clients", "3", "--no-locks")
@@ -81,6 +83,13 @@ def test_a_run_without_faults_claims_none(verify, cluster):
     assert "faults: none caused\n" in done.stdout
     assert "healed" not in done.output
     assert summary["final_reads"] == dict.fromkeys(cluster.endpoints, True)
+    assert summary["writes_acknowledged"] > 0
+
+
+@extended
+def test_a_long_garbage_collection_does_not_shorten_the_load(verify, monkeypatch):
+    monkeypatch.setattr(collector.gc, "collect", lambda *generation: time.sleep(0.6))
+    _, summary = verify()
     assert summary["writes_acknowledged"] > 0
 
 
