@@ -55,7 +55,9 @@ def test_the_checker_agrees_with_exhaustive_search(seeds):
         assert not found, found
     for model in MODELS:
         for level, _ in checks(model):
-            assert min(tally[model, level, True], tally[model, level, False]) >= len(seeds) // 40, (model, level)
+            # Registers hide the order of writes, so few of their histories prove a write cycle.
+            least = len(seeds) // (200 if model == "rw-register" and level.endswith("read-uncommitted") else 40)
+            assert min(tally[model, level, True], tally[model, level, False]) >= least, (model, level)
     assert FORBIDDEN[STRICT] <= set(tally), "the sample lacks an anomaly"
     assert tally["proof"], "the sample lacks a contradiction among forced orders"
     searched = [("list-append", SNAPSHOT), ("bank", STRICT), *(("rw-register", level) for level in LEVELS[:-1])]
