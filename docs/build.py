@@ -2,6 +2,7 @@
 
 The pages are written for the repository, and link to files outside docs/. This script follows their links and copies
 what it finds to a temporary directory with the repository's layout. Sphinx then builds that directory with conf.py.
+The repository's README is the home page.
 """
 
 import os
@@ -16,6 +17,7 @@ from sphinx.cmd.build import build_main
 
 DOCS = Path(__file__).resolve().parent
 REPOSITORY = DOCS.parent
+HOME = REPOSITORY / "README.md"
 # Larger files are offered for download, because highlighting them is slow.
 SHOWN_BYTES_MAX = 100_000
 # Code is matched first, so that what looks like a link inside it stays as it is.
@@ -32,7 +34,7 @@ def is_shown_as_source(path: Path) -> bool:
 
 def staged_name(path: Path) -> Path:
     """Return the name under which Sphinx gets a file or directory. Pages end in .md."""
-    if path == DOCS / "README.md":
+    if path == HOME:
         return Path("index.md")
     name = path.relative_to(REPOSITORY)
     return Path(f"{name}.md") if path.is_dir() or is_shown_as_source(path) else name
@@ -82,7 +84,7 @@ def build(output: Path) -> int:
     """Build the site, and return Sphinx's exit code. Any warning is a failure."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary, "paxoskv")
-        for page in sorted(DOCS.rglob("*.md")):
+        for page in [HOME, *sorted(DOCS.rglob("*.md"))]:
             stage(page, folder)
         options = ["--quiet", "--fail-on-warning", "--conf-dir", str(DOCS), "--doctree-dir", f"{temporary}/doctrees"]
         return build_main([*options, str(folder), str(output)])

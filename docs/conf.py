@@ -1,6 +1,7 @@
 """Sphinx settings for the manual. `make docs` applies them through build.py."""
 
 import json
+import posixpath
 import re
 import tomllib
 from pathlib import Path
@@ -29,6 +30,8 @@ html_copy_source = False
 html_show_copyright = False
 html_use_index = False
 
+CONTENTS = "docs/README"
+
 # The content of each searchable page, by file name.
 _page_bodies: dict[str, str] = {}
 
@@ -37,10 +40,13 @@ def add_navigation(app: Sphinx, name: str, source: list[str]) -> None:
     """Turn each list of the contents page into a group in the sidebar. Sphinx warns about a page that is in none."""
     if name != "index":
         return
-    for section in source[0].split("\n## ")[1:]:
+    source[0] += f"\n```{{toctree}}\n:hidden:\n\n{CONTENTS}\n```\n"
+    contents = (app.srcdir / f"{CONTENTS}.md").read_text(encoding="utf-8")
+    for section in contents.split("\n## ")[1:]:
         caption = section.partition("\n")[0]
         links = re.findall(r"^- \[(.+?)\]\((.+?)\.md\)", section, re.MULTILINE)
-        entries = "".join(f"{title} <{page}>\n" for title, page in links)
+        pages = [(title, posixpath.normpath(f"docs/{link}")) for title, link in links]
+        entries = "".join(f"{title} <{'self' if page == name else page}>\n" for title, page in pages)
         source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
 
 

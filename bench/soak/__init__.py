@@ -1,1 +1,1 @@
-"""A long run under load and faults that looks for leaks. docs/soak.md describes the method."""
+"""A long run under load and faults that looks for leaks. README.md in this directory describes the method."""

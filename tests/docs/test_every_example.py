@@ -39,13 +39,11 @@ RUN_IN_FULL = [
 EXEMPT = [
     ("README.md", "make demo", "installs from the network, and runs these tests"),
     ("README.md", "make install", "installs from the network; the deployment guide's test runs the other command"),
-    ("README.md", "paxoskv compare", "a benchmark that takes minutes"),
     ("docs/guides/compare.md", "paxoskv compare --quick", "a benchmark that takes minutes"),
     ("docs/guides/compare.md", "--read-ratio", "a benchmark that takes minutes"),
     ("docs/guides/compare.md", "python -m comparison", "a benchmark that takes minutes, and installs etcd as root"),
     ("docs/guides/from-etcd.md", "> etcd.json", "needs etcd; the test imports a file that this command wrote"),
     ("docs/tutorial.md", "pip install", "installs from the network"),
-    ("docs/soak.md", "make soak", "takes 30 minutes; tests/bench/test_soak.py runs it briefly"),
     ("docs/how-it-works.md", "--+--", "a diagram"),
     ("docs/internals/architecture.md", "-> dispatcher ->", "a diagram"),
     ("docs/internals/locks.md", "--Ask-->", "a diagram"),

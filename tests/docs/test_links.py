@@ -13,7 +13,14 @@ from paxoskv.cli import main
 
 MANUAL = sorted(REPOSITORY.glob("docs/**/*.md"))
 CONTENTS = "docs/README.md"
-OTHER_PAGES = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "bench/README.md", "comparison/README.md")
+OTHER_PAGES = (
+    "README.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "bench/README.md",
+    "bench/soak/README.md",
+    "comparison/README.md",
+)
 PAGES = [*OTHER_PAGES, *(str(page.relative_to(REPOSITORY)) for page in MANUAL)]
 
 

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 import pytest
 from harness.browser import page_or_skip
-from harness.manual import REPOSITORY
+from harness.manual import REPOSITORY, read_page
 
 pytestmark = pytest.mark.extended
 
@@ -30,9 +30,16 @@ def page(tmp_path_factory):
         yield page
 
 
-def test_a_search_finds_a_page_and_shows_an_excerpt_without_a_network(page):
+def test_the_home_page_is_the_readme_with_the_contents_in_its_sidebar(page):
     page.open(SITE / "index.html")
-    assert page.run("document.querySelector('h1').textContent").startswith("paxoskv manual")
+    headings = page.run("[...document.querySelectorAll('article :is(h1, h2)')].map((h) => h.firstChild.textContent)")
+    assert headings == re.findall(r"^##? (.+)$", read_page("README.md"), re.M)
+    sidebar = page.run("[...document.querySelectorAll('.sidebar-tree a')].map((link) => link.textContent)")
+    listed = re.findall(r"^- \[(.+?)\]", read_page("docs/README.md"), re.M)
+    assert sidebar == ["Contents", *listed]
+
+
+def test_a_search_finds_a_page_and_shows_an_excerpt_without_a_network(page):
     page.open(SITE / "search.html")
     page.run("Search.performSearch('Redlock')")
     results = page.run(SEARCH_RESULTS)
@@ -61,6 +68,7 @@ def test_a_linked_source_file_is_a_page(page):
 def test_the_build_reports_broken_links_and_unlisted_pages(tmp_path):
     shutil.copytree(REPOSITORY / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns("*.md", "*.png"))
     shutil.copy(REPOSITORY / "pyproject.toml", tmp_path)
+    (tmp_path / "README.md").write_text("# Home\n")
     pages = {
         "README.md": "# Contents\n\n## Group\n\n- [API](api.md): [works](api.md#clientget), [broken](api.md#lost)\n",
         "api.md": "# API\n\n## `Client.get`\n\n[works](#clientget), [works](README.md#group), [broken](gone.py)\n",
