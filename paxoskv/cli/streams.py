@@ -109,4 +109,9 @@ def say(text: str, *, err: bool = False) -> None:
 
 def warn(text: str) -> None:
     """Print a warning on standard error."""
-    say(f"warning: {text}", err=True)
+    # A node's standard error may be a `JournalStream`, which records other output as errors.
+    if write_record := getattr(sys.stderr, "write_record", None):
+        with ignore_output_errors():
+            write_record("warning", f"warning: {text}")
+    else:
+        say(f"warning: {text}", err=True)

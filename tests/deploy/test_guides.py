@@ -108,12 +108,13 @@ def hosts(hosts):
     """The working directory is a clone."""
     hosts.shell["PAXOSKV_BASE_PORT"] = str(hosts.base)
     (hosts.folder / "deploy").mkdir()
-    shutil.copy(DEPLOY / "paxoskv.service", hosts.folder / "deploy")
+    for name in ("paxoskv.service", "paxoskv.sh"):
+        shutil.copy(DEPLOY / name, hosts.folder / "deploy")
     hosts.write(0, str(hosts.folder / "cluster.toml"), (DEPLOY / "cluster.toml").read_text())
     return hosts
 
 
-INSTALL = ("deploy", r"^(install|systemctl) ")
+INSTALL = ("deploy", r"^(install|sed|systemctl) ")
 
 
 def on_machine(hosts, host, lines):
@@ -123,7 +124,9 @@ def on_machine(hosts, host, lines):
 
 def install(hosts, lines, *machines):
     for host in machines:
-        hosts.path(host, "/etc/systemd/system").mkdir(parents=True)
+        for name in ("/etc/systemd/system", "/usr/local/bin"):
+            hosts.path(host, name).mkdir(parents=True)
+        hosts.write(host, "/etc/hosts", f"127.0.0.1\tlocalhost\n127.0.1.1\tpaxoskv-{host}\n")
         on_machine(hosts, host, lines)
 
 

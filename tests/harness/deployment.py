@@ -68,7 +68,7 @@ class Hosts(contextlib.ExitStack):
         for name, port in re.findall(r"([\w.-]+):(\d{4,5})\b", text):
             assert name == "127.0.0.1", f"{name}:{port} has no stand-in"
             assert 0 < int(port) - self.base < 300, f"{name}:{port} has no stand-in"
-        text = re.sub(r"(?<![\w./])/(?=etc/|var/)", f"{self.folder}/{host}/", text)
+        text = re.sub(r"(?<![\w./])/(?=etc/|var/|usr/local/)", f"{self.folder}/{host}/", text)
         return text.replace("/opt/paxoskv/bin", str(BIN))
 
     def path(self, host, name):

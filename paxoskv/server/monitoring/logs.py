@@ -3,7 +3,7 @@
 2026-11-24T10:00:00.123Z info node=2 event="peer connected" peer=3 incarnation=1
 
 A separate thread writes the lines, so an unread pipe or a hung disk cannot block the node. When its queue is full,
-lines are counted and dropped.
+lines are counted and dropped. Under systemd each line also gets its level as a syslog priority.
 """
 
 import contextlib
@@ -16,6 +16,8 @@ import time
 import traceback
 from abc import ABC, abstractmethod
 from typing import Any, Final
+
+from paxoskv.server.monitoring import journald
 
 # Longer values are truncated.
 _CHARACTERS_MAX = 1000
@@ -57,6 +59,7 @@ class NodeLog(Log):
         self._node = node
         self._levels = LEVELS[LEVELS.index(level) :]
         self._descriptor = sys.stderr.fileno()
+        self._is_journal = journald.is_journal(sys.stderr)
         self._lines: queue.Queue[str] = queue.Queue(_LINES_MAX)
         # One counter for the callers and one for the writer thread, so that no lock is needed.
         self._lost = 0
@@ -65,7 +68,7 @@ class NodeLog(Log):
 
     def traceback(self, error: BaseException | None) -> None:
         if error is not None:
-            self._put("".join(traceback.format_exception(error)).rstrip())
+            self._put(self._with_priority("error", "".join(traceback.format_exception(error)).rstrip()))
 
     def flush(self, timeout_s: float = 1.0) -> bool:
         lines = self._lines
@@ -85,7 +88,11 @@ class NodeLog(Log):
     def _line(self, level: str, event: str, fields: dict[str, Any]) -> str:
         seconds, milliseconds = divmod(time.time_ns() // 1_000_000, 1000)
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
-        return f"{moment}.{milliseconds:03d}Z {level} {format_fields({'node': self._node, 'event': event, **fields})}"
+        pairs = format_fields({"node": self._node, "event": event, **fields})
+        return self._with_priority(level, f"{moment}.{milliseconds:03d}Z {level} {pairs}")
+
+    def _with_priority(self, level: str, text: str) -> str:
+        return journald.with_priority(level, text) if self._is_journal else text
 
     # The writer thread.
 
