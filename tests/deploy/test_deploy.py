@@ -46,6 +46,31 @@ def test_the_template_restarts_and_confines_a_node_as_the_unit_does():
     assert policy((DEPLOY / "paxoskv@.service").read_text()) == policy(UNIT)
 
 
+def test_a_stop_signals_the_node_but_not_its_script_worker():
+    assert "\nKillMode=mixed\n" in UNIT
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("file", "given", "expected"),
+    [
+        ("""client = "a:1"\nlisten_client = "b:2"\n# client = "c:3"\n client='[::1]:4' # x\r\n""", "", "a:1,[::1]:4"),
+        ('client = "a:1"', "b:2", "b:2"),
+        ("", "", "unset"),
+        (None, "", "unset"),
+    ],
+)
+def test_the_installed_command_defaults_to_the_configured_nodes(tmp_path, file, given, expected):
+    script = (DEPLOY / "paxoskv.sh").read_text().replace("/etc/paxoskv/", "").replace("/opt/paxoskv/bin/", "sh ")
+    (tmp_path / "paxoskv").write_text('printf "%s|" "${PAXOSKV_ENDPOINTS-unset}" "$@"')
+    if file is not None:
+        (tmp_path / "cluster.toml").write_text(file)
+    environment = {"PATH": os.environ["PATH"]} | ({"PAXOSKV_ENDPOINTS": given} if given else {})
+    command = ["sh", "-c", script, "paxoskv", "get", "a key"]
+    output = subprocess.check_output(command, cwd=tmp_path, env=environment, stderr=subprocess.STDOUT, text=True)
+    assert output == f"{expected}|get|a key|"
+
+
 def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_behind():
     compiler, *install = re.findall("^RUN (.*)", BUILD_STAGE, re.MULTILINE)
     assert "gcc" in compiler.split()

@@ -148,7 +148,10 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     hosts.write(0, str(file), file.read_text())
     install(hosts, steps.install, 0, 1, 2, 3)
     assert hosts.exit_code(3) == 2
+    assert hosts.path(0, "/etc/hosts").read_text() == "127.0.0.1\tlocalhost\n#127.0.1.1\tpaxoskv-0\n"
     settle(hosts, 1, 2, 3)
+    hosts.write(0, "/usr/local/bin/paxoskv", hosts.path(0, "/usr/local/bin/paxoskv").read_text())
+    wait_for_success(hosts, "/usr/local/bin/paxoskv health", variables={})
     expected = write_keys(hosts)
     on_machine(hosts, 3, steps.add + steps.restart[:1])
     settle(hosts, 1, 2, 3, 4)

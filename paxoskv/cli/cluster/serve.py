@@ -2,7 +2,6 @@
 
 import os
 import signal
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
@@ -19,7 +18,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.lifecycle.signals import shutdown_signals
-from paxoskv.server.monitoring.journald import JournalStream, is_journal
+from paxoskv.server.monitoring.journald import prefix_standard_streams
 from paxoskv.server.monitoring.logs import LEVELS
 from paxoskv.wire import members
 from paxoskv.wire.net import loops
@@ -35,10 +34,7 @@ class _NodeCommand(click.Command):
     """Gives output to systemd's journal a priority. This precedes parsing, because a bad option is a fatal error."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        if is_journal(sys.stdout):
-            sys.stdout = JournalStream(sys.stdout)
-        if is_journal(sys.stderr):
-            sys.stderr = JournalStream(sys.stderr)
+        prefix_standard_streams()
         return super().parse_args(ctx, args)
 
 

@@ -6,6 +6,7 @@ recorded as `info`, so `journalctl -p warning` would miss it. See sd-daemon(3) a
 
 import io
 import os
+import sys
 from typing import Final, TextIO
 
 _PRIORITIES: Final = {"debug": 7, "info": 6, "warning": 4, "error": 3}
@@ -57,3 +58,11 @@ class JournalStream(io.TextIOWrapper):
         if self._partial_line:
             self.write("\n")
         super().flush()
+
+
+def prefix_standard_streams() -> None:
+    """Replace standard output and error where they are connected to the journal."""
+    if is_journal(sys.stdout):
+        sys.stdout = JournalStream(sys.stdout)
+    if is_journal(sys.stderr):
+        sys.stderr = JournalStream(sys.stderr)

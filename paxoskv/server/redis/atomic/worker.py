@@ -18,6 +18,7 @@ from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import bytes_max
+from paxoskv.server.monitoring.journald import prefix_standard_streams
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.limits import COVERS_ALL, too_many_bytes, write_bytes
 from paxoskv.server.redis.atomic.messages import (
@@ -252,6 +253,7 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
 
 def main() -> None:
     """Serve requests from the socket that is standard input."""
+    prefix_standard_streams()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with contextlib.suppress(ValueError, OSError):  # The limit is already lower, or the platform has none.
         resource.setrlimit(resource.RLIMIT_AS, (_ADDRESS_SPACE_BYTES, _ADDRESS_SPACE_BYTES))
