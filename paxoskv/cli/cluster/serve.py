@@ -18,10 +18,10 @@ from paxoskv.core.limits import Capacity
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.lifecycle.signals import shutdown_signals
-from paxoskv.server.monitoring.journald import prefix_standard_streams
 from paxoskv.server.monitoring.logs import LEVELS
 from paxoskv.wire import members
 from paxoskv.wire.net import loops
+from paxoskv.wire.net.journald import prefix_standard_streams
 
 
 def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -> str:

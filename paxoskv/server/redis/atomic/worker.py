@@ -18,7 +18,6 @@ from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import bytes_max
-from paxoskv.server.monitoring.journald import prefix_standard_streams
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.limits import COVERS_ALL, too_many_bytes, write_bytes
 from paxoskv.server.redis.atomic.messages import (
@@ -51,6 +50,7 @@ from paxoskv.server.redis.scripting.resp import ReplyBuffer, ReplyTooLarge
 from paxoskv.server.redis.scripting.sandbox import Aborted, check_syntax, run_script
 from paxoskv.server.redis.session import Session, Sessions
 from paxoskv.server.redis.validation import Validator
+from paxoskv.wire.net.journald import prefix_standard_streams
 
 _ADDRESS_SPACE_BYTES: Final = 768 * 1024 * 1024
 _BATCH_CPU_S: Final = 0.02

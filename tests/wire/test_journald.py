@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from paxoskv.cli.streams import warn
-from paxoskv.server.monitoring.journald import JournalStream
 from paxoskv.server.monitoring.logs import LEVELS, NodeLog
+from paxoskv.wire.net.journald import JournalStream
 
 LINE_BYTES_MAX = 48 * 1024
 
