@@ -21,6 +21,7 @@ from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.server.monitoring.logs import LEVELS
 from paxoskv.wire import members
 from paxoskv.wire.net import loops
+from paxoskv.wire.net.journald import prefix_standard_streams
 
 
 def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -> str:
@@ -29,7 +30,15 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     return text.strip()
 
 
-@click.command(short_help="Run one node of a cluster.")
+class _NodeCommand(click.Command):
+    """Gives output to systemd's journal a priority. This precedes parsing, because a bad option is a fatal error."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        prefix_standard_streams()
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=_NodeCommand, short_help="Run one node of a cluster.")
 @click.option(
     "--config",
     "config_path",

@@ -50,6 +50,7 @@ from paxoskv.server.redis.scripting.resp import ReplyBuffer, ReplyTooLarge
 from paxoskv.server.redis.scripting.sandbox import Aborted, check_syntax, run_script
 from paxoskv.server.redis.session import Session, Sessions
 from paxoskv.server.redis.validation import Validator
+from paxoskv.wire.net.journald import prefix_standard_streams
 
 _ADDRESS_SPACE_BYTES: Final = 768 * 1024 * 1024
 _BATCH_CPU_S: Final = 0.02
@@ -252,6 +253,7 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
 
 def main() -> None:
     """Serve requests from the socket that is standard input."""
+    prefix_standard_streams()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with contextlib.suppress(ValueError, OSError):  # The limit is already lower, or the platform has none.
         resource.setrlimit(resource.RLIMIT_AS, (_ADDRESS_SPACE_BYTES, _ADDRESS_SPACE_BYTES))
