@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import click
 
-from comparison import extrapolation, report, saved_run
+from comparison import extrapolation, published, report, saved_run
 from comparison.install import BUILD
 from comparison.scenarios import ALL as SCENARIOS
 from comparison.systems import ALL as SYSTEMS
@@ -56,7 +56,10 @@ class Names(click.ParamType[tuple[str, ...]]):
 @click.option("--quick", is_flag=True, help="Run one short round of the main scenarios, in about eight minutes.")
 @click.option("--repeat", type=click.IntRange(1), metavar="N", help="Number of rounds.  [default: 3; 1 with --quick]")
 @click.option(
-    "--seconds", type=click.FloatRange(0.1), metavar="S", help="Length of one sample.  [default: 3; 1 with --quick]"
+    "--seconds",
+    type=click.FloatRange(0.1),
+    metavar="S",
+    help="Length of one sample.  [default: 3; 2 in the published run; 1 with --quick]",
 )
 @click.option("--minutes", type=click.FloatRange(0.0), metavar="M", help="Start no trial after this time.")
 @click.option(
@@ -92,9 +95,13 @@ def main(
 ) -> None:
     """Benchmark paxoskv against other systems on this machine, and write a report with plots.
 
+    Without --only, --scenario, --repeat and --quick, this is the published run: five rounds of the README's rows, three
+    of selected other samples, and a repeat of the rows whose range is wide.
+
     \b
     Examples:
-        python -m comparison                                  # about an hour
+        python -m comparison                                  # the published run, about 35 minutes
+        python -m comparison --repeat 3                       # every scenario, over an hour
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
         python -m comparison --minutes 30 --resume            # continue for half an hour
@@ -116,7 +123,10 @@ def main(
         raise click.UsageError("--again needs --resume and --scenario, and cannot be combined with --only")
     try:
         before = saved_defaults(out) if resume and out.exists() else new_defaults(quick)
+        if not (resume and out.exists()) and not (only or scenarios or repeat or quick):
+            before = _PUBLISHED
         names = scenarios or before.scenarios
+        is_published = before.is_published and not (only or repeat) and set(names) <= set(published.SCENARIOS)
         plan = Plan(
             [SYSTEMS[name] for name in only or before.systems],
             [SCENARIOS[name] for name in SCENARIOS if name in names],
@@ -125,6 +135,7 @@ def main(
             folder.absolute(),
             minutes=minutes,
             exhaustive=bool(only) or before.exhaustive,
+            parts=published.PARTS if is_published else (),
         )
         interrupted = False
         with interrupt_on_sigterm():
@@ -150,6 +161,12 @@ class Defaults(NamedTuple):
     repeats: int
     pace: Pace
     exhaustive: bool = False
+    is_published: bool = False
+
+
+_PUBLISHED: Final = Defaults(
+    published.SYSTEMS, published.SCENARIOS, published.ROUNDS, Pace(published.SECONDS), is_published=True
+)
 
 
 def new_defaults(quick: bool) -> Defaults:
@@ -171,13 +188,14 @@ def saved_defaults(out: Path) -> Defaults:
         options["repeats"],
         Pace(options["seconds"], options["quick"]),
         options.get("exhaustive", False),
+        options.get("published", False),
     )
 
 
 def _code(found: Results, interrupted: bool) -> int:
     if interrupted:
         return INTERRUPTED
-    for problem in content.problems(found):
+    for problem in [*content.warnings(found), *content.problems(found)]:
         _say(problem)
     if not found.records:
         click.echo("nothing was measured", err=True)

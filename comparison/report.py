@@ -4,28 +4,29 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from comparison import extrapolation
+from comparison import extrapolation, published
 from comparison.scenarios import ALL as SCENARIOS
 from paxoskv.tools.compare.report import content, svg, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import format_number
 
 _COMMANDS: Final = """\
-    make compare                                                # everything, in about an hour
-    .venv/bin/python -m comparison --only leaderless,etcd --scenario failure --out failure/results.json
+    make compare                                                # the published run, about 35 minutes
     .venv/bin/python -m comparison --resume --minutes 30        # continue a run
+    .venv/bin/python -m comparison --scenario ycsb,hot-key --out more/results.json
     .venv/bin/python -m comparison --render                     # regenerate this page
 
-As root on Debian, the harness installs the other systems; elsewhere it skips missing ones. To save time, most scenarios
-include only some systems; `--only` adds any other. ZooKeeper's JVM gets 45 s of load before throughput is measured,
-and its client picks one server at random. An empty cell means that the system or its driver lacks the operation."""
+`--help` lists all scenarios and systems. As root on Debian, the harness installs the other systems; elsewhere it skips
+missing ones. ZooKeeper's JVM gets 45 s of load before throughput is measured, and its client picks one server at
+random. An empty cell was not measured."""
+_RIVALS: Final = {"Raft mode": ("raft",), "etcd": ("etcd", *published.ETCD_VARIANTS)}
 _LIMITS: Final = """\
 ## What was not measured
 
 - Dedicated machines. With few cores, these figures mostly reflect CPU time per operation. etcd and ZooKeeper can use
   many cores per node, and a paxoskv node about one.
 - Real networks, slow disks, and runs that last days. The relays add delay, but no loss or bandwidth limit.
-- Other versions, and tuning beyond `configuration` in the raw results. Across regions, etcd and PySyncObj get a
+- Other versions, and tuning beyond `configuration` in the raw results. Across regions, etcd gets a
   heartbeat of one round trip and an election timeout of ten.
 - Range reads from one snapshot and key history, which etcd pays for and paxoskv lacks."""
 
@@ -44,11 +45,14 @@ def render(results: Results, source: Path) -> dict[str, str]:
     sections = content.sections(results, SCENARIOS.values())
     parts = [
         "# paxoskv compared with other systems",
-        *[f"> {' '.join(each.split())}" for each in content.problems(results)],
+        *[f"> {' '.join(each.split())}" for each in [*content.warnings(results), *content.problems(results)]],
     ]
     if results.has_old_methods:
         parts.append("> Measured by release 0.1.0, with load generators only. Its client timeout inflates outages.")
-    parts += ["## Method", content.describe_run(results), _provenance(results, source), _COMMANDS, _systems(results)]
+    parts += [*_verdict(results, sections), "## Method", content.describe_run(results), _provenance(results, source)]
+    if results.about["options"].get("published"):
+        parts.append(published.describe_repeats(results))
+    parts += [_COMMANDS, _systems(results)]
     plots = {}
     for scenario, tables, notes in sections:
         parts += [
@@ -66,11 +70,24 @@ def render(results: Results, source: Path) -> dict[str, str]:
             parts.append(table([filled.table.title, *filled.labels], rows))
     if results.predictions and not results.has_old_methods:
         parts += ["## Larger clusters", extrapolation.METHOD, _extrapolated(results)]
-    if summary := verdict.summary(sections):
-        parts += ["## Paxos or Raft", verdict.RULE]
-        for heading, lines in summary.items():
-            parts += [f"### {heading}", "\n".join(f"- {line}" for line in lines)]
     return {"README.md": "\n\n".join([*parts, _LIMITS]) + "\n", **plots}
+
+
+def _verdict(results: Results, sections: Sequence[content.Section]) -> list[str]:
+    parts = []
+    for title, rivals in _RIVALS.items():
+        standing = verdict.standing(sections, rivals)
+        if standing:
+            parts.append(f"### Against {title}")
+        if set(standing) == {None}:
+            parts.append(verdict.ONE_ROUND)
+            continue
+        for outcome, lines in standing.items():
+            heading = f"**Paxos mode {outcome}**" if outcome else "**Too few rounds**"
+            parts += [heading, "\n".join(f"- {line}" for line in lines)]
+    has_variants = any(name in results.about["systems"] for name in published.ETCD_VARIANTS)
+    rule = verdict.RULE + (" After a node failure, etcd counts with its best variant." if has_variants else "")
+    return ["## Verdict", rule, *parts] if parts else []
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str = "---:") -> str:
@@ -81,7 +98,8 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str = "
 def _provenance(results: Results, source: Path) -> str:
     about = results.about
     period = f"from {about['began']} to {about.get('ended', '?')}"
-    lines = [f"Commit `{about['commit'] or 'unknown'}`, {period}: [raw results]({source})."]
+    tree = {True: " with a clean working tree", False: " with uncommitted changes", None: ""}[about.get("clean")]
+    lines = [f"Commit `{about['commit'] or 'unknown'}`{tree}, {period}: [raw results]({source})."]
     for run in about.get("resumed", ()):
         action = f"Repeated {', '.join(run['again'])}" if run.get("again") else "Resumed"
         machine = about["machine"] | run.get("machine", {})
@@ -100,7 +118,8 @@ def _systems(results: Results) -> str:
             each["reads"],
             each["client"],
         ]
-        for each in results.about["systems"].values()
+        for name, each in results.about["systems"].items()
+        if name not in published.ETCD_VARIANTS or "etcd" not in results.about["systems"]
     ]
     return table(["System", "Versions", "An acknowledged write is", "Reads", "Public client"], rows, "---")
 

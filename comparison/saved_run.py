@@ -1,25 +1,34 @@
 """A run that is saved after every trial and can be resumed."""
 
 import contextlib
+import dataclasses
+import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
+from comparison import published
 from comparison.install import REPOSITORY
 from paxoskv.tools.compare import processes, runner
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Plan
+from paxoskv.tools.compare.tables import count_of
+
+# A run writes these itself, so they say nothing about the code that it measures.
+_OUTPUTS: Final = ("comparison/README.md", "comparison/plots", "comparison/results")
 
 
 def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = False, again: bool = False) -> Results:
     """Run the plan. `again` repeats its finished trials too. Raises ValueError if the saved run cannot be resumed."""
-    results = runner.new_results(plan)
+    results = runner.new_results(plan, show)
     about = results.about
-    about["commit"] = _commit()
+    about |= _checkout()
+    about["options"]["published"] = bool(plan.parts)
     if resume and path.exists():
         results = Results.load(path)
         _continue(results, about, again)
-        for name in {step.scenario.name for step in runner.schedule(plan, results)}:
+        whole = dataclasses.replace(plan, parts=[*plan.parts, *published.repeats(results)]) if plan.parts else plan
+        for name in {step.scenario.name for step in runner.schedule(whole, results)}:
             _check_machine(results, name, about["machine"])
     replaces = path.exists() and not resume
 
@@ -27,8 +36,20 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
         if results.records or not replaces:
             results.save(path)
 
+    began = time.monotonic()
     runner.run(plan, results, show, save)
+    if plan.parts and (repeats := published.repeats(results)) and not _lacks_first_rounds(plan, results):
+        show(f"repeating {count_of(len(repeats), 'headline row')} with a wide range")
+        minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
+        systems = [each for each in plan.systems if any(each.name in part.systems for part in repeats)]
+        # With the first parts, so that a failed trial that runs again takes all its samples.
+        plan = dataclasses.replace(plan, systems=systems, parts=[*plan.parts, *repeats], minutes=minutes)
+        runner.run(plan, results, show, save)
     return results
+
+
+def _lacks_first_rounds(plan: Plan, results: Results) -> bool:
+    return any(str(step) in results.skipped for step in runner.schedule(plan, results))
 
 
 def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
@@ -38,7 +59,7 @@ def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
     for name in ("seconds", "quick"):
         if new[name] != old[name]:
             raise ValueError(f"cannot resume: {name} is {new[name]}, and was {old[name]}; use another --out")
-    resumed = {name: about[name] for name in ("began", "commit", "machine")}
+    resumed = {name: about[name] for name in ("began", "commit", "clean", "machine")}
     if again:
         resumed["again"] = new["scenarios"]
         for name in new["scenarios"]:
@@ -69,9 +90,11 @@ def _check_machine(results: Results, scenario: str, here: dict[str, Any]) -> Non
             )
 
 
-def _commit() -> str:
+def _checkout() -> dict[str, Any]:
+    """Return the commit, and whether the working tree matches it. Outside a git checkout, both are unknown."""
+    git = ["git", "-C", str(REPOSITORY)]
     with contextlib.suppress(processes.Missing):
-        return processes.output(
-            ["git", "-C", str(REPOSITORY), "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
-        )
-    return ""
+        commit = processes.output([*git, "rev-parse", "--short=12", "HEAD"])
+        changes = processes.output([*git, "status", "--porcelain", "--", ".", *(f":!{each}" for each in _OUTPUTS)])
+        return {"commit": commit + ("-dirty" if changes else ""), "clean": not changes}
+    return {"commit": "", "clean": None}

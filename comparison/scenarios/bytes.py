@@ -19,7 +19,6 @@ class Bytes(Scenario):
         "network bytes from the loopback interface, including clients. File sizes include preallocation."
     )
     samples, other_s = (3, 3), (15.0, 10.0)
-    repeats_max = 1
 
     def run(self, trial: Trial) -> None:
         system = trial.system

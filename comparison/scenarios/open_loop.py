@@ -20,7 +20,6 @@ class OfferedLoad(Scenario):
         f"first rate at which the system completed less than {_SUSTAINED_SHARE:.0%}."
     )
     samples, other_s = (4, 2), (4.0, 3.0)
-    repeats_max = 1
     needs_open_loop = True
 
     def run(self, trial: Trial) -> None:
@@ -44,7 +43,6 @@ class Jitter(Scenario):
     title = "Tail latency"
     method = f"The load generator sends {_JITTER_RATE:,} writes per second for the length of {_JITTER_SAMPLES} samples."
     samples, other_s = (_JITTER_SAMPLES, _JITTER_SAMPLES), (0.0, 0.0)
-    repeats_max = 1
     needs_open_loop = True
 
     def run(self, trial: Trial) -> None:

@@ -20,7 +20,6 @@ class Recovery(Scenario):
         "still being repaired."
     )
     samples, other_s = (1, 1), (20.0, 20.0)
-    repeats_max = 1
 
     def run(self, trial: Trial) -> None:
         system = trial.system

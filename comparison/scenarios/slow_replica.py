@@ -29,7 +29,6 @@ class SlowReplica(Scenario):
         "paxoskv's slow node uses a thread."
     )
     samples, other_s = (5, 5), (20.0, 20.0)
-    repeats_max = 1
     needs_replicas = True
 
     def run(self, trial: Trial) -> None:

@@ -3,12 +3,11 @@
 from dataclasses import replace
 from typing import Final
 
-from comparison.systems.etcd import Etcd
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.compare.tables import Cell, Column, Table
+from paxoskv.tools.compare.tables import Column, Table
 
 _LOAD: Final = Load(256, driver="client", warmup_s=0.3)
 ONE_THREAD: Final = "blocking client, 1 thread"
@@ -43,9 +42,12 @@ class Workloads(Scenario):
         return "its driver cannot insert" if "insert" in system.lacks else None
 
     def run(self, trial: Trial) -> None:
-        trial.start_warm(replace(_LOAD, fill=True))
+        if any(trial.wants({"workload": name}) for name in _CACHED):
+            trial.start_warm(replace(_LOAD, fill=True))
         for name, load in _CACHED.items():
             trial.sample({"workload": name}, load)
+        if not trial.wants({"workload": BEYOND_CACHE}):
+            return
 
         keys, cache = trial.pace.pick((_LARGE_KEYS, _SMALL_CACHE), (_LARGE_KEYS // 5, "2m"))
         trial.start(Layout(trial.folders(), cache_bytes=cache))
@@ -63,21 +65,5 @@ class Workloads(Scenario):
             Table("CPU microseconds per operation, over all nodes", columns("server_cpu_us")),
         ]
 
-    def notes(self, results: Results) -> list[str]:
-        notes = []
-        for system in results.systems(self.name):
-            ratios = {name: self._over_etcd(results, system, name) for name in self._measured(results)}
-            if system != Etcd.name and any(ratios.values()):
-                figures = "; ".join(f"{name}, {ratio}" for name, ratio in ratios.items() if ratio)
-                notes.append(f"Throughput of {results.title(system)} over etcd's in the same round: {figures}.")
-        return notes
-
     def _measured(self, results: Results) -> list[str]:
         return list(dict.fromkeys(record["point"]["workload"] for record in results.select(self.name)))
-
-    def _over_etcd(self, results: Results, system: str, workload: str) -> Cell | None:
-        own, etcd = (
-            {each["repeat"]: each["data"]["ops_per_s"] for each in results.select(self.name, name, workload=workload)}
-            for name in (system, Etcd.name)
-        )
-        return Cell.of([rate / etcd[repeat] for repeat, rate in own.items() if etcd.get(repeat)])

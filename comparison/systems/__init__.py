@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from comparison.systems.etcd import Etcd
+from comparison.systems.etcd import Etcd, KeepaliveEtcd, TunedEtcd
 from comparison.systems.gryadka import Gryadka
 from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, SpreadLeaderless, ThreadedLeaderless
 from comparison.systems.pysyncobj import PySyncObj
@@ -17,6 +17,8 @@ ALL: Final[dict[str, type[System]]] = {
         Leaderless,
         Raft,
         Etcd,
+        KeepaliveEtcd,
+        TunedEtcd,
         ZooKeeper,
         Gryadka,
         PySyncObj,

@@ -11,11 +11,15 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 
 from comparison.install import apt, go_driver, go_load_command, unpack_from_debian
+from paxoskv.raft.context import Timing
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing, output
 from paxoskv.tools.compare.system import Layout, System
 from paxoskv.tools.local.launcher import free_ports
 
+KEEPALIVE_S: Final = 10
+"""gRPC raises any shorter interval to this one."""
+KEEPALIVE_TIMEOUT_S: Final = 1
 _FLAGS: Final = ("--quota-backend-bytes=8589934592", "--log-level=error", "--logger=zap")
 _CLIENT: Final = "golang-etcd-server-dev"
 _LEADER_S_MAX: Final = 10.0
@@ -137,3 +141,33 @@ class Etcd(System):
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         return go_load_command("etcd", load, self.endpoints(numbers).split(","))
+
+
+class KeepaliveEtcd(Etcd):
+    """The client pings each node, and leaves one that does not answer."""
+
+    name = "etcd-keepalive"
+    title = "etcd, keepalive"
+    scenarios = frozenset({"failure"})
+    quick = False
+    _KEEPALIVE: Final = (f"--keepalive={KEEPALIVE_S}s", f"--keepalive-timeout={KEEPALIVE_TIMEOUT_S}s")
+
+    def configuration(self) -> dict[str, Any]:
+        return super().configuration() | {"client": list(self._KEEPALIVE)}
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        return [*super().load_command(load, numbers), *self._KEEPALIVE]
+
+
+class TunedEtcd(KeepaliveEtcd):
+    """Also has Raft mode's heartbeat and election timeout."""
+
+    name = "etcd-tuned"
+    title = "etcd, keepalive and short timeouts"
+    election_s = (Timing().election_s, 2 * Timing().election_s)
+
+    def _timing(self) -> list[str]:
+        return super()._timing() or [
+            f"--heartbeat-interval={Timing().heartbeat_s * 1000:.0f}",
+            f"--election-timeout={Timing().election_s * 1000:.0f}",
+        ]

@@ -7,18 +7,21 @@ import pytest
 from click.testing import CliRunner
 from harness.manual import REPOSITORY, assert_generated
 
-from comparison import headline, report
+from comparison import headline, published, report
 from comparison.__main__ import RESULTS, main
-from comparison.scenarios import ALL
 from paxoskv.tools.compare.results import Results
 
 
 def test_the_published_run_is_one_complete_run_of_a_clean_commit():
     results = Results.load(RESULTS)
     assert results.complete
-    assert "resumed" not in results.about
-    assert "dirty" not in results.about["commit"]
-    assert {record["scenario"] for record in results.records} == set(ALL)
+    for run in (results.about, *results.about.get("resumed", ())):
+        assert (run["commit"], run["clean"], run.get("again")) == (results.about["commit"], True, None)
+    assert {record["scenario"] for record in results.records} == set(published.SCENARIOS)
+    assert set(results.about["systems"]) == set(published.SYSTEMS)
+    for row in published.HEADLINES:
+        for system in row.systems:
+            assert len(results.values(row.scenario, system, row.figure, **row.point)) >= published.ROUNDS
 
 
 def test_the_published_files_match_the_raw_results():

@@ -128,6 +128,14 @@ def test_etcd_advertises_proxy_ports_and_scales_timeouts_to_the_round_trip(folde
     assert f"--data-dir={folders[0] / 'data'}" in command
 
 
+def test_the_variants_of_etcd_add_keepalive_and_then_the_timeouts_of_raft_mode(folders):
+    flags = {"--keepalive=10s", "--heartbeat-interval=50", "--election-timeout=400"}
+    for name, expected in {"etcd": set(), "etcd-keepalive": {"--keepalive=10s"}, "etcd-tuned": flags}.items():
+        system = prepared(name, folders)
+        assert flags & {*system.command(1)[0], *system.load_command(LOAD, [1])} == expected
+    assert ALL["etcd-tuned"].election_s == ALL["raft"].election_s
+
+
 def test_zookeeper_listens_on_its_own_ports_and_reaches_others_through_links(folders: list[Path]) -> None:
     system = prepared("zookeeper", folders, links=FakeLinks())
     servers = {}

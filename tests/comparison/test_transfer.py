@@ -6,7 +6,6 @@ import pytest
 
 from comparison.systems import ALL
 from paxoskv.tools.compare.load import LoadFailed
-from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Pace
 from paxoskv.tools.compare.scenarios.transfer import Transfer
 
@@ -34,14 +33,3 @@ def test_a_changed_or_unreadable_total_fails_the_trial_and_records_nothing(corre
     with pytest.raises(LoadFailed, match="total of all balances"):
         Transfer().run(trial)
     trial.record.assert_not_called()
-
-
-def test_the_notes_name_the_fastest_system_and_those_left_out():
-    records = [
-        {"scenario": "transfer", "system": name, "point": {"op": "rmw", "accounts": 10}, "data": {"ops_per_s": rate}}
-        for name, rate in {"leaderless": 100, "raft": 200, "etcd": 300}.items()
-    ]
-    about = {"systems": {name: {"title": kind.title} for name, kind in ALL.items()}}
-    notes = Transfer().notes(Results(about, records, unfit={"transfer": {"gryadka": "a reason"}}))
-    assert notes[0] == "Highest median throughput on 10 accounts: etcd for 'read and write' (1.50 times Raft mode)."
-    assert notes[-1] == "Gryadka is left out: a reason."

@@ -2,16 +2,27 @@ package main
 
 import (
 	"context"
+	"flag"
 	"strconv"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
 )
 
+var (
+	keepalive        = flag.Duration("keepalive", 0, "etcd: silence after which the client pings a node; 0: never")
+	keepaliveTimeout = flag.Duration("keepalive-timeout", 0, "etcd: time to wait for the answer to a ping")
+)
+
 type etcd struct{ client *clientv3.Client }
 
 func openEtcd(addresses []string) (store, error) {
-	client, err := clientv3.New(clientv3.Config{Endpoints: addresses, DialTimeout: 5 * time.Second})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints:            addresses,
+		DialTimeout:          5 * time.Second,
+		DialKeepAliveTime:    *keepalive,
+		DialKeepAliveTimeout: *keepaliveTimeout,
+	})
 	return etcd{client}, err
 }
 

@@ -88,7 +88,7 @@ def compare(
     plan = runner.Plan(
         (Leaderless, Spread, Raft), chosen, repeat or pace.pick(3, 1), pace, folder, workload, reuses_clusters=quick
     )
-    results = runner.new_results(plan)
+    results = runner.new_results(plan, lambda text: say(text, err=True))
     try:
         with interrupt_on_sigterm():
             runner.run(plan, results, lambda text: say(text, err=True))
@@ -114,7 +114,8 @@ def _report(results: Results, html: Path | None, as_json: bool) -> None:
         if as_json:
             findings = [each._asdict() for each in verdict.findings(sections)]
             notes = {each.scenario.name: each.notes for each in sections}
-            click.echo(json.dumps(results.to_json() | {"verdict": findings, "notes": notes}))
+            added = {"verdict": findings, "notes": notes, "warnings": content.warnings(results)}
+            click.echo(json.dumps(results.to_json() | added))
         elif sections:
             terminal.render(make_console(), results, sections)
     finally:

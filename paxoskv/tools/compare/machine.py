@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from paxoskv.server.lifecycle.resources import cpu_limit
+from paxoskv.tools.compare import interference
 
 _SYNC_SAMPLES: Final = 60
 _LOOP_STEPS: Final = 100_000
@@ -28,6 +29,7 @@ def describe(folder: Path) -> dict[str, Any]:
         "python": platform.python_version(),
         "python_step_ns": round(_step_ns(), 1),
         "load_before": round(os.getloadavg()[0], 2),
+        "other_cpu_share": interference.share_before_run(),
         "fdatasync_ms": round(sync_ms(folder), 3),
     }
 

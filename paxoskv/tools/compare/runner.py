@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from paxoskv.tools.compare import machine
+from paxoskv.tools.compare import interference, machine
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.processes import Missing
 from paxoskv.tools.compare.results import Point, Results
@@ -21,6 +21,16 @@ from paxoskv.tools.compare.tables import count_of
 # These end one trial, and the run continues.
 _TRIAL_ERRORS: Final = (Missing, LoadFailed, OSError, subprocess.SubprocessError, ValueError)
 _WORKLOAD: Final = Load(256, fill=True)
+
+
+class Part(NamedTuple):
+    """Some samples of one scenario, and the systems and rounds in which to take them."""
+
+    scenario: str
+    systems: Sequence[str]
+    rounds: int
+    point: Point
+    """Selects the samples that have these parameters."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -40,6 +50,19 @@ class Plan:
     """Also run the scenarios that a system skips by default."""
     reuses_clusters: bool = False
     """Saves start-up time, but lets one trial's data affect the next."""
+    parts: Sequence[Part] = ()
+    """If there are any, only these are measured, each for its own number of rounds."""
+
+    def points(self, scenario: Scenario, system: type[System], repeat: int) -> list[Point]:
+        """Return the selectors of a trial's samples, or nothing if the plan has no such trial."""
+        if self.why_excluded(scenario, system):
+            return []
+        parts = self.parts or [Part(scenario.name, [system.name], self.repeats, {})]
+        return [
+            each.point
+            for each in parts
+            if each.scenario == scenario.name and system.name in each.systems and repeat < each.rounds
+        ]
 
     def why_excluded(self, scenario: Scenario, system: type[System]) -> str | None:
         """Return why the scenario does not run on the system, or None if it does."""
@@ -65,20 +88,20 @@ def schedule(plan: Plan, results: Results) -> list[ScheduledTrial]:
     them. Every scenario runs before any repeats, so that an interrupted run has some of each.
     """
     steps = []
-    for repeat in range(plan.repeats):
+    for repeat in range(max((each.rounds for each in plan.parts), default=plan.repeats)):
         for scenario in plan.scenarios:
-            systems = [each for each in plan.systems if plan.why_excluded(scenario, each) is None]
+            systems = [each for each in plan.systems if plan.points(scenario, each, repeat)]
             first = repeat % max(1, len(systems))
             steps += [
                 ScheduledTrial(scenario, repeat, system)
                 for system in systems[first:] + systems[:first]
-                if repeat < scenario.repeats_max and not results.is_done(scenario.name, system.name, repeat)
+                if not results.is_done(scenario.name, system.name, repeat)
             ]
     return steps
 
 
-def new_results(plan: Plan) -> Results:
-    """Return empty results that describe the plan and this machine."""
+def new_results(plan: Plan, show: Callable[[str], None] = lambda _: None) -> Results:
+    """Return empty results that describe the plan and this machine. Warns if the machine is busy."""
     options = dataclasses.asdict(plan.pace) | {
         "repeats": plan.repeats,
         "minutes": plan.minutes,
@@ -87,7 +110,10 @@ def new_results(plan: Plan) -> Results:
         "workload": dataclasses.asdict(plan.workload),
     }
     plan.folder.mkdir(parents=True, exist_ok=True)
-    return Results({"began": _now(), "machine": machine.describe(plan.folder), "options": options, "systems": {}})
+    described = machine.describe(plan.folder)
+    if interference.is_busy(share := described["other_cpu_share"]):
+        show(f"warning: the machine is busy: other programs use {share:.0%} of the CPU, which distorts the results")
+    return Results({"began": _now(), "machine": described, "options": options, "systems": {}})
 
 
 def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callable[[], None] = lambda: None) -> None:
@@ -96,7 +122,9 @@ def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callabl
     plan = dataclasses.replace(plan, systems=[each for each in wanted if _install(plan, results, each, show)])
     steps = schedule(plan, results)
     minutes = sum(_expected_s(plan, results, step) for step in steps) / 60
-    show(f"{count_of(len(steps), 'trial')}, about {count_of(max(1, round(minutes)), 'minute')}")
+    # The estimate is for whole trials.
+    duration = "" if plan.parts else f", about {count_of(max(1, round(minutes)), 'minute')}"
+    show(count_of(len(steps), "trial") + duration)
     results.skipped = list(dict.fromkeys([*results.skipped, *map(str, steps)]))
     began = time.monotonic()
     try:
@@ -128,13 +156,19 @@ def _run_trial(
 
     results.discard(step.scenario.name, system.name, step.repeat)
     show_progress("starting")
-    began = time.monotonic()
+    points = plan.points(step.scenario, step.system, step.repeat)
+    began, other_cpu_s = time.monotonic(), interference.other_cpu_s()
     try:
         with ExitStack() as stack:
             folder = _temporary_folder(stack, warm.folder)
             stack.callback(system.stop)
-            step.scenario.run(Trial(system, folder, plan.pace, plan.workload, show_progress, record, stack, warm))
-        results.done.append(identity | {"seconds": round(time.monotonic() - began, 1)})
+            trial = Trial(system, folder, plan.pace, plan.workload, show_progress, record, stack, warm, points)
+            step.scenario.run(trial)
+        seconds = time.monotonic() - began
+        share = interference.share_since(other_cpu_s, seconds)
+        results.done.append(identity | {"seconds": round(seconds, 1), "other_cpu_share": share})
+        if interference.is_busy(share):
+            show_progress(f"warning: other programs used {share:.0%} of the CPU")
     except _TRIAL_ERRORS as error:
         results.failures.append(identity | {"text": str(error) or type(error).__name__})
         show_progress(f"failed: {error}")

@@ -58,6 +58,12 @@ class Trial:
     stack: ExitStack
     """Clean-up that runs when the trial ends."""
     warm_clusters: WarmClusters
+    points: Sequence[Point] = ({},)
+    """Only samples that have all the parameters of one of these are wanted."""
+
+    def wants(self, point: Point) -> bool:
+        """Whether to measure this sample."""
+        return any(each.items() <= point.items() for each in self.points)
 
     def folders(self, count: int = 3, parent: Path | None = None) -> list[Path]:
         """Create directories for `count` nodes, or for as many as the system supports."""
@@ -98,7 +104,9 @@ class Trial:
         self.warm_up(load, self.pace.pick(System.warmup_s, 0.1))
 
     def sample(self, point: Point, load: Load, numbers: Sequence[int] = ()) -> dict[str, Any]:
-        """Measure the load for the length of one sample, and record the result."""
+        """Measure the load for the length of one sample, and record the result. An unwanted sample is empty."""
+        if not self.wants(point):
+            return {}
         self.show(" ".join(f"{name}={value}" for name, value in point.items()))
         found = self.measure(load, numbers)
         self.record(point, found)
@@ -123,7 +131,6 @@ class Scenario(ABC):
     samples: ClassVar[tuple[int, int]]
     """Samples in a trial of a full and of a quick run. With `other_s`, this estimates its duration."""
     other_s: ClassVar[tuple[float, float]]
-    repeats_max: ClassVar[int] = 99
     needs_replicas: ClassVar[bool] = False
     needs_open_loop: ClassVar[bool] = False
 

@@ -63,7 +63,7 @@ class System(ABC):
     build: ClassVar[str | None] = None
     """Whether paxoskv is compiled or interpreted. None for other systems."""
     election_s: ClassVar[tuple[float, float] | None] = None
-    """The range of its default election timeout, or None if it has no leader."""
+    """The range of its election timeout, or None if it has no leader."""
     warmup_s: ClassVar[float] = 0.5
     """Load that a new cluster needs before it reaches full speed."""
     scenarios: ClassVar[frozenset[str] | None] = None

@@ -1,12 +1,14 @@
 """Verdicts, outages and report formats."""
 
 import copy
+import io
 from xml.etree import ElementTree
 
 import pytest
+from rich.console import Console
 
 from paxoskv.tools.compare import runner, scenarios
-from paxoskv.tools.compare.report import content, page, svg, verdict
+from paxoskv.tools.compare.report import content, page, svg, terminal, verdict
 from paxoskv.tools.compare.scenario import Pace
 from paxoskv.tools.compare.scenarios.failure import measure_outage
 from paxoskv.tools.compare.tables import Cell
@@ -47,8 +49,9 @@ def add(results, scenario, point, figure, paxos, raft, **data):
         ("ops_per_s", [90, 200, 210], [100, 101, 102], None),
         ("ops_per_s", [105, 106, 107], [100, 101, 102], None),
         ("ops_per_s", [120], [100], None),
-        ("ops_per_s", [200], [100], "paxos"),
-        ("ops_per_s", [0], [0], None),
+        ("ops_per_s", [200], [100], None),
+        ("ops_per_s", [200, 201], [100], None),
+        ("ops_per_s", [0, 0], [0, 0], None),
     ],
 )
 def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner):
@@ -57,13 +60,33 @@ def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner)
 
 
 def test_the_summary_lists_only_wins_above_the_measurement_resolution(results):
-    add(results, "failure", {"fault": "kill"}, "nobody_ms", [0], [20])
-    sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", [0], [500])
+    add(results, "failure", {"fault": "kill"}, "nobody_ms", [0, 0], [20, 20])
+    sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", [0, 0], [500, 500])
     assert verdict.summary(sections) == {
         "Where Paxos mode wins": ["Node failure, outage in ms: 0 against 500 (node paused)."],
         "Where Raft mode wins": ["No clear win in this run."],
+        "Ties": ["Node failure, outage in ms: node killed."],
     }
     assert "Raft mode 0.4 to 0.8 s" in sections[0].notes[0]
+
+
+def test_one_round_has_no_verdict(results):
+    assert list(verdict.summary(add(results, "clients", WRITES, "ops_per_s", [900], [100]))) == ["No verdict"]
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "words"),
+    [(0.5, 0.0, "50% of the CPU before the run"), (0.0, 0.4, "in 1 of 2 trials (at most 40%)"), (None, 0.02, None)],
+)
+def test_the_text_and_the_page_warn_of_a_busy_machine(results, before, during, words):
+    results.about["machine"]["other_cpu_share"] = before
+    results.done = [{"other_cpu_share": during}, {"other_cpu_share": 0.0}]
+    sections = add(results, "clients", WRITES, "ops_per_s", [1, 2], [1, 2])
+    console = Console(file=io.StringIO(), width=10_000)
+    terminal.render(console, results, sections)
+    for text in (console.file.getvalue(), page.render(results, sections)):
+        assert ("The machine was busy" in text) == bool(words)
+        assert (words or "at most 2% of the CPU in any trial") in text
 
 
 def test_a_mode_that_was_not_measured_does_not_lose(results):

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from paxoskv.tools.compare import interference
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario
 from paxoskv.tools.compare.tables import FilledTable, count_of, fill
@@ -51,12 +52,38 @@ def describe_run(results: Results) -> str:
         f"(fdatasync: {machine['fdatasync_ms']:g} ms) and loopback, on Python {machine['python']}. "
         f"{_describe_builds(results)}"
         f"Unless noted, a cluster has three nodes, and the workload is {results.workload.describe()}. "
-        f"Samples last {options['seconds']:g} s. "
+        f"Samples last {options['seconds']:g} s. {_describe_other_load(results)}"
     )
     rounds = 1 + max((record["repeat"] for record in results.records), default=0)
     if rounds == 1:
-        return text + "There is one round, so the spread is unknown and only large differences count."
+        return text + "There is one round, so the spread is unknown."
     return text + f"Figures are medians of up to {rounds} interleaved rounds, with the range in parentheses."
+
+
+def _trial_shares(results: Results) -> list[float]:
+    return [share for each in results.done if (share := each.get("other_cpu_share")) is not None]
+
+
+def _describe_other_load(results: Results) -> str:
+    shares = _trial_shares(results)
+    if not shares or interference.is_busy(max(shares)):  # The warning has the figure.
+        return ""
+    return f"Other programs used at most {max(shares):.0%} of the CPU in any trial. "
+
+
+def warnings(results: Results) -> list[str]:
+    """Warn if other programs competed for the CPU."""
+    shares, found = _trial_shares(results), []
+    if interference.is_busy(before := results.about["machine"].get("other_cpu_share")):
+        found.append(f"{before:.0%} of the CPU before the run")
+    if busy := [each for each in shares if interference.is_busy(each)]:
+        found.append(
+            f"over {interference.BUSY_SHARE:.0%} of the CPU in {len(busy)} of {count_of(len(shares), 'trial')} "
+            f"(at most {max(busy):.0%})"
+        )
+    if not found:
+        return []
+    return [f"The machine was busy, which distorts the results: other programs used {', and '.join(found)}."]
 
 
 def _describe_builds(results: Results) -> str:

@@ -31,10 +31,13 @@ small { color: #666 }
 
 def render(results: Results, sections: Sequence[Section]) -> str:
     """Return the page."""
-    parts = [_HEAD, _element("p", f"{results.about['began']}. {content.describe_run(results)} {verdict.RULE}")]
-    for heading, lines in {"Not measured": content.problems(results), **verdict.summary(sections)}.items():
+    parts = [_HEAD]
+    opening = {"Warning": content.warnings(results), "Not measured": content.problems(results)}
+    for heading, lines in (opening | verdict.summary(sections)).items():
         if lines:
             parts += [_element("h2", heading), f"<ul>{_elements('li', lines)}</ul>"]
+    method = f"{results.about['began']}. {content.describe_run(results)} {verdict.RULE}"
+    parts += [_element("h2", "Method"), _element("p", method)]
     for scenario, tables, notes in sections:
         parts += [_element("h2", scenario.title), _elements("p", [scenario.method, *notes])]
         for filled in tables:

@@ -29,3 +29,5 @@ def render(console: Console, results: Results, sections: Sequence[Section]) -> N
         for line in lines:
             bullets.add_row("-", Text(line))
         console.print(Text(f"\n{heading}", "bold"), bullets)
+    for warning in content.warnings(results):
+        console.print(Text(f"\n{warning}", "bold"))

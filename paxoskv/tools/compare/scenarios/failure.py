@@ -16,7 +16,7 @@ _LOAD: Final = Load(16, keys=1000, rate=1000, driver="client", timeline=True)
 CLOSED_LOOP_TIMEOUT_S: Final = 0.1
 """For drivers without an open loop. It bounds how much their waiting can add to an outage."""
 # Scheduling alone causes delays of this size.
-_RESOLUTION_MS: Final = 30.0
+RESOLUTION_MS: Final = 30.0
 # A single replica set prefers its lowest id.
 _PREFERRED_NODE: Final = 1
 
@@ -26,7 +26,7 @@ class Failure(Scenario):
     title = "Node failure"
     method = (
         f"The public client starts {_LOAD.rate:,.0f} writes per second while one node of three fails for good: the "
-        "leader, if there is one. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
+        "leader or preferred node. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
         "calls start whether or not earlier ones have returned, so it does not depend on the call timeout of "
         f"{_LOAD.timeout_s:g} s. A call that reaches that timeout counts as failed and as that slow. "
         "The load continues for 4 s after the fault (2 s in a quick run), or for 1.5 election timeouts."
@@ -37,8 +37,9 @@ class Failure(Scenario):
 
     def run(self, trial: Trial) -> None:
         for fault, inject in (("kill", trial.system.kill), ("pause", trial.system.pause)):
-            trial.start()
-            self.measure(trial, fault, inject)
+            if trial.wants({"fault": fault}):
+                trial.start()
+                self.measure(trial, fault, inject)
 
     def measure(
         self,
@@ -48,18 +49,20 @@ class Failure(Scenario):
         heal: Callable[[int], None] | None = None,
         load: Load = _LOAD,
         victim: int = _PREFERRED_NODE,
+        after_s: float = 0.0,
     ) -> Measurement:
         """Load the running cluster, inject the fault into the leader or else `victim`, and record the effect.
 
         The default victim is Paxos mode's preferred node. `heal` ends the fault halfway through the remaining load.
+        That load lasts at least `after_s`.
         """
         system = trial.system
-        trial.show(self.faults[fault])
+        trial.show(self.faults.get(fault, fault))
         victim = system.require_leader() or victim
         before_s = trial.pace.pick(1.0, 0.5)
         # Only a killed node closes its connections. Otherwise an election waits for its timeout.
         election_s = system.election_s[1] if system.election_s and fault != "kill" else 0.0
-        after_s = max(trial.pace.pick(4.0, 2.0), 1.5 * election_s)
+        after_s = max(after_s, trial.pace.pick(4.0, 2.0), 1.5 * election_s)
         load = replace(load, seconds=before_s + after_s, fill=True)
         if "open-loop" in system.lacks:
             load = replace(load, rate=0.0, timeout_s=CLOSED_LOOP_TIMEOUT_S)
@@ -89,8 +92,8 @@ class Failure(Scenario):
             return [Column(label, figure, {"fault": fault}) for fault, label in self.faults.items()]
 
         return [
-            Table("Outage in ms", columns("nobody_ms"), "bars", "lower", _RESOLUTION_MS),
-            Table("Slowest call in ms", columns("slowest_ms"), "bars", "lower", _RESOLUTION_MS),
+            Table("Outage in ms", columns("nobody_ms"), "bars", "lower", RESOLUTION_MS),
+            Table("Slowest call in ms", columns("slowest_ms"), "bars", "lower", RESOLUTION_MS),
             Table("Failed calls", columns("errors_count"), None, "lower"),
         ]
 
@@ -103,10 +106,10 @@ class Failure(Scenario):
         unfinished = {
             f"{results.title(record['system'])} ({self.faults[record['point']['fault']]})"
             for record in results.select(self.name)
-            if record["data"].get("unfinished")
+            if record["data"].get("unfinished") and record["point"]["fault"] in self.faults
         }
         notes = {
-            "Election timeouts are the defaults": timeouts,
+            "Election timeouts": timeouts,
             "In some rounds the outage lasted to the end, so these figures are lower bounds": sorted(unfinished),
         }
         return [f"{text}: {', '.join(items)}." for text, items in notes.items() if items]
@@ -119,4 +122,4 @@ def measure_outage(successes: Sequence[int], fault_s: float, end_s: float) -> di
     ]
     gaps = [0 if is_served else len(list(run)) for is_served, run in itertools.groupby(bins, bool)] or [0]
     gap_ms = round(max(gaps) * BIN_S * 1000)
-    return {"nobody_ms": gap_ms, "unfinished": gap_ms > _RESOLUTION_MS and gaps[-1] == max(gaps)}
+    return {"nobody_ms": gap_ms, "unfinished": gap_ms > RESOLUTION_MS and gaps[-1] == max(gaps)}

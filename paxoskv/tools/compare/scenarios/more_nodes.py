@@ -51,7 +51,7 @@ class MoreNodes(Scenario):
         # The largest cluster decides for all, because the report divides one size's figure by another's.
         largest, cores = max(self._sizes), machine.usable_cores()
         needed = largest + max(largest, trial.workload.processes)
-        for count in self._sizes:
+        for count in (each for each in self._sizes if trial.wants({"nodes": each})):
             trial.show(f"starting {count} nodes")
             trial.start(Layout(trial.folders(count), zones=_ZONES))
             found = _measure_capacity(trial) if cores >= needed else _estimate_capacity(trial)

@@ -48,7 +48,7 @@ class PublicClient(Scenario):
                 "lines",
                 "higher",
             ),
-            Table("Median latency in ms", _by_clients(results, self.name, "p50_ms", shared)),
+            Table("Median latency in ms", _by_clients(results, self.name, "p50_ms", shared), None, "lower"),
             Table("p99 latency in ms", _by_clients(results, self.name, "p99_ms", shared), "lines", "lower"),
             Table("Operations per second", others, "bars", "higher"),
         ]

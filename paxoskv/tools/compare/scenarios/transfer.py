@@ -7,7 +7,7 @@ from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
 from paxoskv.tools.compare.system import System
-from paxoskv.tools.compare.tables import Column, Table, fill
+from paxoskv.tools.compare.tables import Column, Table
 
 _MANY: Final = Load(64, keys=10_000, driver="client", transaction=True, fill=True)
 _FEW: Final = replace(_MANY, clients=16, keys=10)
@@ -21,8 +21,7 @@ class Transfer(Scenario):
         "Tasks share the public client, and change two random accounts in each transaction. Conflicts are rare with "
         f"{_MANY.clients} tasks on {_MANY.keys:,} accounts, and constant with {_FEW.clients} on {_FEW.keys}. 'Read and "
         "write' reads both balances in one request and writes the computed ones if neither has changed; its latency "
-        "includes the retries. 'Two increments' is the same transfer in one request, and 'two puts' overwrites both "
-        "keys in one request. After each sample of transfers, the total of all balances must be unchanged."
+        "includes the retries. After each sample of transfers, the total of all balances must be unchanged."
     )
     samples, other_s = (6, 2), (10.0, 2.0)
 
@@ -33,7 +32,7 @@ class Transfer(Scenario):
         trial.start_warm(Load(keys=100, fill=not trial.pace.quick))
         for case in (_MANY, _FEW):
             for op in trial.pace.pick(list(_FORMS), ["rmw"]):
-                if op not in trial.system.lacks:
+                if op not in trial.system.lacks and trial.wants({"op": op, "accounts": case.keys}):
                     _measure(trial, replace(case, op=op, prefix=f"transfer-{op}-{case.keys}/"))
 
     def tables(self, results: Results) -> list[Table]:
@@ -48,28 +47,15 @@ class Transfer(Scenario):
         ]
 
     def notes(self, results: Results) -> list[str]:
-        notes = [
-            f"Highest median throughput on {case.keys:,} accounts: {'; '.join(leaders)}."
-            for case in (_MANY, _FEW)
-            if (leaders := self._leaders(results, case))
-        ]
+        notes = []
+        if set(results.points(self.name, "op")) - {"rmw"}:
+            notes.append("'Two increments' is the same transfer in one request, and 'two puts' overwrites both keys.")
         if "etcd" in results.systems(self.name):
             notes.append(
-                "etcd has no increment. It reads with one Txn and writes with another on both revisions, which "
-                "returns the new balances if it fails."
+                "etcd reads with one Txn and writes with another on both revisions, which returns the new balances if "
+                "it fails."
             )
-        unfit = results.unfit.get(self.name, {})
-        return notes + [f"{results.title(system)} is left out: {why}." for system, why in unfit.items()]
-
-    def _leaders(self, results: Results, case: Load) -> list[str]:
-        """Name the fastest system in each column, and its lead over the next."""
-        filled, found = fill(results, self.name, _throughput(case)), []
-        for index, label in enumerate(filled.labels):
-            rates = [(cell.median, row.title) for row in filled.rows if (cell := row.cells[index]) and cell.median]
-            if len(rates) > 1:
-                (best, leader), (second, follower), *_ = sorted(rates, reverse=True)
-                found.append(f"{leader} for '{label}' ({best / second:.2f} times {follower})")
-        return found
+        return notes
 
 
 def _measure(trial: Trial, load: Load) -> None:
