@@ -112,7 +112,7 @@ class Failure(Scenario):
             "Election timeouts": timeouts,
             "In some rounds the outage lasted to the end, so these figures are lower bounds": sorted(unfinished),
         }
-        return [f"{text}: {', '.join(items)}." for text, items in notes.items() if items]
+        return [f"{text}: {'; '.join(items)}." for text, items in notes.items() if items]
 
 
 def measure_outage(successes: Sequence[int], fault_s: float, end_s: float) -> dict[str, float]:
