@@ -34,7 +34,7 @@ DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
-	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts soak clean
+	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
@@ -49,6 +49,7 @@ help:
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
+	@echo "make test-machine  follow the systemd guide and cut the power on an emulated machine; needs root and qemu"
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
 	@echo "make fuzz          fuzz each parser for ten minutes"
@@ -135,6 +136,10 @@ test-release:
 test-hosts: bytecode
 	$(BIN)/python -m pytest --numprocesses 2 tests/hosts -k "not without_a_stall"
 	$(BIN)/python -m pytest tests/hosts -k without_a_stall --capture no
+
+# Emulation is slow, and the first run downloads Debian, so a test gets longer before it counts as hung.
+test-machine: bytecode
+	$(BIN)/python -m pytest tests/machine --capture no --verbose -o faulthandler_timeout=3600
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)

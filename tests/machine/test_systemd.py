@@ -1,0 +1,150 @@
+"""Follows the systemd section of docs/guides/deploy.md on Debian, and then the units of docs/guides/hosts.md.
+
+paxoskv-0 is the emulated machine. Its two peers are plain processes on the host, because three emulated machines would
+be too slow. The tests share the machine and run in order, as an operator would work.
+"""
+
+import contextlib
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+from harness.deployment import BIN
+from harness.examples import commands
+from harness.manual import example, read_page
+from machine.clients import connect, wait_for_reply
+from machine.image import CLONE, SET_UP
+from machine.qemu import ADDRESSES, NAMES, Machine, running, wait_for
+
+pytestmark = pytest.mark.slow
+GUIDE = "docs/guides/deploy.md"
+HOSTS_GUIDE = "docs/guides/hosts.md"
+HEALTH, WARNINGS = (
+    re.search(rf"`({start}[^`]*)`", read_page(GUIDE).partition("## With systemd")[2])[1]
+    for start in ("paxoskv health", "journalctl ")
+)
+
+
+def follow(machine, lines):
+    for line in lines:
+        machine.run(f"cd {CLONE} && {line}")
+
+
+def show(machine, unit, *properties):
+    shown = dict(line.split("=", 1) for line in machine.run(f"systemctl show {unit}").splitlines() if "=" in line)
+    return tuple(shown[name] for name in properties)
+
+
+@pytest.fixture(scope="module")
+def peers():
+    with contextlib.ExitStack() as peers:
+        yield peers
+
+
+@pytest.fixture(scope="module")
+def machine(image, peers, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("systemd")
+    with Machine(image, directory) as machine:
+        machine.boot()
+        assert machine.run("getent hosts paxoskv-0").startswith("127.0.1.1 ")
+        follow(machine, SET_UP)
+        # There is no DNS, so the guide asks for the real address.
+        machine.run("echo 10.0.2.100 paxoskv-0 >>/etc/hosts")
+        follow(machine, commands(example(GUIDE, "paxoskv config create")))
+
+        (directory / "cluster.toml").write_text(machine.run(f"cat {CLONE}/cluster.toml"))
+        (directory / "hosts").write_text("".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
+        with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind hosts /etc/hosts && exec "$@"', "sh"]
+        for name in NAMES[1:]:
+            serve = [BIN / "paxoskv", "serve", "--config", "cluster.toml", "--node", name, "--data", name]
+            log = peers.enter_context((directory / f"{name}.log").open("w"))
+            peers.enter_context(running(*with_hosts, *serve, cwd=directory, stderr=log))
+
+        follow(machine, commands(example(GUIDE, "systemctl enable --now paxoskv")))
+        wait_for_reply("SET", "greeting", "hello")
+        yield machine
+
+
+def test_the_node_listens_on_its_network_address(machine):
+    # qemu forwards the host's connections to 10.0.2.100.
+    assert wait_for_reply("GET", "greeting") == b"hello"
+    assert "127.0.1.1" not in machine.run("getent ahosts paxoskv-0")
+    assert {"10.0.2.100:7401", "10.0.2.100:7501"} <= set(machine.run("ss --listening --tcp --numeric").split())
+
+
+def test_health_answers_on_the_nodes_own_host(machine):
+    machine.run("command -v paxoskv")
+    wait_for(lambda: "3 of 3 nodes available" in machine.run(HEALTH))
+
+
+def test_the_journal_separates_warnings_from_other_lines(machine):
+    warnings = machine.run(WARNINGS)
+    assert "listening beyond loopback" in warnings
+    assert " info node=" not in warnings
+    assert " info node=" in machine.run("journalctl -u paxoskv")
+
+
+def test_a_stop_is_clean_and_finishes_the_scripts_in_flight(machine):
+    script = "for i = 1, 5e5 do end return redis.call('incr', KEYS[1])"
+    wait_for_reply("EVAL", script, 1, "warm-up")
+    replies = []
+
+    def run_scripts():
+        with connect() as client, contextlib.suppress(redis.ConnectionError):
+            while True:
+                try:
+                    replies.append(client.eval(script, 1, "counter"))
+                except redis.ResponseError as error:
+                    replies.append(str(error))
+
+    with ThreadPoolExecutor() as pool:
+        clients = [pool.submit(run_scripts) for _ in range(2)]
+        try:
+            wait_for(lambda: sum(isinstance(reply, int) for reply in replies) >= 4)
+        finally:
+            machine.run("systemctl stop paxoskv")
+    for client in clients:
+        client.result()
+    state = show(machine, "paxoskv", "ActiveState", "Result", "ExecMainStatus")
+    machine.run("systemctl start paxoskv")
+
+    assert state == ("inactive", "success", "0")
+    assert [reply for reply in replies if "worker" in str(reply)] == []
+    assert int(wait_for_reply("GET", "counter")) >= max(reply for reply in replies if isinstance(reply, int))
+
+
+def test_systemd_restarts_a_killed_node(machine):
+    machine.run("systemctl kill --kill-whom=main --signal=KILL paxoskv")
+    wait_for(lambda: show(machine, "paxoskv", "ActiveState", "NRestarts") == ("active", "1"))
+    assert wait_for_reply("GET", "greeting") == b"hello"
+
+
+def test_the_node_starts_at_boot(machine):
+    machine.reboot()
+    assert wait_for_reply("GET", "greeting") == b"hello"
+
+
+def test_a_node_with_a_damaged_directory_stays_down_and_logs_the_error(machine):
+    machine.run("systemctl stop paxoskv && truncate --size 0 /var/lib/paxoskv/data/paxoskv.db")
+    machine.run("systemctl start paxoskv")
+    wait_for(lambda: show(machine, "paxoskv", "ExecMainStatus") == ("3",))
+    # A unit that is about to be restarted is "activating".
+    wait_for(lambda: show(machine, "paxoskv", "ActiveState", "SubState", "NRestarts") == ("failed", "failed", "0"))
+    wait_for(lambda: "/var/lib/paxoskv/data" in machine.run("journalctl -u paxoskv -p err"))
+
+
+def test_the_target_starts_and_stops_several_nodes(machine, peers):
+    peers.close()
+    machine.run(f"systemctl disable --now paxoskv && rm -r /var/lib/paxoskv/* {CLONE}/cluster.toml")
+    [create] = commands(example(HOSTS_GUIDE, "config create"))
+    follow(machine, [create.replace("host-a host-b host-c", " ".join(NAMES))])
+    follow(machine, commands(example(HOSTS_GUIDE, "systemctl enable --now")))
+    ports = (7401, 7402, 7403)
+    for port in ports:
+        assert wait_for_reply("PING", port=port)
+
+    follow(machine, commands(example(HOSTS_GUIDE, "systemctl stop paxoskv.target")))
+    for port in ports:
+        assert show(machine, f"paxoskv@{port}", "ActiveState", "Result") == ("inactive", "success")
+        machine.run(f"test -s /var/lib/paxoskv/{port}/paxoskv.db")
