@@ -32,7 +32,8 @@ def follow(machine, lines):
 
 
 def show(machine, unit, *properties):
-    shown = dict(line.split("=", 1) for line in machine.run(f"systemctl show {unit}").splitlines() if "=" in line)
+    output = machine.run(f"systemctl show {unit} --property={','.join(properties)}")
+    shown = dict(line.split("=") for line in output.splitlines())
     return tuple(shown[name] for name in properties)
 
 
@@ -58,6 +59,7 @@ def machine(image, peers, tmp_path_factory):
         with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind hosts /etc/hosts && exec "$@"', "sh"]
         for name in NAMES[1:]:
             serve = [BIN / "paxoskv", "serve", "--config", "cluster.toml", "--node", name, "--data", name]
+            serve += ["--listen-http", f"{ADDRESSES[name]}:7601"]
             log = peers.enter_context((directory / f"{name}.log").open("w"))
             peers.enter_context(running(*with_hosts, *serve, cwd=directory, stderr=log))
 
