@@ -146,7 +146,7 @@ def test_the_target_starts_and_stops_several_nodes(machine, peers):
     for port in ports:
         assert wait_for_reply("PING", port=port)
 
-    follow(machine, commands(example(HOSTS_GUIDE, "systemctl stop paxoskv.target")))
+    machine.run("systemctl stop paxoskv.target")
     for port in ports:
         assert show(machine, f"paxoskv@{port}", "ActiveState", "Result") == ("inactive", "success")
         machine.run(f"test -s /var/lib/paxoskv/{port}/paxoskv.db")
