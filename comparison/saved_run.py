@@ -42,14 +42,14 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
         show(f"repeating {count_of(len(repeats), 'headline row')} with a wide range")
         minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
         systems = [each for each in plan.systems if any(each.name in part.systems for part in repeats)]
-        # With the first parts, so that a failed trial that runs again takes all its samples.
         plan = dataclasses.replace(plan, systems=systems, parts=[*plan.parts, *repeats], minutes=minutes)
         runner.run(plan, results, show, save)
     return results
 
 
 def _lacks_first_rounds(plan: Plan, results: Results) -> bool:
-    return any(str(step) in results.skipped for step in runner.schedule(plan, results))
+    """Whether a trial was skipped or failed. Repeating would run it again, and hide its failure."""
+    return bool(results.failures) or any(str(step) in results.skipped for step in runner.schedule(plan, results))
 
 
 def _continue(results: Results, about: dict[str, Any], again: bool) -> None:

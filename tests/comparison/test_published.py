@@ -11,6 +11,7 @@ from comparison import __main__ as command
 from comparison import headline, published, report, saved_run
 from comparison.systems import ALL
 from paxoskv.tools.compare import interference, machine
+from paxoskv.tools.compare.load import LoadFailed
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Trial
 from paxoskv.tools.compare.scenarios import wide_area
@@ -43,6 +44,8 @@ def prepared(kind, hot_rates):
         def drive(self, load, numbers=()):
             is_hot = load.transaction and load.keys == 10 and self.name == "leaderless"
             rate = next(hot_rates) if is_hot else RATES.get(self.name, 1)
+            if rate is None:
+                raise LoadFailed("a node crashed")
             figures = dict.fromkeys(("p50_ms", "ops_per_busiest_cpu_s", "server_cpu_us"), 1)
             return figures | {"ops_per_s": rate, "errors": {}, "total": {"correct": True}}
 
@@ -115,6 +118,12 @@ def test_a_wide_row_is_repeated_once_and_all_its_rounds_are_pooled(run, repeat, 
     assert f"| {HOT} | {median} |" in headline.overview_table(results)
     assert f"Rows that needed a repeat: 1.\n\n- {HOT}: {words}." in page(results)
     assert run([], "--resume")[1].records == results.records
+
+
+def test_a_repeat_does_not_hide_a_failed_trial(run):
+    code, results = run([10, None, 50, 50, 90, 50, 50, 50, 50])
+    assert code != 0
+    assert len(results.failures) == 1
 
 
 def test_a_resumed_run_keeps_the_published_plan(run):

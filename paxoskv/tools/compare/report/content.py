@@ -74,7 +74,8 @@ def _describe_other_load(results: Results) -> str:
 def warnings(results: Results) -> list[str]:
     """Warn if other programs competed for the CPU."""
     shares, found = _trial_shares(results), []
-    if interference.is_busy(before := results.about["machine"].get("other_cpu_share")):
+    runs = [results.about, *results.about.get("resumed", ())]
+    if interference.is_busy(before := max(run.get("machine", {}).get("other_cpu_share") or 0 for run in runs)):
         found.append(f"{before:.0%} of the CPU before the run")
     if busy := [each for each in shares if interference.is_busy(each)]:
         found.append(
