@@ -79,7 +79,9 @@ def run(tmp_path, monkeypatch):
 
 def save_at_the_end(save):
     """Saving before each of a hundred trials would take most of a test's time."""
-    return lambda results, path: save(results, path) if results.complete or not results.records else None
+    return lambda results, path: (
+        save(results, path) if results.complete or results.failures or not results.records else None
+    )
 
 
 def page(results):
