@@ -135,8 +135,8 @@ RAFT = (
         "commit in doubt fails definitely",
         "X12",
         _COMMITTER + "commit",
-        "Verdict(COMMIT_UNKNOWN)",
-        "Verdict(Result(18, b'', 0))",
+        "COMMIT_UNKNOWN",
+        "Result(18, b'', 0)",
     ),
     Mutant(
         "sweep ignores guards",
