@@ -27,7 +27,8 @@ INCR_OF_1 = (operations.INCR, b"a", 1, None)
 GET_OF_1 = (operations.GET, b"a", None, None)
 DELETE_OF_1 = (operations.DELETE, b"a", None, None)
 DUEL = Bounds(((1, INCR_OF_1), (2, INCR_OF_1)), states_max=20_000)
-READERS = Bounds(((1, INCR_OF_1), (2, GET_OF_1), (2, GET_OF_1)), states_max=40_000)
+# A node's second read asks the quorum that answered its first, so only two nodes' reads can disagree without a timeout.
+READERS = Bounds(((1, INCR_OF_1), (2, GET_OF_1), (3, GET_OF_1)), states_max=40_000)
 READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks=True, states_max=20_000)
 
 
