@@ -84,7 +84,8 @@ def test_the_simulator_catches_each_mutant_that_needs_a_slow_journal(mutant: Met
 def test_the_simulator_catches_each_transaction_mutant(mode: str, mutant: Mutant) -> None:
     simulations = run.Simulations(mode, 3, 30, transaction_mutants.CHANGES.get(mutant.name, ()), transactions=True)
     # A mutant that merely crashes the layer, or makes the history too hard, says nothing about the checks.
-    _find(mutant, mode, simulations.configuration, ("exception", "undecided"))
+    failing = _find(mutant, mode, simulations.configuration, ("exception", "undecided"))
+    assert run.simulate(failing).failure is None, "the run also fails without the mutant"
 
 
 def _candidates(drawn: int, schedule: int, count: int):

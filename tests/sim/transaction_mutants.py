@@ -184,6 +184,15 @@ CHANGES = {
         "reads=0.1",
         "hot=0",
     ),
+    # A read must lose its first lock before it gets the second, and a write of both keys must fit in between. So most
+    # messages are fast, and a few outlast a probe's timeout, but not the election timeout.
+    "outcome without writes is not committed": (
+        *("operations=120", "clients=6", "keys=2", "workload=append", "expiring=0", "transactions=1", "think_s=0"),
+        *("pipelines=0", "crowding=0", "in_flight=65536", "backlog_bytes=33554432"),
+        *("delay_s_min=0.0001", "delay_s_max=0.0003", "commit_s_min=0.0001", "commit_s_max=0.0002"),
+        *("faults=", "loss=0", "straggle=0.1", "straggle_times=400", "in_order=false"),
+        *("election_s=1", "timeout_s_min=2", "timeout_s_max=2"),
+    ),
     "read does not repeat": (
         *("operations=120", "clients=6", "keys=3", "workload=append", "expiring=0", "transactions=0.5", "reads=0.7"),
         *("faults=", "straggle=0.1", "in_order=false"),
