@@ -61,14 +61,34 @@ def test_a_stop_signals_the_node_but_not_its_script_worker():
     ],
 )
 def test_the_installed_command_defaults_to_the_configured_nodes(tmp_path, file, given, expected):
+    assert run_installed_command(tmp_path, file, given, "get", "a key") == f"{expected}|get|a key|"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("command", "given", "expected"),
+    [
+        ("member apply", "", "unset"),
+        ("config add-host d", "", "unset"),
+        ("config replace-host c", "", "unset"),
+        ("member apply", "b:2", "b:2"),
+        ("lock job -- program", "", "a:1"),
+    ],
+)
+def test_the_installed_nodes_do_not_override_those_of_a_given_file(tmp_path, command, given, expected):
+    output = run_installed_command(tmp_path, 'client = "a:1"', given, *command.split(), "--config", "staging.toml")
+    assert output.partition("|")[0] == expected
+
+
+def run_installed_command(tmp_path, file, given, *arguments):
+    """Return the endpoints and the arguments that the wrapper passes on."""
     script = (DEPLOY / "paxoskv.sh").read_text().replace("/etc/paxoskv/", "").replace("/opt/paxoskv/bin/", "sh ")
     (tmp_path / "paxoskv").write_text('printf "%s|" "${PAXOSKV_ENDPOINTS-unset}" "$@"')
     if file is not None:
         (tmp_path / "cluster.toml").write_text(file)
     environment = {"PATH": os.environ["PATH"]} | ({"PAXOSKV_ENDPOINTS": given} if given else {})
-    command = ["sh", "-c", script, "paxoskv", "get", "a key"]
-    output = subprocess.check_output(command, cwd=tmp_path, env=environment, stderr=subprocess.STDOUT, text=True)
-    assert output == f"{expected}|get|a key|"
+    command = ["sh", "-c", script, "paxoskv", *arguments]
+    return subprocess.check_output(command, cwd=tmp_path, env=environment, stderr=subprocess.STDOUT, text=True)
 
 
 def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_behind():
