@@ -265,7 +265,8 @@ def test_a_signal_lets_start_finish_and_then_heals_and_deletes(endpoints, kv, nu
 
 @extended
 def test_repeated_interrupts_during_heal_are_answered_and_print_the_cleanup(endpoints, kv):
-    heal = "touch began; until test -e go; do sleep 0.05; done"
+    # This command outlives `verify`, so it must end even if the test's directory is deleted first.
+    heal = "touch began; while test -e began; do sleep 0.05; done"
     options = ["--endpoints", endpoints, "--prefix", "thrice/", "--clients", "3", "--duration", "600", "--json"]
     command = [*VERIFY, *options, "--fault-duration", "0.01", "--fault-command", "cut", "true", heal]
     with started(command, stderr=subprocess.PIPE) as process:
@@ -277,7 +278,7 @@ def test_repeated_interrupts_during_heal_are_answered_and_print_the_cleanup(endp
             process.send_signal(signal.SIGINT)
             _, errors = process.communicate(timeout=60)
         finally:
-            Path("go").touch()
+            Path("began").unlink(missing_ok=True)
     assert process.returncode in (130, -signal.SIGINT)
     assert "To heal it, run: (cd " in errors
     assert "same login: paxoskv delete" in errors
