@@ -100,7 +100,7 @@ def main(
 
     \b
     Examples:
-        python -m comparison                                  # the published run, about 35 minutes
+        python -m comparison                                  # the published run, about 40 minutes
         python -m comparison --repeat 3                       # every scenario, over an hour
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure

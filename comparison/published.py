@@ -103,7 +103,7 @@ def describe_repeats(results: Results) -> str:
         f"The {len(HEADLINES)} rows of the project's README have {ROUNDS} rounds, and other figures {OTHER_ROUNDS}. If "
         f"a system's range in such a row is wider than half its median (and than {RESOLUTION_MS:g} ms, after a fault), "
         f"the row is repeated once on all its systems, for {REPEAT_ROUNDS} rounds. All rounds are pooled, and none is "
-        f"dropped. Rows that needed a repeat: {len(wide)}."
+        f"dropped. Other figures are not repeated, even if they are wide. Rows that needed a repeat: {len(wide)}."
     )
     lines = []
     for row in wide:

@@ -11,7 +11,7 @@ from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import format_number
 
 _COMMANDS: Final = """\
-    make compare                                                # the published run, about 35 minutes
+    make compare                                                # the published run, about 40 minutes
     .venv/bin/python -m comparison --resume --minutes 30        # continue a run
     .venv/bin/python -m comparison --scenario ycsb,hot-key --out more/results.json
     .venv/bin/python -m comparison --render                     # regenerate this page
@@ -100,6 +100,8 @@ def _provenance(results: Results, source: Path) -> str:
     period = f"from {about['began']} to {about.get('ended', '?')}"
     tree = {True: " with a clean working tree", False: " with uncommitted changes", None: ""}[about.get("clean")]
     lines = [f"Commit `{about['commit'] or 'unknown'}`{tree}, {period}: [raw results]({source})."]
+    if (load := about["machine"].get("load_before")) is not None:
+        lines.append(f"The load average of the minute before the run was {load:g}.")
     for run in about.get("resumed", ()):
         action = f"Repeated {', '.join(run['again'])}" if run.get("again") else "Resumed"
         machine = about["machine"] | run.get("machine", {})

@@ -38,8 +38,9 @@ def test_the_published_files_match_the_raw_results():
     [
         (Path(__file__).with_name("recorded.json"), "--render", "| paxoskv (leaderless) |"),
         (RESULTS, "--predict", "Extrapolated, not measured"),
+        (RESULTS, "--render", "load average"),
     ],
-    ids=["released results", "extrapolation"],
+    ids=["released results", "extrapolation", "earlier load"],
 )
 def test_saved_results_are_rendered(tmp_path, source, option, text):
     result = CliRunner().invoke(main, [option, "--out", str(shutil.copy(source, tmp_path))], catch_exceptions=False)
