@@ -66,7 +66,9 @@ class Workload:
             is_sent = False
             try:
                 if writes and self.has_ids and "Idempotency-Key" not in headers:
-                    async with self.session.get(url + "id", raise_for_status=True) as response:
+                    # Ask another node, or a failed one would almost never be sent the write.
+                    issuer = self.urls[(first + attempt - 1) % len(self.urls)]
+                    async with self.session.get(issuer + "id", raise_for_status=True) as response:
                         headers["Idempotency-Key"] = await response.text()
                 is_sent = True
                 async with self.session.request(method, url + path, data=body or None, headers=headers) as response:
