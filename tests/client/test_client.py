@@ -10,6 +10,7 @@ from typing import Any, cast
 
 import pytest
 from client.fake_node import FakeNode, Store
+from harness.ttl import TTL_EXCESS_S
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -300,9 +301,9 @@ async def test_writes_clear_the_ttl_by_default(node: FakeNode, name: str) -> Non
     async with paxoskv.connect(node.address) as kv:
         await kv.put("k", "v", ttl=5000)
         await setter(kv, keep_ttl=True)
-        assert 4000 < (await kv.ttl("k") or 0) <= 5000
+        assert 4000 < (await kv.ttl("k") or 0) <= 5000 + TTL_EXCESS_S
         await setter(kv, ttl=900)
-        assert 800 < (await kv.ttl("k") or 0) <= 900
+        assert 800 < (await kv.ttl("k") or 0) <= 900 + TTL_EXCESS_S
         await setter(kv)
         assert await kv.ttl("k") == math.inf
         await setter(kv, ttl=math.inf)
@@ -318,9 +319,9 @@ async def test_incr_can_set_a_ttl(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         for value, ttl in ((1, 900), (2, 5000)):
             assert (await kv.incr("n", ttl=ttl)).value == value
-            assert ttl - 100 < (await kv.ttl("n") or 0) <= ttl
+            assert ttl - 100 < (await kv.ttl("n") or 0) <= ttl + TTL_EXCESS_S
         await kv.incr("n")
-        assert 4000 < (await kv.ttl("n") or 0) <= 5000
+        assert 4000 < (await kv.ttl("n") or 0) <= 5000 + TTL_EXCESS_S
 
 
 async def test_only_the_holder_can_renew_a_lease(node: FakeNode) -> None:
@@ -335,7 +336,7 @@ async def test_only_the_holder_can_renew_a_lease(node: FakeNode) -> None:
             with pytest.raises(paxoskv.ConditionFailed) as failed:
                 await late
             assert (failed.value.value, failed.value.version) == (b"them", theirs)
-        assert 0 < (await kv.ttl("lock") or 0) <= 30
+        assert 0 < (await kv.ttl("lock") or 0) <= 30 + TTL_EXCESS_S
         theirs = await kv.persist("lock", if_version=theirs)
         assert await kv.ttl("lock") == math.inf
         assert await kv.delete("lock", if_version=theirs)

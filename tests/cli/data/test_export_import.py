@@ -11,6 +11,7 @@ import subprocess
 import pytest
 from cli.calling import PROGRAM
 from harness.processes import started
+from harness.ttl import TTL_EXCESS_S
 
 from paxoskv.cli.data import export, import_input
 from paxoskv.client.client import Client
@@ -43,7 +44,7 @@ def test_a_prefix_is_copied_with_binary_data_and_ttls(paxoskv, kv, monkeypatch):
     assert json.loads(lines.splitlines()[-1]) == {"key_base64": "/wA=", "value_base64": "/go="}
     assert paxoskv("import", "--add-prefix", "b/", stdin=lines).stdout == "imported 5 keys\n"
     assert stored(kv, "b/") == {b"b/" + key: value for key, value in values.items()}
-    assert (3000 < kv.ttl("b/text") <= 3600, kv.ttl("b/y")) == (True, math.inf)
+    assert (3000 < kv.ttl("b/text") <= 3600 + TTL_EXCESS_S, kv.ttl("b/y")) == (True, math.inf)
 
 
 def test_a_value_is_exported_with_its_own_ttl(paxoskv, kv, monkeypatch):

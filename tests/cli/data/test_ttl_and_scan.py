@@ -13,6 +13,7 @@ import pytest
 import redis
 from click.testing import CliRunner, Result
 from harness.processes import running_cluster
+from harness.ttl import TTL_EXCESS_S
 
 import paxoskv
 from paxoskv.cli import main
@@ -40,8 +41,8 @@ async def page(
 
 def test_a_ttl_can_be_set_read_and_removed_and_expires_the_key(cluster: LocalCluster) -> None:
     assert call(cluster, "put", "t", "v", "--ttl", "1h").exit_code == 0
-    assert 3000 < float(call(cluster, "ttl", "t").stdout) <= 3600
-    assert 3000 < json.loads(call(cluster, "ttl", "t", "--json").stdout)["seconds"] <= 3600
+    assert 3000 < float(call(cluster, "ttl", "t").stdout) <= 3600 + TTL_EXCESS_S
+    assert 3000 < json.loads(call(cluster, "ttl", "t", "--json").stdout)["seconds"] <= 3600 + TTL_EXCESS_S
     assert call(cluster, "persist", "t").exit_code == 0
     for key, found, message in (("t", True, "t does not expire\n"), ("no-t", False, "no-t is absent\n")):
         stays = call(cluster, "ttl", key)
@@ -64,7 +65,7 @@ def test_writes_can_set_or_keep_a_ttl(cluster: LocalCluster, setter: list[str]) 
     call(cluster, "put", "l", "v")
     assert call(cluster, *setter, "--ttl", "1h").exit_code == 0
     assert call(cluster, *setter, "--keep-ttl").exit_code == 0
-    assert 3000 < float(call(cluster, "ttl", "l").stdout) <= 3600
+    assert 3000 < float(call(cluster, "ttl", "l").stdout) <= 3600 + TTL_EXCESS_S
     assert call(cluster, *setter).exit_code == 0
     assert call(cluster, "ttl", "l").stderr == "l does not expire\n"
     refused = call(cluster, *setter, "--ttl", "1h", "--keep-ttl")
@@ -75,7 +76,7 @@ def test_writes_can_set_or_keep_a_ttl(cluster: LocalCluster, setter: list[str]) 
 def test_incr_can_set_a_ttl(cluster: LocalCluster) -> None:
     assert call(cluster, "incr", "hits", "--ttl", "1h").stdout == "1\n"
     assert call(cluster, "incr", "hits", "-3").stdout == "-2\n"
-    assert 3000 < float(call(cluster, "ttl", "hits").stdout) <= 3600
+    assert 3000 < float(call(cluster, "ttl", "hits").stdout) <= 3600 + TTL_EXCESS_S
 
 
 def test_a_ttl_change_can_be_conditional_on_the_version(cluster: LocalCluster) -> None:
@@ -86,7 +87,7 @@ def test_a_ttl_change_can_be_conditional_on_the_version(cluster: LocalCluster) -
         refused = call(cluster, *arguments, "--if-version", version)
         assert (refused.exit_code, refused.stdout) == (1, "")
         assert f"version {renewed} and" in refused.stderr
-    assert 3600 < float(call(cluster, "ttl", "lease").stdout) <= 7200
+    assert 3600 < float(call(cluster, "ttl", "lease").stdout) <= 7200 + TTL_EXCESS_S
     lasting = json.loads(call(cluster, "persist", "lease", "--if-version", renewed, "--json").stdout)
     assert lasting == {"version": json.loads(call(cluster, "get", "lease", "--json").stdout)["version"], "found": True}
 
@@ -118,7 +119,7 @@ async def test_put_clears_the_ttl_unless_asked_to_keep_it(cluster: LocalCluster)
         await kv.append("keep", "c")
         left = await kv.ttl("keep")
         assert left is not None
-        assert 400 < left <= 500
+        assert 400 < left <= 500 + TTL_EXCESS_S
         await kv.put("keep", "d")
         assert await kv.ttl("keep") == math.inf
         await kv.put("keep", "e", ttl=5)

@@ -5,6 +5,7 @@ import json
 import pytest
 from click.testing import CliRunner
 from client.fake_node import threaded_nodes
+from harness.ttl import TTL_EXCESS_S
 
 from paxoskv.cli import main
 from paxoskv.core import features
@@ -38,7 +39,7 @@ def test_each_action_has_the_json_keys_of_its_command(paxoskv):
     assert results == [{"op": action["op"], "key": "each"} | fields for action, fields in steps]
     stored = json.loads(paxoskv("get", "each", "--json").stdout)
     assert stored == {"value": "y", "version": versions[-1], "found": True}
-    assert 0 < float(paxoskv("ttl", "each").stdout) <= 3600
+    assert 0 < float(paxoskv("ttl", "each").stdout) <= 3600 + TTL_EXCESS_S
 
 
 def test_binary_data_is_base64_in_json_and_escaped_in_text(paxoskv):

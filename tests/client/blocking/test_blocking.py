@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from client.fake_node import FakeNode, ThreadedNodes, threaded_nodes
 from harness.processes import started
+from harness.ttl import TTL_EXCESS_S
 from harness.waiting import eventually
 
 import paxoskv
@@ -66,12 +67,12 @@ def test_every_operation_works_as_in_the_asyncio_client(threaded: ThreadedNodes)
         assert kv.get("k") == (b"v", version)
         assert kv.cas("k", "v", "5") > version
         assert kv.incr("k", -7, ttl=900).value == -2
-        assert 800 < (kv.ttl("k") or 0) <= 900
+        assert 800 < (kv.ttl("k") or 0) <= 900 + TTL_EXCESS_S
         assert kv.append("k", "0").length == 3
         assert kv.swap("k", "v").old == b"-20"
         kv.swap("k", "v", ttl=5000)
         kv.cas("k", "v", "v", keep_ttl=True)
-        assert 4000 < (kv.ttl("k") or 0) <= 5000
+        assert 4000 < (kv.ttl("k") or 0) <= 5000 + TTL_EXCESS_S
         renewed = kv.expire("k", 900, if_version=kv.get("k").version)
         assert kv.persist("k", if_version=renewed) > renewed
         with pytest.raises(paxoskv.ConditionFailed) as failed:

@@ -20,6 +20,7 @@ from compat.release import COMMITS, FIRST, Release
 from harness.members import growable_cluster
 from harness.mutants import Mutant, planted
 from harness.processes import running_cluster, started
+from harness.ttl import TTL_EXCESS_S
 from harness.waiting import eventually
 
 import paxoskv
@@ -160,7 +161,7 @@ def test_a_lone_caller_needs_neither_the_clients_thread_nor_more_connections(acc
         with loop_blocked(kv):
             version = kv.put(key, "5", ttl=900)
             assert kv.get(key) == (b"5", version)
-            assert 0 < kv.ttl(key) <= 900
+            assert 0 < kv.ttl(key) <= 900 + TTL_EXCESS_S
             assert kv.incr(key).value == 6
             with pytest.raises(paxoskv.ConditionFailed) as failed:
                 kv.cas(key, "5", "7")

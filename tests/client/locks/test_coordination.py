@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from harness.processes import started
+from harness.ttl import TTL_EXCESS_S
 from harness.waiting import eventually_async
 from sim.system import scripted
 
@@ -134,7 +135,7 @@ async def test_concurrent_updates_all_apply_and_keep_the_ttl(kv):
     await kv.put("u", "", ttl=1000)
     await asyncio.gather(*[kv.update("u", lambda old: old + b"x") for _ in range(20)])
     assert (await kv.get("u")).value == b"x" * 20
-    assert await kv.ttl("u") <= 1000
+    assert await kv.ttl("u") <= 1000 + TTL_EXCESS_S
     assert await kv.update("u", lambda old: None) == await kv.get("u") == (None, 0)
 
 

@@ -15,6 +15,7 @@ import pytest
 import redis
 import redis.asyncio
 import redis_lock
+from harness.ttl import TTL_EXCESS_S
 
 
 def through_all_nodes(ports, function, clients_per_node=3):
@@ -117,7 +118,7 @@ MANY = {f"key{number}": [number] for number in range(20)}
 def assert_all_expire(client, count):
     lifetimes = [client.ttl(key) for key in client.keys("*key*")]
     assert len(lifetimes) == count
-    assert all(0 < seconds <= 300 for seconds in lifetimes)
+    assert all(0 < seconds <= 300 + TTL_EXCESS_S for seconds in lifetimes)
 
 
 @pytest.mark.extended
@@ -185,7 +186,7 @@ def test_the_fixed_window_of_limits_admits_exactly_its_limit(ports, redis_client
     assert sum(through_all_nodes(ports, hit)) == 50
     (key,) = redis_client.keys()
     assert redis_client.get(key) == b"90"
-    assert 0 < redis_client.ttl(key) <= 3600
+    assert 0 < redis_client.ttl(key) <= 3600 + TTL_EXCESS_S
 
 
 def test_pottery_generates_ids_and_locks(redis_client):

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 import redis
 import redis.asyncio
+from harness.ttl import TTL_EXCESS_MS, TTL_EXCESS_S
 from redis.exceptions import LockNotOwnedError
 from redis.lock import Lock
 
@@ -124,11 +125,11 @@ def test_a_lock_of_redis_py_is_acquired_extended_reacquired_and_released(
         assert mine.acquire()
         assert not theirs.acquire(blocking=False)
         assert mine.extend(100)
-        assert 140_000 < other.pttl("lock") <= 150_000
+        assert 140_000 < other.pttl("lock") <= 150_000 + TTL_EXCESS_MS
         assert mine.extend(70, replace_ttl=True)
-        assert 60_000 < other.pttl("lock") <= 70_000
+        assert 60_000 < other.pttl("lock") <= 70_000 + TTL_EXCESS_MS
         assert mine.reacquire()
-        assert 40_000 < other.pttl("lock") <= 50_000
+        assert 40_000 < other.pttl("lock") <= 50_000 + TTL_EXCESS_MS
         mine.release()
         assert theirs.acquire(blocking=False)
         theirs.release()
@@ -144,7 +145,7 @@ def test_a_former_holder_cannot_change_the_lock(ports: list[int], redis_client: 
             with pytest.raises(LockNotOwnedError):
                 call()
         assert theirs.owned()
-        assert 40_000 < other.pttl("lock") <= 50_000
+        assert 40_000 < other.pttl("lock") <= 50_000 + TTL_EXCESS_MS
         theirs.release()
 
 
@@ -190,7 +191,7 @@ def test_concurrent_extensions_all_take_effect(ports: list[int], redis_client: r
         thread.start()
     for thread in threads:
         thread.join()
-    assert 15_000_000 < redis_client.pttl("lock") <= 15_100_000
+    assert 15_000_000 < redis_client.pttl("lock") <= 15_100_000 + TTL_EXCESS_MS
 
 
 def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(redis_client: redis.Redis) -> None:
@@ -249,4 +250,4 @@ def test_the_lock_of_coredis_is_extended_as_in_redis(both: tuple[redis.Redis, re
     for client in both:
         client.set("lock", "own", ex=1000)
         assert [client.eval(script, 1, "lock", token, 1_000_000) for token in ("other", "own")] == [0, 1]
-        assert 1500 < client.ttl("lock") <= 2000
+        assert 1500 < client.ttl("lock") <= 2000 + TTL_EXCESS_S

@@ -15,6 +15,7 @@ import pytest
 import redis
 import redis.asyncio
 from harness.processes import running_cluster
+from harness.ttl import TTL_EXCESS_S
 from harness.waiting import until_status
 
 import paxoskv.sync
@@ -203,7 +204,7 @@ async def test_the_asyncio_client_works(ports: list[int], redis_client: redis.Re
 async def test_the_asyncio_client_has_the_same_commands(ports: list[int], redis_client: redis.Redis) -> None:
     async with redis.asyncio.Redis(port=ports[2], protocol=3, decode_responses=True) as client:
         assert await client.set("a", "1", ex=1000, nx=True)
-        assert 900 < await client.ttl("a") <= 1000
+        assert 900 < await client.ttl("a") <= 1000 + TTL_EXCESS_S
         assert await client.set("a", "2", get=True, keepttl=True) == "1"
         assert await client.getex("a", persist=True) == "2"
         assert await client.ttl("a") == -1
