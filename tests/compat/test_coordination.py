@@ -147,7 +147,7 @@ async def test_a_current_client_coordinates_through_released_nodes(release, mode
 @pytest.mark.parametrize(("commit", "verdict"), [(FIRST, None), (SECOND, "ok")])
 def test_verify_tests_the_locks_of_a_released_cluster_if_it_has_them(release, verdict, tmp_path):
     with released_cluster(release, tmp_path, "paxos", 1) as cluster:
-        options = ["--endpoints", *cluster.endpoints, "--duration", "0.5", "--out", str(tmp_path / "out"), "--json"]
+        options = ["--endpoints", *cluster.endpoints, "--duration", "2", "--out", str(tmp_path / "out"), "--json"]
         summary = json.loads(subprocess.check_output([sys.executable, "-m", "paxoskv", "verify", *options]))
     assert summary["verdict"] == "ok"
     assert (summary["locks"] and summary["locks"]["verdict"]) == verdict

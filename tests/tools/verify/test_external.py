@@ -26,7 +26,8 @@ from paxoskv.tools.verify.lock_history import LockHistory, LockReport
 from paxoskv.wire.net import collector
 
 VERIFY = (sys.executable, "-m", "paxoskv", "verify")
-SHORT = ("--duration", "0.5", "--clients", "3", "--no-locks")
+# A run without an acknowledged write does not pass, so it must outlast a stall of a busy machine.
+SHORT = ("--duration", "2", "--clients", "3", "--no-locks")
 RECORD = 'echo "{} $FAULT_HOST:$FAULT_PORT" >> calls'
 START, HEAL = RECORD.format("start"), RECORD.format("heal")
 extended = pytest.mark.extended
@@ -88,7 +89,7 @@ def test_a_run_without_faults_claims_none(verify, cluster):
 
 @extended
 def test_a_long_garbage_collection_does_not_shorten_the_load(verify, monkeypatch):
-    monkeypatch.setattr(collector.gc, "collect", lambda *generation: time.sleep(0.6))
+    monkeypatch.setattr(collector.gc, "collect", lambda *generation: time.sleep(2.1))
     _, summary = verify()
     assert summary["writes_acknowledged"] > 0
 
@@ -158,7 +159,7 @@ def test_an_error_still_heals_and_deletes(verify, kv, monkeypatch):
 @extended
 def test_faults_take_turns_and_are_healed_on_the_node_that_they_struck(verify):
     faults = ("--fault-command", "one", START, HEAL, "--fault-command", "two", START, HEAL)
-    done, summary = verify(*faults, "--duration", "2")
+    done, summary = verify(*faults)
     assert done.exit_code == 0
     names, nodes = zip(*[fault["text"].split() for fault in summary["faults"]], strict=True)
     assert names[:2] == ("one", "two")
@@ -169,7 +170,7 @@ def test_faults_take_turns_and_are_healed_on_the_node_that_they_struck(verify):
 
 @extended
 def test_a_fault_that_never_ran_is_not_a_pass(verify):
-    done, _ = verify("--fault-command", "cut", START, HEAL, "--fault-duration", "5")
+    done, _ = verify("--fault-command", "cut", START, HEAL, "--fault-duration", "5", "--duration", "0.5")
     assert (done.exit_code, read_calls()) == (3, [])
     assert "no time for cut" in done.stdout
 
@@ -311,14 +312,14 @@ def test_a_user_needs_rights_only_for_the_prefix(tmp_path):
         run_as("root", "user", "add", "shop", "--read", "shop/", "--write", "shop/").check_returncode()
         done = run_as("shop", "verify")
         assert (done.returncode, "--prefix" in done.stderr, "may remain" in done.stderr) == (3, True, False)
-        done = run_as("shop", "verify", "--prefix", "shop/", "--duration", "0.5", "--clients", "3")
+        done = run_as("shop", "verify", "--prefix", "shop/", "--duration", "2", "--clients", "3")
         assert (done.returncode, read_summary()["keys_deleted"]) == (0, True), done.stderr
 
 
 @extended
 @pytest.mark.parametrize("options", [(), ("--transactions",)])
 def test_the_rate_limits_all_clients_together(verify, options):
-    _, summary = verify("--rate", "10", "--locks", *options)
+    _, summary = verify("--duration", "0.5", "--rate", "10", "--locks", *options)
     calls = [sum(counts.values()) for kind, counts in summary["outcomes"].items() if kind not in ("get", "final read")]
     acquires = [summary["locks"][kind]["during_faults"] for kind in ("lock", "semaphore")]
     assert 0 < sum(calls + acquires) <= 5

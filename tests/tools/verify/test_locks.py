@@ -176,7 +176,7 @@ main(sys.argv[1:])
 
 @pytest.mark.extended
 def test_a_broken_lock_fails_the_run_and_can_be_checked_again(cluster, tmp_path):
-    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "1", "--clients", "1", "--out", str(tmp_path)]
+    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "2", "--clients", "1", "--out", str(tmp_path)]
     done = subprocess.run([sys.executable, "-c", BROKEN_LOCK, "verify", *options], capture_output=True, text=True)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "acquisitions: NOT safe" in done.stdout
@@ -195,7 +195,7 @@ def test_a_broken_lock_fails_the_run_and_can_be_checked_again(cluster, tmp_path)
 
 @pytest.mark.extended
 def test_no_locks_leaves_them_out(cluster, tmp_path):
-    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "0.5", "--out", str(tmp_path), "--no-locks"]
+    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "2", "--out", str(tmp_path), "--no-locks"]
     done = subprocess.run([sys.executable, "-m", "paxoskv", "verify", *options], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "locks were not tested" in done.stdout

@@ -240,6 +240,6 @@ def test_an_external_cluster_keeps_the_keys_of_others(shared_cluster, tmp_path):
     endpoints = shared_cluster("raft").endpoints
     with paxoskv.sync.connect(endpoints, timeout=30) as kv:
         version = kv.put("paxoskv-verify/list-0", "mine")
-        summary = verify_in_a_process(tmp_path, "--endpoints", ",".join(endpoints), "--duration", "0.5", "--no-locks")
+        summary = verify_in_a_process(tmp_path, "--endpoints", ",".join(endpoints), "--duration", "2", "--no-locks")
         assert kv.get("paxoskv-verify/list-0") == (b"mine", version)
     assert summary["mode"] == "raft"

@@ -189,7 +189,7 @@ def test_process_faults_are_refused_for_an_external_cluster(closed_port: int) ->
 @pytest.mark.extended
 def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 1) as cluster:
-        arguments = ("--endpoints", cluster.endpoints[0], "--duration", "1", "--out", str(tmp_path / "out"))
+        arguments = ("--endpoints", cluster.endpoints[0], "--duration", "2", "--out", str(tmp_path / "out"))
         done = verify(*arguments, "--faults", "disk-stall")
         assert done.returncode == 2, done.stdout
         assert f"{cluster.endpoints[0]}: this node was not started" in done.stderr
@@ -206,7 +206,7 @@ def test_an_external_cluster_can_be_verified_twice_and_keeps_its_other_keys(tmp_
             endpoints = ",".join(cluster.endpoints)
             out = tmp_path / seed
             done = verify(
-                "--endpoints", endpoints, "--faults", "clock", "--duration", "1", "--seed", seed, "--out", str(out)
+                "--endpoints", endpoints, "--faults", "clock", "--duration", "2", "--seed", seed, "--out", str(out)
             )
             assert done.returncode == 0, done.stdout + done.stderr
             assert "linearizable" in done.stdout
