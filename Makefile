@@ -125,9 +125,13 @@ test-ci: bytecode
 	$(BIN)/python -m pytest $(PARALLEL) -m "(extended or slow) and not release"
 
 # One at a time, even under --jobs, because each uses every core. As in CI, a test that needs a missing program or
-# commit fails instead of being skipped, since no other run would notice.
+# commit fails instead of being skipped, since no other run would notice. The programs on the PATH are checked first,
+# because such a test may come an hour into the run.
+RELEASE_PROGRAMS := curl haproxy jq node prometheus promtool redis-cli redis-server systemd-analyze
 test-release: export CI = 1
-test-release:
+test-release: can-compile
+	@missing=$$(for program in $(RELEASE_PROGRAMS); do command -v $$program >/dev/null || printf ' %s' $$program; done); \
+		[ -z "$$missing" ] || { echo "test-release needs these programs on the PATH:$$missing; .ci/run lists the packages"; exit 1; }
 	$(MAKE) --no-print-directory --jobs 1 test-docs lint-js test-lowest
 	$(MAKE) --no-print-directory test
 	$(MAKE) --no-print-directory --jobs 1 test-long test-compiled
