@@ -116,8 +116,11 @@ class Acceptor:
                 continue  # A duplicate. An equal version is not enough: a restarted sender may have reused it.
             if version >> ballots.STEP_BITS <= record.promised or record.accepted > base:
                 refusals[index] = Refusal(record.key, record.promised, False)  # (P3)
-            elif has_higher_floor and not base:
-                refusals[index] = Refusal(record.key, ballots.ballot_of(self.floor), True)  # (P6)
+            elif not record.accepted and (self.floor > base if base else has_higher_floor):
+                # (P6) The floor stands in for a collected vote. A register without a base covers the request's floors.
+                # One with a base covers only the base: a sender that has lost its promise may have let a later
+                # tombstone be collected.
+                refusals[index] = Refusal(record.key, ballots.ballot_of(self.floor), True)
         return refusals
 
     def accept(

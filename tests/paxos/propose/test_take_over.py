@@ -7,6 +7,7 @@ from harness.rules import Rules
 from paxoskv.core.errors import OutcomeUnknown, Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, OK, PUT, Operation
+from paxoskv.core.retry import TIMESTAMP_MAX
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, make_ballot
 from paxoskv.paxos.messages import Promised, Proposals, Reserved, SyncPage, TakeOver
@@ -419,6 +420,61 @@ def test_a_new_key_starts_from_the_floors_of_its_voter(name):
             registers.decode(register).horizon if name == "floor" else registers.highest_timestamp(register)
         ) == floor
     assert cluster.engine(2).proposer.counters["preemptions"] == 1
+
+
+def collect(cluster, nodes, key):
+    """Run until none of the nodes has a record of the key."""
+    cluster.run_among(nodes, 60.0, until=lambda: not any(cluster.record(node, key).promised for node in nodes))
+    assert not any(cluster.record(node, key).promised for node in nodes)
+
+
+@catches("P6", "a base hides the floor", REFUSE, "self.floor > base if base", "False if base", False)
+@catches(
+    "P6", "the request's floor covers a base", REFUSE, "self.floor > base if base", "has_higher_floor if base", True
+)
+@pytest.mark.parametrize("knows_floors", [False, True])
+def test_a_late_take_over_does_not_build_on_a_vote_from_before_a_collected_tombstone(knows_floors):
+    """The sender loses its promise, so the key's next life is written, deleted and collected below that ballot."""
+    cluster = MovingCluster(take_over=True, sweeps=True, capacity=Capacity(tombstones=1))
+    key = key_where(cluster.map(1), lambda nodes, home: home == 1)
+    reserve(cluster, ABC)
+    cluster.put(ABC, b"", key)
+    cluster.call(ABC, DELETE, None, key)
+    cluster.run_among(seconds=0.02)
+    # Other keys have raised node 3's floors, and with them the ballot of its take-over.
+    floor = make_ballot(5, 1) << STEP_BITS
+    if knows_floors:
+        cluster.engine(3).proposer.take_overs.note_floors(floor, TIMESTAMP_MAX)
+    cluster.engine(3).context.note_floor(make_ballot(5, 1))
+    append(cluster, 3, b"late", key)
+    [late] = cluster.of(3, 2, TakeOver)
+    assert late.message.bases != (0,)
+    cluster.packets.clear()
+    bounce(cluster, 3)
+    cluster.packets.clear()
+    collect(cluster, ABC, key)
+    cluster.engine(3).acceptor.restore_floor(floor)  # So node 3 confirms tombstones that it has never had.
+    for node in (1, 2):
+        cluster.engine(node).context.promise_floor = 0  # Safety must not depend on what a proposer has heard.
+    cluster.put((1, 2), b"", key)
+    deleted = cluster.call((1, 2), DELETE, None, key)
+    assert deleted.status == OK
+    cluster.engine(1).handoff.map_changed()
+    cluster.engine(1).proposer.rounds.clear()
+    collect(cluster, ABC, key)
+    assert late.message.bases[0] < cluster.engine(2).acceptor.floor < late.message.accept_versions[0]
+    cluster.engine(2).receive(3, [late.message], cluster.now)
+    cluster.end_iteration(2)
+    cluster.commit(2)
+    assert not cluster.record(2, key).accepted
+
+
+def test_a_voter_that_has_collected_only_the_base_grants_the_take_over():
+    cluster = owned_by(1)
+    cluster.call(ABC, DELETE)
+    assert cluster.engine(3).acceptor.forget([KEY], [cluster.record(3).accepted])
+    append_among(cluster, (2, 3), b"b")
+    assert not cluster.engine(2).proposer.counters["preemptions"]
 
 
 @catches("P7", "after a move", KEY_STATE + "change_replicas", "self.taken_over_by = None", "pass")
