@@ -104,7 +104,11 @@ class AcceptorService:
             if refusals and acceptor.promise_floor:
                 message = _without_prepares(message, refusals)
         if message.accept_keys:
+            is_take_over = type(message) is TakeOver
             message, screened = acceptor.screen(message)
+            if is_take_over and screened and any([refusal.by_floor for refusal in screened]):
+                # If another peer grants the take-over, no Prepare follows from which the sender could learn the floors.
+                answers.append(Promised(message.number, 0, (), (), (), acceptor.floor, acceptor.time_floor))
             refused, accept_wait = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
             )

@@ -116,6 +116,7 @@ class HintedHandoff(Component):
             self.add(node, (key,))
         else:
             self._later.append((self._context.now + _REFUSED_S, node, key))
+            self._context.wake_by(self._later[0][0])
 
     def _answered(self, peer: int, key: bytes) -> int:
         """Remove an in-flight repair and return its version, or 0 if there is none."""

@@ -9,7 +9,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
-from paxoskv.paxos.messages import Evaluated, Proposals, TakeOver
+from paxoskv.paxos.messages import Evaluated, Proposals, Refusal, TakeOver
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 from paxoskv.paxos.records import Record
 
@@ -188,6 +188,7 @@ class ProposalBatch:
         "number",
         "prepare_keys",
         "preparing",
+        "refusals",
         "resent_at",
         "sent_at",
         "unconfirmed",
@@ -218,6 +219,8 @@ class ProposalBatch:
         self.attempt = 0
         self.acks = Tally(outbox.group)
         """Replicas that answered the whole batch. A refused key is detached before the answer is counted."""
+        self.refusals: dict[bytes, list[int]] | None = None
+        """By refused key: the replicas that lack its write, or none if a refusal came in time to abandon the write."""
         self._accepts_by_key: dict[bytes, PendingAccept] = {}
         self._preparing_by_key: dict[bytes, int] | None = None
 
@@ -248,6 +251,31 @@ class ProposalBatch:
         base_of = dict(zip(take_over.accept_keys, take_over.bases, strict=True))
         bases = tuple([base_of[key] for key in keys])
         return replace(take_over, accept_keys=keys, accept_versions=versions, accept_registers=registers, bases=bases)
+
+    def record_refusals(self, node: int, refusals: tuple[Refusal, ...]) -> None:
+        """Record the Accepts that a replica has refused. Call this before its answer is counted.
+
+        A refusal before the quorum makes the proposer write the key again, to all replicas. A later one finds the
+        write chosen and answered, so only a repair can bring it to that replica.
+        """
+        known = self.refusals = self.refusals or {}
+        is_late = self.acks.has_quorum()
+        for refusal in refusals:
+            if refusal.key not in known:
+                known[refusal.key] = [node] if is_late else []
+            elif known[refusal.key]:
+                known[refusal.key].append(node)
+
+    def keys_missed_by(self, node: int) -> tuple[bytes, ...]:
+        """Return the keys whose Accepts the replica has not answered, or has refused after they were chosen."""
+        if not self.acks.has_vote(node):
+            return self.keys
+        return tuple([key for key, nodes in (self.refusals or {}).items() if node in nodes])
+
+    def accepts_of(self, keys: tuple[bytes, ...]) -> list[PendingAccept]:
+        """Return the general-path Accepts of these keys, unless their registers have been released."""
+        wanted = set(keys)
+        return [accept for accept in self.accepts if accept.key in wanted]
 
     def resent(self, node: int, now: float) -> None:
         """Record a retransmission to `node`."""

@@ -2,7 +2,8 @@
 
 It implements the reference's `Proposer._ask` and `is_chosen`, and adds batching. Each iteration sends one batch
 per replica set. Replicas acknowledge a batch by number and name only the keys they refuse, so counting a vote takes
-constant time. A batch is kept until every replica has answered or hinted handoff takes over.
+constant time. A batch is kept until every replica has answered or is overdue. Hinted handoff then takes over the
+writes that a replica has missed, or has refused after they were chosen.
 """
 
 from collections.abc import Callable, Iterable
@@ -61,7 +62,7 @@ class RoundsHost(Protocol):
 class Rounds:
     """Holds the outboxes and the batches in flight.
 
-    `vote` passes a batch to the local acceptor. `behind` reports the keys that a replica never acknowledged, with
+    `vote` passes a batch to the local acceptor. `behind` reports the keys that a replica has missed or refused, with
     their Accepts if this node has no records of them.
     """
 
@@ -162,11 +163,11 @@ class Rounds:
 
     def on_promised(self, sender: int, message: Promised) -> None:
         """Count a replica's promises."""
+        if message.floor or message.time_floor:
+            self._take_overs.note_floors(message.floor, message.time_floor)
         batch = self.batches.get(message.number)
         if batch is None:
             return
-        if message.floor or message.time_floor:
-            self._take_overs.note_floors(message.floor, message.time_floor)
         start = message.start
         end = start + len(message.accepted)
         refused = {refusal.key for refusal in message.exceptions} if message.exceptions else ()
@@ -194,8 +195,10 @@ class Rounds:
             return False
         if batch.acks.has_vote(sender):
             return True
-        for refusal in message.exceptions:
-            self._refused(batch, refusal)
+        if message.exceptions:
+            for refusal in message.exceptions:
+                self._refused(batch, refusal)
+            batch.record_refusals(sender, message.exceptions)
         is_chosen = batch.acks.add(sender)
         if batch.unconfirmed is not None:
             self._confirm(batch)
@@ -217,6 +220,8 @@ class Rounds:
         if batch is not None:
             for refusal in message.exceptions:
                 self._refused(batch, refusal)
+            if not batch.acks.has_quorum():
+                batch.record_refusals(sender, message.exceptions)  # The full reply repeats them, perhaps too late.
 
     def _refused(self, batch: ProposalBatch, refusal: Refusal, durable_at: int | None = None) -> None:
         """Handle one refusal. `durable_at` is the sender, if its promises for this batch are already on disk."""
@@ -247,6 +252,8 @@ class Rounds:
     def _end(self, batch: ProposalBatch) -> None:
         """Retire a batch that every replica has answered. Parts of their promises may have been lost."""
         del self.batches[batch.number]
+        if batch.refusals is not None:
+            self._hand_off(batch)
         if batch.fast_prepares is not None:
             self._host.fast_path.give_up_prepares(batch)
 
@@ -293,9 +300,7 @@ class Rounds:
             if not message.accept_keys:
                 if not self._extend_wait(batch, lagging) and not batch.is_preparing:
                     finished.append(number)
-                    for node in lagging:
-                        self._behind(node, batch.keys, () if context.node in batch.group.nodes else batch.accepts)
-                    self._request_repair(batch)
+                    self._hand_off(batch)
                 continue
             may_vote = self.voting and context.node in batch.group.nodes and batch.unconfirmed is None
             votes_again = may_vote and not batch.acks.has_vote(context.node)
@@ -351,11 +356,19 @@ class Rounds:
             and all([self._detector.is_in_transit(node, batch.sent_to_at(node), True) for node in awaited])
         )
 
-    def _request_repair(self, batch: ProposalBatch) -> None:
-        """If the local acceptor missed the batch, ask a replica that has it to send the keys back."""
+    def _hand_off(self, batch: ProposalBatch) -> None:
+        """Arrange the repair of every replica that lacks some of the batch's writes.
+
+        This waits until the batch is retired, because handoff sends the local vote, which must be durable by then.
+        """
         context, nodes = self._context, batch.group.nodes
-        if batch.has_steps and context.node in nodes and not batch.acks.has_vote(context.node):
-            for node in nodes:
-                if batch.acks.has_vote(node) and node in context.up:
-                    context.send(node, Missed(batch.keys, context.epoch))
-                    return
+        for node in nodes:
+            if not (keys := batch.keys_missed_by(node)):
+                continue
+            if node != context.node:
+                accepts = () if context.node in nodes else batch.accepts_of(keys)
+                self._behind(node, keys, accepts)
+            elif holders := [
+                peer for peer in nodes if peer != node and batch.acks.has_vote(peer) and peer in context.up
+            ]:
+                context.send(holders[0], Missed(keys, context.epoch))

@@ -190,7 +190,7 @@ def test_a_record_loaded_for_a_repair_is_sent_before_it_is_evicted() -> None:
 
 
 def test_a_periodic_pass_finds_silently_missed_writes() -> None:
-    """The replica refused a step that the others chose. It replied and stayed connected, so nothing else repairs it."""
+    """The replica refused a step that the others chose, and its handoff entry is lost without a reconnect."""
     cluster = Cluster(sweeps=True)
     put(cluster, 1, b"k")
     cluster.settle(30)
@@ -202,6 +202,8 @@ def test_a_periodic_pass_finds_silently_missed_writes() -> None:
     [late] = cluster.of(1, 3, Proposals)
     cluster.exchange(1, 2)
     cluster.packets.append(late)
+    cluster.exchange(1, 3)
+    cluster.engine(1).handoff.map_changed()
     cluster.settle(300)
     assert stored_versions(cluster, 3) != stored_versions(cluster, 1)
     cluster.settle(400)
