@@ -78,6 +78,8 @@ class Capacity:
     """Paxos: how far ahead a node reserves rounds for take-overs. Each restart or lost connection skips that many."""
     repairs: int = 65_536
     """Hinted handoff entries per peer. Read repair covers keys whose entries were dropped."""
+    anti_entropy: bool = True
+    """Paxos: only simulators turn this off, so that it cannot hide a write that a healthy replica has missed."""
     tombstones: int = 1024
     """Paxos: tombstones that their home node may queue for garbage collection."""
     timer_wheel_bytes: int = 32 * 1024 * 1024

@@ -43,7 +43,9 @@ class Sweeps:
         self.gc_scheduler = GcScheduler(context, acceptor, pages, tombstone_gc, promises, self._expire, pace)
         self.anti_entropy = anti_entropy
         trimmer = TableTrimmer(context, records, proposer.renew)
-        self.components: list[Component] = [self.gc_scheduler, trimmer, anti_entropy]
+        self.components: list[Component] = [self.gc_scheduler, trimmer]
+        if context.capacity.anti_entropy:
+            self.components.append(anti_entropy)
 
     def _expire(self, operation: Operation) -> None:
         """Start an internal get of an expired key. The key's owner skips the quorum read."""

@@ -63,7 +63,8 @@ class Liveness:
             self._wait_for_repair()
         if self._configuration.transactions:
             self._probe_contention()
-        self._probe()
+        if not self._configuration.distant_s:  # A healthy run has no faults to recover from.
+            self._probe()
         self._wait_until_idle()
 
     def _wait_for_restarts(self) -> None:

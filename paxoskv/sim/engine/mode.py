@@ -60,6 +60,8 @@ class Mode:
     """A key's state, which is equal on replicas that have converged."""
     content: State
     """Like `state`, but treats a tombstone and a missing key as equal."""
+    progress: Callable[[Engine[Any], bytes | None, bytes], int]
+    """A number that rises with each write of the key that a replica has received, given the same arguments."""
     guard: Callable[[Engine[Any], bytes | None, bytes], bytes]
     """A key's encoded guard, given the same arguments."""
     is_older: Callable[[Engine[Any], bytes, bytes], bool]

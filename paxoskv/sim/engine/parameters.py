@@ -129,6 +129,8 @@ class Configuration:
     """With transactions: fraction of requests that go to the first running node, where they can form groups."""
     group_crashes: float = 0.0
     """Probability that a node crashes in an iteration in which it has a committed group to finish."""
+    distant_s: float = 0.0
+    """Extra delay on one node's links. Above 0, the run is healthy and has no anti-entropy (`replication`)."""
     take_over: float = 0.0
     """Paxos: probability that a node has one-round take-overs enabled when it starts."""
 
@@ -156,6 +158,7 @@ class Configuration:
             tombstones=self.tombstones,
             timer_wheel_bytes=self.cache_bytes // 8,
             repairs=self.repairs,
+            anti_entropy=not self.distant_s,
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,
             page_bytes=self.page_bytes,

@@ -13,7 +13,7 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.messages import Proposals
+from paxoskv.paxos.messages import GcRequest, Proposals
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import decode, is_tombstone
 from paxoskv.sim.engine.configuration import Configuration
@@ -34,6 +34,7 @@ def mode() -> Mode:
         watch,
         _state,
         _content,
+        watch.progress,
         _guard,
         _is_older,
         None,
@@ -85,6 +86,8 @@ class _Watch:
         self._refinement = refinement
         self._disks: dict[int, Disk] = {}
         self._registers: dict[tuple[bytes, int], bytes] = {}
+        self._tombstones: dict[bytes, set[int]] = defaultdict(set)
+        """By key: the versions that a collector has told the replicas to drop."""
         self._queued: dict[int, list[tuple[int, Sequence[Any]]]] = defaultdict(list)
         """Uncommitted rows by node: (sequence number, messages)."""
         self._joins = JoinInvariants()
@@ -130,6 +133,13 @@ class _Watch:
             self._syncs.record_commit(node, journal)
             self._recoveries[node].record_commit(journal)
 
+    def progress(self, engine: Engine[Any], stored: bytes | None, key: bytes) -> int:
+        """Return the version of a replica's vote, or of the last tombstone of the key that its floor covers."""
+        assert isinstance(engine, PaxosEngine)
+        return _record(engine, stored, key).accepted or max(
+            [version for version in self._tombstones[key] if version <= engine.acceptor.floor], default=0
+        )
+
     def _see(self, messages: Iterable[Any]) -> None:
         for message in messages:
             if type(message) is Proposals:
@@ -138,6 +148,9 @@ class _Watch:
                 ):
                     known = self._registers.setdefault((key, version), encoded)
                     assert known == encoded, f"(A3) version {version} of {key!r} carries two registers"
+            elif type(message) is GcRequest and message.drop:
+                for key, version in zip(message.keys, message.versions, strict=True):
+                    self._tombstones[key].add(version)
 
 
 def _record(engine: Engine[Any], stored: bytes | None, key: bytes) -> Record:

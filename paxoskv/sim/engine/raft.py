@@ -24,6 +24,7 @@ def mode() -> Mode:
         Properties(),
         _state,
         _state,
+        _progress,
         _guard,
         _is_older,
         _leads,
@@ -89,6 +90,11 @@ def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
     # Converged nodes must also agree on the term, log position and sessions.
     machine = engine.machine
     return found, engine.election.term, engine.log.last_index, machine.applied, tuple(sorted(machine.sessions.items()))
+
+
+def _progress(engine: Engine[Any], stored: bytes | None, key: bytes) -> int:
+    assert isinstance(engine, RaftEngine)
+    return engine.log.last_index
 
 
 def _guard(engine: Engine[Any], stored: bytes | None, key: bytes) -> bytes:

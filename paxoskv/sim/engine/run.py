@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from paxoskv.sim.engine import history, transaction_history
 from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retries, add_transactions, draw, draw_swarm
 from paxoskv.sim.engine.parameters import Configuration, Wire
+from paxoskv.sim.engine.replication import make_healthy
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.sim.overrides import Parameter, Shrinker, keep_faults, parameters_of, parse
@@ -23,6 +24,7 @@ from paxoskv.sim.workload import key_names
 SHRINK_ATTEMPTS_MAX: Final = 400
 _RETRYING_SHARE: Final = 0.6
 _TRANSACTIONS_SHARE: Final = 0.2
+_HEALTHY_SHARE: Final = 0.08
 _OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
 _OPTIONAL: Final = ("turn_s", "retryable", "pipelines", "drift", "slow_s_max", "commit_stall_s", "trim_stall_s")
@@ -31,7 +33,7 @@ _WIRE_PARAMETERS: Final = parameters_of(Wire, probabilities=("duplicate", "loss"
 _PARAMETERS: Final = {
     **parameters_of(
         Configuration,
-        fixed=("seed", "mode", "moves", "replicas"),
+        fixed=("seed", "mode", "moves", "replicas", "distant_s"),
         positive=("clients", "in_flight", "keys", "nodes", "operations"),
         probabilities=("expiring", "hot", "pipelines", "reads", "retryable", "scan_ends", "sticky", "transactions"),
     ),
@@ -142,11 +144,13 @@ class Simulations:
         drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
+        elif transactions is None and not self.swarm and drawn.new_rng("is healthy").random() < _HEALTHY_SHARE:
+            drawn = make_healthy(drawn, self.nodes)
         if transactions:
             drawn = add_transactions(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
-        return change(add_rare_paths(drawn), self.changes)
+        return change(drawn if drawn.distant_s else add_rare_paths(drawn), self.changes)
 
     def simulate(self, seed: int) -> Report:
         """Run and check one seed. Raises ValueError if the overrides are invalid for it."""

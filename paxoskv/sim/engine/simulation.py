@@ -25,6 +25,7 @@ from paxoskv.sim.engine.moves import Moves
 from paxoskv.sim.engine.network import Network
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
+from paxoskv.sim.engine.replication import ReplicationCheck
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.sim.engine.transaction_workload import TransactionWorkload
@@ -93,6 +94,7 @@ class Simulation:
             timeline, members, configuration, workload.keys, mode.leads is not None, carrier.record_event
         )
         self._liveness = Liveness(timeline, members, configuration, mode, carrier, workload)
+        self._replication = ReplicationCheck(timeline, members, configuration, mode, workload.keys)
 
     def run(self) -> Outcome:
         """Run both phases. The caller checks the returned history for linearizability."""
@@ -100,6 +102,7 @@ class Simulation:
         probed = self._probe_counts()
         try:
             self._run_workload()
+            self._replication.finish()
             self._injector.heal()
             self._liveness.check(self._moves, self._watchers)
         # Each handler uses a different variable because mypyc allows only one type per variable.
@@ -152,6 +155,7 @@ class Simulation:
         # Commits that stall for longer than the election timeout are a fault, which ends with the others.
         if not is_led and not self.configuration.commit_stall_s:
             raise LivenessError("no leader was elected in a fault-free cluster")
+        self._replication.start(self._network)
         self._clients.start()
         bound = self.configuration.operations * (self.configuration.timeout_s_max + 1.0)
         if not self.timeline.run(self.timeline.now + bound, self._clients.have_finished):

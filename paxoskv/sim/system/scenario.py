@@ -47,7 +47,7 @@ ROUTING_COMMANDS: Final = ("route-spread", "route-preferred")
 SUBTLE_FAULTS: Final = ("thin-link", "forget-connections", "drifting-clock")
 TRIALS: Final = (
     *("write-burst", "transact-burst", "thin-client", "crawling-client", "thin-peers", "distant-client"),
-    *("forgetful-nat", "drifting-clock", "thin-move", "repeated-replacement"),
+    *("forgetful-nat", "drifting-clock", "thin-move", "repeated-replacement", "distant-replica"),
 )
 TRIAL_NODES_MIN: Final = 3
 # Faults that wait for a node to run a transaction, and then strike it.
@@ -282,7 +282,7 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
         cache_bytes=1 << 28,
         journal_bytes=1 << 25,
         operations_max=65_536,
-        capacity=Capacity(),
+        capacity=Capacity(anti_entropy=False, tombstones=1) if trial == "distant-replica" else Capacity(),
         page_rows=64,
         window_bytes=1 << 20,
         timer_slack_s=0.0 if trial.endswith("burst") else 0.02,

@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.sim.system.trials import calls, drift, moves
+from paxoskv.sim.system.trials import calls, drift, moves, replication
 from paxoskv.sim.system.trials.trial import Trial, TrialFailed
 
 _TRIALS: Final = {
@@ -17,6 +17,7 @@ _TRIALS: Final = {
     "drifting-clock": drift.drifting_clock,
     "thin-move": moves.thin_move,
     "repeated-replacement": moves.repeated_replacement,
+    "distant-replica": replication.distant_replica,
 }
 
 

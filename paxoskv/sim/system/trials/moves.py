@@ -1,12 +1,11 @@
 """Trials of `member` commands, which must succeed and leave the state that was asked for."""
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
 from paxoskv.client.client import Client
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.paxos.register import user_view
 from paxoskv.sim.system.commands import change_members
 from paxoskv.sim.system.nodes import Server
 from paxoskv.sim.system.trials.trial import Trial, TrialFailed
@@ -79,15 +78,9 @@ async def _run(trial: Trial, kv: Client, change: Replace | SetReplicas) -> None:
 
 
 def _check_copies(trial: Trial, server: Server, values: dict[bytes, bytes]) -> None:
-    """Look into the node, because a read through it would fetch a missing value from the other replicas."""
     if server.node is None:
         raise TrialFailed("member", f"the command has succeeded, but {server.host.name} runs no node")
-    engine: Any = server.node.driver.engine
     placement = Placement(trial.cluster.map)
     for key, value in values.items():
-        if (record := engine.records.resident.get(key)) is None:
-            held = server.drive.database.records.get(key)
-        else:
-            held = record.value if trial.world.scenario.mode == "raft" else user_view(record.register)[0]
-        if server.node.context.id in placement.replicas(key).new and value not in (held or b""):
+        if server.node.context.id in placement.replicas(key).new and not trial.holds(server, key, value):
             raise TrialFailed("member", f"the command has succeeded, but {server.host.name} lacks {key!r}")

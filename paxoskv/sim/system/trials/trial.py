@@ -10,6 +10,9 @@ from paxoskv.client.client import Client
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.limits import Limits
 from paxoskv.core.operations import GET
+from paxoskv.paxos import records as paxos_records
+from paxoskv.paxos.register import user_view
+from paxoskv.raft import records as raft_records
 from paxoskv.sim.system.loop import Host, ProcessLoop
 from paxoskv.sim.system.nodes import Cluster, Server
 from paxoskv.sim.system.world import new_client
@@ -76,6 +79,15 @@ class Trial:
         """Return distinct values for new keys."""
         tokens = [self.world.history.new_token() for _ in range(count)]
         return {b"large/" + token: token.ljust(size, b".") for token in tokens}
+
+    def holds(self, server: Server, key: bytes, value: bytes | None) -> bool:
+        """Whether a running node has this value, or none. A read through it would fetch the value from its peers."""
+        assert server.node is not None
+        engine: Any = server.node.driver.engine
+        record, stored = engine.records.resident.get(key), server.drive.database.records.get(key)
+        if self.world.scenario.mode == "raft":
+            return value == (record or raft_records.Records(0).decode(key, stored)).value
+        return value == user_view((record or paxos_records.Records(0).decode(key, stored)).register)[0]
 
     def limit_bandwidth(self, hosts: Iterable[Host], bits_per_s: float) -> None:
         """Make the hosts' links thin."""
