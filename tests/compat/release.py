@@ -24,7 +24,9 @@ SECOND = "e889a799"
 """Also version 0.1.0. It has no transactions."""
 THIRD = "a4344804"
 """Version 0.2.0."""
-COMMITS = (FIRST, SECOND, THIRD)
+FOURTH = "48a5a3c1"
+"""Version 0.3.0."""
+COMMITS = (FIRST, SECOND, THIRD, FOURTH)
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")
 MODES = ("paxos", "raft")
@@ -32,6 +34,7 @@ SCENARIOS = {
     FIRST: [*itertools.product(MODES, ("clean", "killed"))],
     SECOND: [*itertools.product(MODES, ("killed", "secure", "moving", "replacing")), ("paxos", "sharded")],
     THIRD: [*itertools.product(MODES, ("locked", "moving"))],
+    FOURTH: [],
 }
 """By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 

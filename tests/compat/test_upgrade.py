@@ -12,7 +12,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import FIRST, MODES, SECOND, THIRD, command
+from compat.release import FIRST, FOURTH, MODES, SECOND, THIRD, command
 from paxoskv import check
 from paxoskv.core import features
 from paxoskv.storage.directory import datafile, formats, integrity
@@ -110,8 +110,11 @@ def assert_transactions_work(released_client, endpoints):
     ("commit", "mode", "settings"),
     [
         pytest.param(SECOND, "paxos", {}, id=f"{SECOND}-paxos"),
-        *[pytest.param(commit, "raft", {}, id=f"{commit}-raft") for commit in (SECOND, THIRD)],
-        *[pytest.param(commit, "paxos", SHARDED_SECURE, id=f"{commit}-sharded-secure") for commit in (SECOND, THIRD)],
+        *[pytest.param(commit, "raft", {}, id=f"{commit}-raft") for commit in (SECOND, THIRD, FOURTH)],
+        *[
+            pytest.param(commit, "paxos", SHARDED_SECURE, id=f"{commit}-sharded-secure")
+            for commit in (SECOND, THIRD, FOURTH)
+        ],
     ],
 )
 def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit, mode, settings, tmp_path, monkeypatch):
