@@ -151,7 +151,7 @@ class PaxosEngine:
         context, detector, acceptor, load = self.context, self.detector, self.acceptor, self.storage.load
         self.write_back = WriteBack(context, detector, self._vote)
         self.reader = Reader(context, detector, acceptor, self.write_back, self._propose_read, load)
-        self.handoff = HintedHandoff(context, acceptor, self.write_back, load, self._renew)
+        self.handoff = HintedHandoff(context, acceptor, self.write_back, load, self._renew_above)
         self.proposer = Proposer(context, detector, acceptor, self.durability, self._vote, self._read, self.handoff.add)
         self._ownership.proposing = self.proposer.states
         self.intake = Intake(context, self.records, self.reader, self.proposer, load)
@@ -160,7 +160,7 @@ class PaxosEngine:
     def _build_maintenance(self, sweep_pace: float | None) -> None:
         """Tombstone collection, the bootstrap of a new disk, and the background sweeps unless the pace is None."""
         context, acceptor = self.context, self.acceptor
-        self.tombstone_gc = TombstoneCollector(context, acceptor, self._deliver_locally, self._renew)
+        self.tombstone_gc = TombstoneCollector(context, acceptor, self._deliver_locally, self.proposer.renew)
         self.page_requests = PageRequests(context, self.detector, self.transit)
         self.bootstrap = Bootstrap(
             context, acceptor, self.page_requests, self.durability.journal, self._install_page, self._propose_read
@@ -291,8 +291,8 @@ class PaxosEngine:
         else:
             self.reader.submit(operation, self.records.has((operation.key,)))
 
-    def _renew(self, key: bytes, version: int, above: int = 0) -> None:
-        self.proposer.renew(key, version, above)
+    def _renew_above(self, key: bytes, version: int, promised: int) -> None:
+        self.proposer.renew_above(key, version, promised)
 
     # Reads from storage.
 

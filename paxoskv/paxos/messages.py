@@ -93,8 +93,8 @@ class Promised(Fields, tag=2):
 
     `accepted` and `registers` have one entry per Prepare from index `start`: the highest accepted version (0 for none)
     and its register (None if the Prepare named it as known). Entries of refused keys are meaningless. A large reply
-    comes in parts, each with its own exceptions, and Accepted follows the last. A reply to a take-over has no
-    entries, and only reports the floors that have refused it (P6).
+    comes in parts, each with its own exceptions, and Accepted follows the last. One without entries tells the
+    sender of a take-over the floor and time floor, after a floor has refused it (P6).
     """
 
     number: Number

@@ -113,7 +113,7 @@ def test_a_vote_in_a_checkpoint_is_not_acknowledged_until_it_follows_the_purge_i
 
 
 def test_a_staying_replica_disputes_a_vote_that_is_uncommitted_when_it_reads_its_page() -> None:
-    cluster = MovingCluster(3, sync_grace_s=10.0)
+    cluster = MovingCluster(3, sync_grace_s=10.0, capacity=Capacity(repairs=0))  # Handoff would settle the key.
     for key in (b"a", b"b", b"c", KEY):  # Node 1 owns KEY, which is on the second page.
         cluster.put(ABC, b"0", key)
     for node in ABC:

@@ -12,8 +12,8 @@ LATE_REFUSAL_IGNORED = Mutant(
     "a late refusal counts as an acknowledgement",
     "section 9",
     "paxoskv.paxos.propose.batch:ProposalBatch.record_refusals",
-    "self.acks.has_quorum()",
-    "False",
+    "not self.acks.has_quorum()",
+    "True",
 )
 
 

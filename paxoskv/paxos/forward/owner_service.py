@@ -42,7 +42,7 @@ class OwnerService(Component):
             if len(record.register) > small_bytes(context):
                 continue  # The sender runs phase 1 itself, once its window has room.
             if not record.owned and record.fast_write is None and key not in proposer.states:
-                proposer.write_identity(record, context.now + _TIMEOUT_S, True)
+                proposer.write_identity(key, record, context.now + _TIMEOUT_S, True)
 
     def flush(self) -> None:
         """Send the replies that are ready."""

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from paxoskv.core.probes import Probe
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Refusal
@@ -15,7 +16,6 @@ from paxoskv.paxos.read.write_back import WriteBack
 
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024
-_REFUSED_S: Final = 10.0
 
 _RESENDS_STEP: Final = Probe("non-replica resends a missed write", "paxos")
 
@@ -46,8 +46,8 @@ class HintedHandoff(Component):
         """By (peer, key): the version and register to resend, for keys that this node does not replicate."""
         self._steps_bytes = 0
         self._wake: dict[int, float] = {}
-        self._refused: dict[tuple[int, bytes], tuple[int, int]] = {}
-        """By (peer, key): the refused version and the ballot in the refusal."""
+        self._refused: dict[tuple[int, bytes], tuple[int, int, float]] = {}
+        """By (peer, key): the refused ballot, the ballot in the refusal, and when to propose the key above that."""
         self._later: deque[tuple[float, int, bytes]] = deque()
         """When to recheck keys that a peer refused because of a higher promise."""
         self._awaits_records = False
@@ -101,22 +101,26 @@ class HintedHandoff(Component):
 
     def on_refused(self, node: int, refusal: Refusal) -> None:
         """Schedule a new proposal. After a higher promise, first give that ballot's owner time to write the key."""
-        key = refusal.key
+        context, key = self._context, refusal.key
         version = self._answered(node, key)
         if not version:
             return  # The repair has timed out and is already queued again.
-        if not self._context.is_local(key):
-            return  # Only a replica can propose the value again.
-        if len(self._refused) >= self._context.capacity.repairs:
+        if not context.is_local(key):
+            # Without a record, this node cannot tell whether the owner of a higher promise has written the key.
+            if refusal.by_floor:
+                self._renew(key, version, refusal.promised)
+            return
+        if len(self._refused) >= context.capacity.repairs:
             self.counters["repairs_dropped"] += 1
             self.lost_entries += 1
             return
-        self._refused[node, key] = version, refusal.promised
+        due = context.now if refusal.by_floor else context.now + context.timeout(context.timing.repair_delay_s)
+        self._refused[node, key] = ballot_of(version), refusal.promised, due
         if refusal.by_floor:
             self.add(node, (key,))
         else:
-            self._later.append((self._context.now + _REFUSED_S, node, key))
-            self._context.wake_by(self._later[0][0])
+            self._later.append((due, node, key))
+            context.wake_by(self._later[0][0])
 
     def _answered(self, peer: int, key: bytes) -> int:
         """Remove an in-flight repair and return its version, or 0 if there is none."""
@@ -187,15 +191,27 @@ class HintedHandoff(Component):
                 # Send only durable state (D1).
                 [version], [register] = self._acceptor.store.read([key])
                 size += len(register)
-                refused = self._refused.pop((peer, key), None)
-                if refused is not None and refused[0] == version:
-                    self._renew(key, *refused)
-                elif version:
+                if version and not self._renews(peer, key, version):
                     sent[key] = version
                     self._write_back.accept(peer, key, version, register, self)
             if missing:
                 self._awaits_records = True
                 self._load(missing)
+
+    def _renews(self, peer: int, key: bytes, version: int) -> bool:
+        """If the peer has refused this version's ballot, propose the key above it when that is due, and return True.
+
+        The ballot counts, not the version: a busy key has new steps all the time, and the peer would refuse each.
+        """
+        refused = self._refused.pop((peer, key), None)
+        if refused is None or refused[0] != ballot_of(version):
+            return False
+        _, promised, due = refused
+        if due <= self._context.now:
+            self._renew(key, version, promised)
+        else:
+            self._refused[peer, key] = refused  # `_later` queues the key again.
+        return True
 
     @property
     def waiting(self) -> bool:

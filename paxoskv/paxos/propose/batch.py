@@ -188,7 +188,8 @@ class ProposalBatch:
         "number",
         "prepare_keys",
         "preparing",
-        "refusals",
+        "refused_early",
+        "refused_late",
         "resent_at",
         "sent_at",
         "unconfirmed",
@@ -219,8 +220,10 @@ class ProposalBatch:
         self.attempt = 0
         self.acks = Tally(outbox.group)
         """Replicas that answered the whole batch. A refused key is detached before the answer is counted."""
-        self.refusals: dict[bytes, list[int]] | None = None
-        """By refused key: the replicas that lack its write, or none if a refusal came in time to abandon the write."""
+        self.refused_early: set[bytes] | None = None
+        """Keys that were refused before a quorum had answered. The proposer writes them again, to all replicas."""
+        self.refused_late: dict[int, tuple[bytes, ...]] | None = None
+        """By replica: other keys that it has refused. Their writes were chosen by then, so it needs a repair."""
         self._accepts_by_key: dict[bytes, PendingAccept] = {}
         self._preparing_by_key: dict[bytes, int] | None = None
 
@@ -253,24 +256,16 @@ class ProposalBatch:
         return replace(take_over, accept_keys=keys, accept_versions=versions, accept_registers=registers, bases=bases)
 
     def record_refusals(self, node: int, refusals: tuple[Refusal, ...]) -> None:
-        """Record the Accepts that a replica has refused. Call this before its answer is counted.
-
-        A refusal before the quorum makes the proposer write the key again, to all replicas. A later one finds the
-        write chosen and answered, so only a repair can bring it to that replica.
-        """
-        known = self.refusals = self.refusals or {}
-        is_late = self.acks.has_quorum()
-        for refusal in refusals:
-            if refusal.key not in known:
-                known[refusal.key] = [node] if is_late else []
-            elif known[refusal.key]:
-                known[refusal.key].append(node)
+        """Record the keys that a replica has refused. Call this before its answer is counted."""
+        early = self.refused_early = self.refused_early or set()
+        if not self.acks.has_quorum():
+            early.update([refusal.key for refusal in refusals])
+        elif late := tuple([refusal.key for refusal in refusals if refusal.key not in early]):
+            self.refused_late = {**(self.refused_late or {}), node: late}
 
     def keys_missed_by(self, node: int) -> tuple[bytes, ...]:
         """Return the keys whose Accepts the replica has not answered, or has refused after they were chosen."""
-        if not self.acks.has_vote(node):
-            return self.keys
-        return tuple([key for key, nodes in (self.refusals or {}).items() if node in nodes])
+        return (self.refused_late or {}).get(node, ()) if self.acks.has_vote(node) else self.keys
 
     def accepts_of(self, keys: tuple[bytes, ...]) -> list[PendingAccept]:
         """Return the general-path Accepts of these keys, unless their registers have been released."""

@@ -97,6 +97,7 @@ class KeyState:
         "phase",
         "promises",
         "record",
+        "refused_ballot",
         "round_seen",
         "scheduled",
         "taken_over_by",
@@ -113,6 +114,8 @@ class KeyState:
         self.phase = Phase.IDLE
         self.ballot = 0
         """The ballot in use, or the last one used."""
+        self.refused_ballot = 0
+        """Some replica refuses ballots up to this one, so the owner of such a ballot sends no further step of it."""
         self.round_seen = 0
         """The next ballot must have a higher round."""
         self.attempt = 0
@@ -223,6 +226,11 @@ class KeyState:
     def count_attempt(self) -> None:
         """Lengthen the next timeout or backoff."""
         self.attempt += 1
+
+    def exceed(self, ballot: int) -> None:
+        """Make the next Accept use a higher ballot than this one, even if the key is owned."""
+        self.refused_ballot = max(self.refused_ballot, ballot)
+        self.note_ballot(ballot)
 
     def note_ballot(self, ballot: int) -> None:
         """Make the next Prepare exceed this ballot."""

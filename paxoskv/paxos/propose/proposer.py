@@ -137,26 +137,35 @@ class Proposer(Component):
         state.enqueue(operation)
         return True
 
-    def renew(self, key: bytes, version: int, above: int = 0) -> None:
-        """Propose the key's value again at a new ballot, for replicas that refuse its current version.
-
-        The ballot exceeds `above`, or a quorum could choose it before the lagging replica refuses again.
-        """
+    def renew(self, key: bytes, version: int) -> None:
+        """Propose an idle key's value again at a new ballot, unless its version has changed."""
         context = self._context
         record = self._records.resident.get(key) if context.is_local(key) else None
         # A key state created before the record was loaded has not marked it busy.
         if record is None or record.accepted != version or record.busy or key in self.states:
             return
-        record.disown()  # Another step of this ballot would be refused as well.
-        self.open(key, record).note_ballot(above)
-        self.write_identity(record, context.now + _RENEWAL_S_MAX, False)
+        record.disown()
+        self.write_identity(key, record, context.now + _RENEWAL_S_MAX, False)
 
-    def write_identity(self, record: Record, deadline: float, needs_accept: bool) -> None:
+    def renew_above(self, key: bytes, version: int, promised: int) -> None:
+        """Propose the key's value again for a replica that has refused this version's ballot because of `promised`.
+
+        The new ballot exceeds `promised`, or a quorum could choose it before that replica refuses again. A busy key
+        changes its ballot too, since it may never become idle.
+        """
+        context = self._context
+        record = self._records.resident.get(key) if context.is_local(key) else None
+        if record is not None and ballots.ballot_of(record.accepted) != ballots.ballot_of(version):
+            return  # A later ballot has written the key.
+        (self.states.get(key) or self.open(key, record)).exceed(promised)
+        self.write_identity(key, record, context.now + _RENEWAL_S_MAX, False)
+
+    def write_identity(self, key: bytes, record: Record | None, deadline: float, needs_accept: bool) -> None:
         """Propose the key's register unchanged, as background work. See `InternalReply` for `needs_accept`."""
         self._context.begin_internal_read()
         self._context.background += 1
         reply = InternalReply(self._on_identity_written, needs_accept=needs_accept)
-        self.submit(Operation(operations.GET, record.key, deadline=deadline, reply=reply), record)
+        self.submit(Operation(operations.GET, key, deadline=deadline, reply=reply), record)
 
     def _on_identity_written(self, operation: Operation, result: Result) -> None:
         self._context.background -= 1
@@ -395,8 +404,8 @@ class Proposer(Component):
         wanted = 2 * (len(state.in_doubt) + len(state.waiting) + 1)
         for job in state.forwarded:
             wanted += 2 * len(job.operations)
-        if draft.step + wanted > ballots.STEP_MAX:
-            # Out of steps: move to a new ballot once this one has nothing in flight.
+        if draft.step + wanted > ballots.STEP_MAX or state.ballot <= state.refused_ballot:
+            # Out of steps, or a replica refuses them: move to a new ballot once this one has nothing in flight.
             if not state.accepts:
                 self.renew_ballot(state)
             return False

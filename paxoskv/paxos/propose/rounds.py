@@ -252,7 +252,7 @@ class Rounds:
     def _end(self, batch: ProposalBatch) -> None:
         """Retire a batch that every replica has answered. Parts of their promises may have been lost."""
         del self.batches[batch.number]
-        if batch.refusals is not None:
+        if batch.refused_late is not None:
             self._hand_off(batch)
         if batch.fast_prepares is not None:
             self._host.fast_path.give_up_prepares(batch)
@@ -362,13 +362,12 @@ class Rounds:
         This waits until the batch is retired, because handoff sends the local vote, which must be durable by then.
         """
         context, nodes = self._context, batch.group.nodes
-        for node in nodes:
-            if not (keys := batch.keys_missed_by(node)):
-                continue
-            if node != context.node:
-                accepts = () if context.node in nodes else batch.accepts_of(keys)
-                self._behind(node, keys, accepts)
-            elif holders := [
-                peer for peer in nodes if peer != node and batch.acks.has_vote(peer) and peer in context.up
-            ]:
-                context.send(holders[0], Missed(keys, context.epoch))
+        missed = {node: batch.keys_missed_by(node) for node in nodes}
+        for node, keys in missed.items():
+            if keys and node != context.node:
+                self._behind(node, keys, () if context.node in nodes else batch.accepts_of(keys))
+        if own := missed.get(context.node):
+            # Ask the replica that has most of the batch to send the keys back.
+            peers = [node for node in nodes if node in context.up and batch.acks.has_vote(node)]
+            if peers:
+                context.send(min(peers, key=lambda node: len(missed[node])), Missed(own, context.epoch))

@@ -20,6 +20,7 @@ from paxoskv.sim.engine.timeline import Timeline
 
 DELAY_S_MAX: Final = 1.0
 _SAMPLE_S: Final = 0.1
+_ROUND_S_MAX: Final = 0.02
 # Several rounds of tombstone collection.
 _RUN_S: Final = 3.0
 
@@ -29,6 +30,7 @@ def make_healthy(drawn: Configuration, nodes: int | None = None) -> Configuratio
     rng, usual = drawn.new_rng("healthy"), Capacity()
     nodes = nodes or rng.choice((3, 4, 5, 5, 5))
     clients, operations = rng.choice((2, 4, 8)), (drawn.operations + 1) // 2
+    is_hot = rng.random() < 0.15
     is_paxos = drawn.mode == "paxos"
     return replace(
         drawn,
@@ -56,12 +58,12 @@ def make_healthy(drawn: Configuration, nodes: int | None = None) -> Configuratio
         # A later write or a read would repair a key, so most keys are idle while their tombstones are collected.
         workload=rng.choice(("churn", "churn", "mixed")),
         expiring=0.0,
-        keys=rng.choice((3, 30, 100, 100)),
+        keys=1 if is_hot else rng.choice((3, 30, 100, 100)),
         hot=0.0,
         reads=0.1,
         scanners=0,
         clients=clients,
-        think_s=_RUN_S * clients / operations,
+        think_s=0.0 if is_hot else _RUN_S * clients / operations,
         sweeps=True,
         sweep_pace=0.03,
         cache_bytes=rng.choice((4000, 1 << 28, 1 << 28)),
@@ -97,7 +99,10 @@ class ReplicationCheck:
         distant = most_shared_node(cluster_map)
         for node in set(cluster_map.ids) - {distant}:
             network.link(node, distant).slow_s = network.link(distant, node).slow_s = configuration.distant_s
-        self._is_running = not configuration.wire.loss  # An override may have added loss, which is a fault.
+        # Overrides may have added loss or delays, which are faults.
+        wire = configuration.wire
+        slowest_s = max(configuration.round_s, configuration.slow_s_max, configuration.commit_stall_s)
+        self._is_running = not wire.loss and not wire.straggle and slowest_s < _ROUND_S_MAX
         self._sample()
 
     def finish(self) -> None:

@@ -1,7 +1,7 @@
 """A replica that refuses a write after the others have chosen it gets that write from hinted handoff."""
 
 import pytest
-from harness.moves import KEY, MovingCluster
+from harness.moves import KEY, MovingCluster, key_where
 from harness.rules import Rules
 
 from paxoskv.core.operations import OK, PUT, Operation
@@ -11,6 +11,8 @@ from paxoskv.paxos.messages import Proposals
 
 ROUNDS = "paxos.propose.rounds:Rounds."
 BATCH = "paxos.propose.batch:ProposalBatch."
+PROPOSER = "paxos.propose.proposer:Proposer."
+HANDOFF = "paxos.maintain.hinted_handoff:HintedHandoff."
 rules = Rules()
 catches = rules.catches
 
@@ -33,6 +35,14 @@ def put_with_late_replies(cluster, late, key):
     cluster.packets += [packet for packet in held if packet not in cluster.packets]
 
 
+def abandon_promise(cluster):
+    """Only node 3 gets a Prepare of node 2, whose write then times out."""
+    cluster.engine(3).receive(2, [Proposals(1, (KEY,), (make_ballot(50, 2),), (0,), (), (), ())], cluster.now)
+    cluster.end_iteration(3)
+    cluster.commit(3)
+    cluster.packets.clear()
+
+
 def value_at(cluster, node, key):
     return registers.user_view(cluster.record(node, key).register)[0]
 
@@ -45,8 +55,10 @@ FLOORS = {
 }
 
 
-@catches("repair", "late refusal forgotten", BATCH + "record_refusals", "self.acks.has_quorum()", "False", "time floor")
-@catches("repair", "no handoff at the end", ROUNDS + "_end", "batch.refusals is not None", "False", "promise floor")
+@catches(
+    "repair", "late refusal forgotten", BATCH + "record_refusals", "not self.acks.has_quorum()", "True", "time floor"
+)
+@catches("repair", "no handoff at the end", ROUNDS + "_end", "batch.refused_late is not None", "False", "promise floor")
 @pytest.mark.parametrize("cause", FLOORS)
 def test_a_replica_whose_floor_refuses_a_new_key_late_soon_has_it(cause):
     cluster = warm_cluster()
@@ -88,16 +100,65 @@ def test_a_late_refusal_is_repaired_although_another_replica_never_answers():
 
 def test_a_replica_with_an_abandoned_promise_gets_the_write_that_it_has_refused_late():
     cluster = warm_cluster()
-    cluster.engine(3).receive(2, [Proposals(1, (KEY,), (make_ballot(50, 2),), (0,), (), (), ())], cluster.now)
-    cluster.end_iteration(3)
-    cluster.commit(3)
-    cluster.packets.clear()
+    abandon_promise(cluster)
     put_with_late_replies(cluster, [3], KEY)
-    cluster.run_among(seconds=11.0)
+    cluster.run_among(seconds=0.6)
     assert value_at(cluster, 3, KEY) == b"new"
 
 
-@catches("repair", "every refusal handed off", BATCH + "record_refusals", "if refusal.key not in known", "if True")
+@catches(
+    "repair", "a busy key keeps its ballot", PROPOSER + "_ensure_capacity", "<= state.refused_ballot", "< 0", "promise"
+)
+@catches("repair", "each step is resent", HANDOFF + "_renews", "refused[0] != ballot_of(version)", "True", "promise")
+@pytest.mark.parametrize("cause", ["floor", "promise"])
+def test_a_key_that_is_never_idle_reaches_a_replica_that_refuses_its_ballot(cause):
+    cluster = warm_cluster()
+    if cause == "floor":
+        cluster.engine(3).acceptor.promise_floor = start_of_round(50)
+    else:
+        abandon_promise(cluster)
+    writes, sent_at = [], {}
+    for step in range(100):
+        writes += [Operation(PUT, KEY, b"%d" % step, deadline=cluster.now + 5) for _ in range(2)]
+        cluster.submit(1, *writes[-2:])
+        # A message takes one step of 10 ms, and three to or from node 3.
+        for packet in list(cluster.packets):
+            if step - sent_at.setdefault(id(packet), (step, packet))[0] >= 2 * (3 in (packet.source, packet.target)):
+                cluster.deliver(packet)
+        for node in cluster.up:
+            cluster.commit(node)
+        cluster.tick(0.01)
+    assert int(value_at(cluster, 3, KEY).replace(b"old", b"0")) > 90
+    assert {cluster.result(write).status for write in writes[:-20]} == {OK}
+
+
+@catches(
+    "repair", "a non-replica gives up", HANDOFF + "on_refused", "self._renew(key, version, refusal.promised)", "pass"
+)
+def test_a_coordinator_that_is_no_replica_repairs_a_late_refusal():
+    cluster = MovingCluster(5, 3, take_over=True)
+    key = key_where(cluster.map(1), lambda nodes, home: nodes == (3, 4, 5))
+    cluster.put((4, 3, 5), b"x" * 20_000, key)  # A large value without an owner is not forwarded.
+    cluster.run_among(seconds=0.3)
+    cluster.record(4, key).disown()
+    cluster.engine(3).acceptor.promise_floor = start_of_round(50)
+    operation = Operation(PUT, key, b"new", deadline=cluster.now + 5)
+    cluster.submit(1, operation)
+    held = []
+    while not operation.done:
+        held += [packet for packet in cluster.packets if packet.target == 3]
+        cluster.packets = [packet for packet in cluster.packets if packet.target != 3]
+        if cluster.packets:
+            cluster.deliver(cluster.packets[0])
+        elif not any([cluster.commit(node) for node in cluster.up]):
+            cluster.tick(0.01)
+    assert cluster.engine(1).proposer.counters["proposed_steps"]
+    cluster.packets += held
+    cluster.run_among(seconds=0.1)
+    assert value_at(cluster, 3, key) == b"new"
+
+
+@catches("repair", "every refusal handed off", BATCH + "record_refusals", " if refusal.key not in early", "")
 def test_a_preempted_write_needs_no_handoff():
     cluster = warm_cluster()
     cluster.put((2, 3), b"other")

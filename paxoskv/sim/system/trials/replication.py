@@ -10,6 +10,7 @@ from paxoskv.sim.system.trials.trial import Trial, TrialFailed
 
 # Long enough for tombstones to be checkpointed and collected.
 _COLLECTION_S: Final = 25.0
+_RESTART_S: Final = 3.0
 _KEYS: Final = 12
 
 
@@ -35,9 +36,15 @@ async def distant_replica(trial: Trial) -> None:
     async with trial.connect() as kv:
         # Deleting in one replica set raises floors that the writers of another set do not learn from their own votes.
         deleted = [key for key in trial.draw_values(2 * _KEYS, 0) if placement.replicas(key) is placement.groups[-1]]
-        await trial.require_all("inserting", [write(key, key, kv.put(key, key)) for key in deleted])
+        kept = list(trial.draw_values(4, 0))
+        await trial.require_all("inserting", [write(key, key, kv.put(key, key)) for key in deleted + kept])
         await trial.require_all("deleting", [write(key, None, kv.delete(key)) for key in deleted])
         await asyncio.sleep(_COLLECTION_S)
+        if rng.random() < 0.5:
+            # The node now has a promise floor, and refuses the ballots of keys that the others still own.
+            distant.kill()
+            distant.start()
+            await asyncio.sleep(_RESTART_S)
         inserted = trial.draw_values(_KEYS, 20) | dict.fromkeys(deleted[:2], b"revived")
         await trial.require_all("inserting again", [write(*item, kv.put(*item)) for item in inserted.items()])
-        await trial.require_all("overwriting", [write(key, key, kv.put(key, key)) for key in inserted])
+        await trial.require_all("overwriting", [write(key, b"new", kv.put(key, b"new")) for key in [*inserted, *kept]])
