@@ -5,6 +5,9 @@ engine simulator checks the engine's votes, proposals and answers against the `A
 (`paxoskv.sim.engine.refinement`). Labels such as A1 and B3 refer to the rules and counterexamples in
 docs/internals/protocol.md. docs/how-it-works.md walks through this module with diagrams, and has the proof.
 
+Part 1 is a complete protocol, which keeps a record of the key forever. Part 2 lets the replicas forget a deleted key.
+It has its own introduction, and the table of all floors.
+
 Theory of operation
 -------------------
 
@@ -71,9 +74,9 @@ saves. So it reserves ballots on disk in advance, and after a crash behaves as i
 What the engine adds
 --------------------
 
-The engine adds batching, storage, forwarding, tombstone collection and moves; `paxoskv.paxos` maps them to modules. One
-addition matters on a first put. The lineage covers only a node's retries: a client that resends through another node is
-recognised by a *result table* in the register (docs/internals/retryable-writes.md).
+The engine adds batching, storage, forwarding, expiry and moves; `paxoskv.paxos` maps them to modules. One addition
+matters on a first put. The lineage covers only a node's retries: a client that resends through another node is
+recognised by a *result table* in the register (docs/internals/retryable-writes.md). Part 2 has an outline of it.
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
@@ -83,6 +86,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 T = TypeVar("T")
 
 NodeId = int
+
+
+# Part 1: replicating a key.
 
 
 class Ballot(NamedTuple):
@@ -106,11 +112,20 @@ class Applied(NamedTuple):
     version: Version
 
 
+class Floors(NamedTuple):
+    """Upper bounds on the versions and timestamps of forgotten tombstones. Only part 2 uses them."""
+
+    version: Version = Version(Ballot(0, 0), 0)
+    time: int = 0
+
+
 class Register(NamedTuple):
-    """The replicated state. The protocol never looks inside `value`."""
+    """The replicated state. Part 1 never looks inside `value`, and only passes the last two fields on."""
 
     value: Any
     lineage: Mapping[NodeId, Applied]
+    timestamps: frozenset[int] = frozenset()
+    horizon: Floors = Floors()
 
 
 class Vote(NamedTuple):
@@ -270,7 +285,8 @@ def apply(register: Register, write: Write, version: Version) -> tuple[Register,
     if has_applied(register, write.origin, write.number):
         return register, None
     value, result = write.change(register.value, version)
-    return Register(value, {**register.lineage, write.origin: Applied(write.number, version)}), result
+    lineage = {**register.lineage, write.origin: Applied(write.number, version)}
+    return register._replace(value=value, lineage=lineage), result
 
 
 def covers(later: Register, earlier: Register) -> bool:
@@ -381,3 +397,277 @@ class Proposer:
             if isinstance(reply, Refusal):
                 self.round = max(self.round, reply.promised.round)
         return {node: reply for node, reply in replies.items() if isinstance(reply, Vote)}
+
+
+# Part 2: forgetting a deleted key.
+#
+# A delete writes a *tombstone*, a register whose value is None. Keeping every tombstone would let the disks fill up
+# with deleted keys, so the replicas *collect* it: each drops its whole record of the key. That record did four jobs,
+# and something smaller has to take over each of them.
+#
+#   Its vote outranked older votes.        `collect` waits until no replica has an older vote, or can cast one.
+#   Its promise refused old requests.      The acceptor's *floor* refuses them. One floor serves all of its keys.
+#   Its register recognised retries.       The key's next register has a *horizon*, which marks what it has missed.
+#   Its vote refused an outdated base.     The floor refuses such a take-over (P6).
+#
+# The arguments are in the docstrings below. Each counterexample is a test in tests/paxos/test_reference_floors.py.
+#
+# The five kinds of floor
+# -----------------------
+#
+# Each only rises, and applies to all keys. A floor that is too high costs a retry or an unknown outcome, never safety.
+#
+#   Kind           | Kept by     | Raised by                      | What it refuses                       | Durable
+#   ---------------+-------------+--------------------------------+---------------------------------------+-------------
+#   floor          | an acceptor | dropping a tombstone, to its   | versions up to it, for a key without  | yes, with
+#   (a version)    |             | version; a sync                | a record; take-overs (P6)             | the drop
+#   ---------------+-------------+--------------------------------+---------------------------------------+-------------
+#   time floor     | an acceptor | dropping a tombstone, to its   | take-overs without a base (P6); later | yes, with
+#   (a timestamp)  |             | highest timestamp; a sync      | registers refuse writes up to it (R10)| the drop
+#   ---------------+-------------+--------------------------------+---------------------------------------+-------------
+#   promise floor  | an acceptor | a restart, to the node's       | promises and votes below it, for      | yes, as the
+#   (a ballot)     |             | reservation (P5); a sync       | every key; but not collection         | reservation
+#   ---------------+-------------+--------------------------------+---------------------------------------+-------------
+#   known floors   | a proposer  | hearing of any acceptor's      | nothing: new ballots start above      | no
+#   (one of each)  |             | floors of the kinds above      | them, and they become new horizons    |
+#   ---------------+-------------+--------------------------------+---------------------------------------+-------------
+#   version floor  | the cluster | restoring a backup (M11)       | nothing: all ownership ends, and new  | yes, in the
+#   (a version)    | map         |                                | ballots start above it                | map
+#
+# A *sync* copies keys to a new replica in a move. This module has neither moves nor the version floor.
+
+
+NO_FLOORS: Final = Floors()
+UNKNOWN: Final = object()
+"""The result of a write that may have taken effect in an earlier attempt, or in another copy."""
+
+
+def highest_floors(*floors: Floors) -> Floors:
+    """Return the lowest floors that cover all of these."""
+    return Floors(max(each.version for each in floors), max(each.time for each in floors))
+
+
+def absent(floors: Floors) -> Vote:
+    """Return the root of the tree, as reported by an acceptor that may have dropped tombstones up to these floors."""
+    return Vote(NO_VOTE.version, Register(None, {}, horizon=floors))
+
+
+@dataclass(frozen=True)
+class Confirm:
+    """Asks whether the acceptor is past everything that is older than this tombstone."""
+
+    version: Version
+
+
+@dataclass(frozen=True)
+class Drop:
+    """Tells the acceptor to replace a tombstone with floors: its version, and its highest timestamp."""
+
+    tombstone: Floors
+
+
+def collect(tombstone: Vote, replicas: Collection[NodeId]) -> Generator[Confirm | Drop, Collection[NodeId], None]:
+    """Have the replicas drop a tombstone. Like an `Exchange`, but resumed with the nodes that have agreed.
+
+    A replica that confirms has no older vote, and will never cast one. Once all have, phase 1 can find only the
+    tombstone, something later, or no vote at all, which stands for the same absent key.
+
+    Counterexample: a majority confirms and drops. The third replica missed the delete, so its vote is now the highest,
+    and the deleted value returns.
+    """
+    version, register = tombstone
+    assert register.value is None
+    confirmed = yield Confirm(version)
+    if all(node in confirmed for node in replicas):
+        yield Drop(Floors(version, max({register.horizon.time, *register.timestamps})))
+
+
+@dataclass
+class CollectingAcceptor(Acceptor):
+    """An acceptor that can drop its record, which is `promised` and `vote`. It then answers from its floors.
+
+    It drops only a tombstone with no later promise. The floor is at least that tombstone's version, so it refuses all
+    that the record would have refused, and A1 to A3 still hold in effect.
+
+    Counterexample: there is no floor. A delayed Accept of the deleted value is granted, and the value returns.
+    """
+
+    floors: Floors = NO_FLOORS
+    """The floor and the time floor. The node's other keys raise them too."""
+    promise_floor: Ballot = NO_BALLOT
+    is_busy: bool = False
+    """This node has sent a write in a take-over, and is still working on it (P7)."""
+
+    def recover(self) -> None:
+        """Make up for lost promises (P5). As part of the record, they would block the collection of every older key."""
+        self.promise_floor, self.is_busy = self.reserved, False
+
+    def report(self) -> Vote:
+        """Return the vote or, if there is none, the floors."""
+        return absent(self.floors) if self.vote == NO_VOTE else self.vote
+
+    def is_below_floors(self, version: Version) -> bool:
+        """Whether a promise that was lost in a crash, or dropped with the record, may rule the version out."""
+        return version.ballot < self.promise_floor or (self.promised == NO_BALLOT and version <= self.floors.version)
+
+    def may_have_dropped_unseen(self, base: Version, horizon: Floors) -> bool:
+        """Whether this acceptor may have dropped a tombstone that the sender of a take-over has not seen (P6).
+
+        P3 compares the base with the vote, which may be gone. The sender's promise does not prevent that: if a crash
+        has lost it, the sender confirms any tombstone below its floor. So while the request is in flight, the key can
+        be written, deleted and collected. Every tombstone that this acceptor has confirmed is at most its vote, which
+        P3 checks, or else at most its floor.
+
+        With a base, a floor up to the base shows that P3 would have held for the dropped vote too. The floors that the
+        sender knew are no substitute: other keys raise them, and the proposal has the base's horizon, not theirs.
+        Without a base, the proposal starts from an absent key, and may follow any tombstone that its horizon covers.
+
+        Counterexample: a node sends a take-over and crashes. Its client resends the write through another node, and
+        then deletes the key. After the collection the take-over arrives, and applies the write a second time.
+        """
+        if self.vote != NO_VOTE:
+            return False
+        if base != NO_VOTE.version:
+            return self.floors.version > base
+        return self.floors.version > horizon.version or self.floors.time > horizon.time
+
+    def receive(self, request: Request) -> Reply:
+        """Handle one request, and report the floors in place of a missing vote."""
+        reply = super().receive(request)
+        return self.report() if reply == NO_VOTE else reply
+
+    def prepare(self, ballot: Ballot) -> Reply:
+        """Promise, unless a floor forbids it."""
+        return self._refuse() if self.is_below_floors(Version(ballot, 0)) else super().prepare(ballot)
+
+    def accept(self, proposal: Vote) -> Reply:
+        """Vote, unless a floor forbids it."""
+        return self._refuse() if self.is_below_floors(proposal.version) else super().accept(proposal)
+
+    def take_over(self, proposal: Vote, base: Version) -> Reply:
+        """Promise and vote, unless P6 forbids it."""
+        if self.may_have_dropped_unseen(base, proposal.register.horizon):
+            return self._refuse()
+        return super().take_over(proposal, base)
+
+    def confirm(self, version: Version) -> bool:
+        """Whether this acceptor holds the tombstone, or has no record and a floor that covers it."""
+        return self._can_drop(version) or (self.promised == NO_BALLOT and version <= self.floors.version)
+
+    def drop(self, tombstone: Floors) -> bool:
+        """Replace the record with floors, unless it has changed since the confirmation. Returns whether it did."""
+        if not self._can_drop(tombstone.version):
+            return False
+        self.promised, self.vote, self.floors = NO_BALLOT, NO_VOTE, highest_floors(self.floors, tombstone)
+        return True
+
+    def _can_drop(self, version: Version) -> bool:
+        return self.vote.version == version and self.promised == version.ballot and not self.is_busy
+
+    def _refuse(self) -> Refusal:
+        return Refusal(max(self.promised, self.promise_floor, self.floors.version.ballot))
+
+
+class CollectingProposer(Proposer):
+    """A proposer for a key whose tombstones are collected. A node that is not a replica has no `acceptor`.
+
+    A register that starts from an absent key has an empty lineage, whatever the dropped tombstone had applied. Its
+    horizon covers the floors of the quorum, which overlaps the quorum that chose that tombstone. So a write that is
+    missing from the lineage was never applied, provided that it was first sent above the horizon. Otherwise nobody
+    can tell (B6).
+
+    Counterexample: there is no horizon. A write takes effect without its origin knowing, and the key is deleted and
+    collected. The origin retries, and applies the write again.
+    """
+
+    acceptor: CollectingAcceptor | None
+    known: Floors = NO_FLOORS
+    """The highest floors that any acceptor has reported."""
+
+    def write(self, change: Change, timestamp: int = 0) -> Exchange[Any]:
+        """Apply the change at most once, and return its result or UNKNOWN.
+
+        A take-over sends a write before its origin has heard of the others' floors. If one of them refuses it, the
+        horizon of the retry is often above that first attempt, and B6 would make a first write's outcome unknown. But
+        collection needs every replica, and this node confirms no tombstone that has the write while it is busy. The
+        lineage is therefore complete for this write, and it may count as first sent at its latest ballot (P7).
+
+        Counterexamples: the node confirms although it is busy, or P7 is applied to a write that did not keep it busy.
+        Either way the lineage entry is collected, and the retry applies the write again.
+        """
+        self.last_number += 1
+        write = Write(self.node, self.last_number, change)
+        results: dict[Version, Any] = {}
+        own = self.acceptor if self.tail is None and len(self.replicas) <= TAKE_OVER_REPLICAS_MAX else None
+        first_sent: Ballot | None = None
+        try:
+            if own is not None:
+                own.is_busy = True
+                version, base = self._promise_locally(own)
+                register, results[version] = apply_copy(base.register, write, version, timestamp)
+                first_sent = version.ballot
+                if (yield from self._take_over(own, Vote(version, register), base.version)):
+                    return results[version]
+            while True:
+                version, parent = yield from self._next_step()
+                if first_sent is None or own is not None:  # (P7)
+                    first_sent = version.ballot
+                if not has_applied(parent, self.node, write.number) and first_sent <= parent.horizon.version.ballot:
+                    return UNKNOWN  # (B6)
+                register, results[version] = apply_copy(parent, write, version, timestamp)
+                if (yield from self._propose(Vote(version, register))):
+                    return results[register.lineage[self.node].version]
+        finally:
+            if own is not None:
+                own.is_busy = False
+
+    def _promise_locally(self, own: Acceptor) -> tuple[Version, Vote]:
+        """Promise above all known floors. Without a base, they are the horizon."""
+        assert isinstance(own, CollectingAcceptor)
+        self._learn(own.floors)
+        self.round = max(self.round, own.promise_floor.round)
+        version, base = super()._promise_locally(own)
+        return version, absent(self.known) if base == NO_VOTE else base
+
+    def _ask(self, request: Request) -> Exchange[dict[NodeId, Vote]]:
+        """Learn the floors of the acceptors that have no vote, and start an absent key from them."""
+        votes = yield from super()._ask(request)
+        without_vote = [node for node, vote in votes.items() if vote.version == NO_VOTE.version]
+        self._learn(*[votes[node].register.horizon for node in without_vote])
+        if without_vote and self._is_outdated(request, highest_vote(votes.values()).version):
+            return {}
+        return votes | dict.fromkeys(without_vote, absent(self.known))
+
+    def _is_outdated(self, request: Request, highest: Version) -> bool:
+        """Whether to discard replies, of which some have no vote, and go on with a higher ballot.
+
+        A new ballot must be above its horizon, or all of its writes would be unknown. And a read must not return a vote
+        below the floor, since a collected tombstone may have replaced it.
+
+        Counterexample: a read writes such a vote back. The replicas that still hold the tombstone, a later step of the
+        same ballot, count as votes for it. The read returns a value that was deleted before it began.
+        """
+        if isinstance(request, Prepare):
+            return highest == NO_VOTE.version and request.ballot <= self.known.version.ballot
+        return NO_VOTE.version < highest <= self.known.version
+
+    def _learn(self, *floors: Floors) -> None:
+        self.known = highest_floors(self.known, *floors)
+        self.round = max(self.round, self.known.version.ballot.round)
+
+
+def apply_copy(register: Register, write: Write, version: Version, timestamp: int) -> tuple[Register, Any]:
+    """Like `apply`, for a write that a client may send through several nodes, unless `timestamp` is 0.
+
+    This is the outline of the result table. All copies of a write have the same timestamp, and no other write has it. A
+    copy changes nothing if the register has its timestamp (R3), or if a dropped tombstone may have had it (R10). The
+    engine also stores results, so that a copy can be answered.
+
+    Counterexample: there is no time floor. One copy is applied, and the key is deleted and collected. Another copy then
+    arrives, which no lineage or version relates to the first, and is applied too.
+    """
+    if not timestamp:
+        return apply(register, write, version)
+    if timestamp in register.timestamps or timestamp <= register.horizon.time:
+        write = write._replace(change=lambda value, _: (value, UNKNOWN))
+    return apply(register._replace(timestamps=register.timestamps | {timestamp}), write, version)
