@@ -4,17 +4,21 @@ from collections import Counter
 
 import pytest
 from harness import mutants
-from harness.mutants import planted
+from harness.moves import KEY, MovingCluster
+from harness.mutants import Mutant, planted
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.operations import DELETE, PUT, Operation
+from paxoskv.core.retry import WriteIds
 from paxoskv.paxos import register
-from paxoskv.paxos.ballot import make_ballot
-from paxoskv.paxos.messages import Proposals
+from paxoskv.paxos.ballot import ballot_of, make_ballot
+from paxoskv.paxos.messages import GcRequest, Proposals, TakeOver
 from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Ballot, Version
 from paxoskv.sim.engine import paxos, run
 from paxoskv.sim.engine.configuration import Configuration, draw
 from paxoskv.sim.engine.refinement.acceptors import Acceptors
+from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.sim.engine.refinement.terms import RefinementError, pack
 from paxoskv.sim.engine.refinement.tree import Promise, Tree
 from paxoskv.sim.engine.simulation import Simulation
@@ -118,6 +122,76 @@ def test_a_violation_that_no_client_sees_fails_the_run():
         failure = run.simulate(run.change(draw(0, nodes=3, operations=20), ["faults="])).failure
     assert failure is not None
     assert failure.kind == "refinement"
+
+
+class RefinedCluster(MovingCluster):
+    """A scripted cluster with the refinement check, for schedules that random seeds seldom reach."""
+
+    def __init__(self):
+        self.refinement = Refinement()
+        for node in (1, 2, 3):
+            self.refinement.started(node, ClusterMap.of((1, 2, 3)), lambda _: (0, 0, b""), 0)
+        super().__init__(take_over=True)
+
+    def submit(self, number, operation):
+        self.refinement.submitted(number, operation)
+        super().submit(number, operation)
+
+    def end_iteration(self, number):
+        self.watch = self
+        super().end_iteration(number)
+
+    def check_iteration(self, number, effects):
+        engine = self.engine(number)
+        self.refinement.check_iteration(number, effects, engine.acceptor.store.sequence, engine.durability.entries)
+
+    def commit(self, number):
+        for sequence, _ in self.nodes[number].disk.queued[:1]:
+            self.refinement.committed(number, sequence)
+        return super().commit(number)
+
+    def committed(self, number, messages):
+        pass
+
+
+def take_over_at_a_voter_that_has_collected(clause: str) -> str:
+    """Node 2 takes a key over at node 3, which has no vote and has dropped another key. Returns the violation."""
+    cluster = RefinedCluster()
+    cluster.put((2, 1), b"", KEY if clause == "base" else b"warm")
+    cluster.put((2, 1, 3), b"", b"other")
+    delete = Operation(DELETE, b"other", deadline=cluster.now + 5, retry=WriteIds(1).issue(b"other", 1))
+    cluster.submit(1, delete)
+    cluster.engine(2).handoff.map_changed()
+    cluster.engine(2).proposer.rounds.clear()
+    cluster.run_among(seconds=0.005)
+    tombstone = cluster.record(3, b"other").accepted
+    cluster.engine(3).receive(1, [GcRequest(0, True, (b"other",), (tombstone,))], cluster.now)
+    cluster.end_iteration(3)
+    cluster.commit(3)
+    sender = 1 if clause == "base" else 2
+    acceptor = cluster.engine(3).acceptor
+    known = {"base": (tombstone, acceptor.time_floor), "floor": (0, acceptor.time_floor), "time floor": (tombstone, 0)}
+    cluster.engine(sender).proposer.take_overs.note_floors(*known[clause])
+    cluster.engine(sender).context.note_floor(ballot_of(tombstone))  # The take-over itself is above the floor.
+    cluster.submit(sender, Operation(PUT, KEY, b"", deadline=cluster.now + 5))
+    [request] = cluster.of(sender, 3, TakeOver)
+    cluster.deliver(request)
+    return cluster.refinement.violation
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("clause", "condition"),
+    [
+        ("base", "self.floor > base"),
+        ("floor", "self.floor > request.floor"),
+        ("time floor", "self.time_floor > request.time_floor"),
+    ],
+)
+def test_an_engine_without_a_clause_of_p6_does_not_refine_the_reference(clause: str, condition: str):
+    assert take_over_at_a_voter_that_has_collected(clause) == ""
+    with planted(Mutant(clause, "P6", "paxoskv.paxos.acceptor:Acceptor._refuse_take_overs", condition, "False")):
+        assert "(P6)" in take_over_at_a_voter_that_has_collected(clause)
 
 
 def test_values_chosen_on_two_branches_are_reported():

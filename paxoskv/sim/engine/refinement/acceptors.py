@@ -1,8 +1,8 @@
 """A reference acceptor for each key of one node, fed with the requests in the node's journal.
 
 The engine journals every request that changes its state, so these acceptors vote as it should have. A request that it
-ignores is never journaled, and counts as a lost message. The reference never deletes or copies a vote, so the floor,
-tombstone collection, moves and restarts are extensions, each with its own condition here.
+ignores is never journaled, and counts as a lost message. The reference has one key and no disk, and never copies a vote.
+So moves and restarts are extensions, each with its own condition here.
 """
 
 from collections import Counter, defaultdict, deque
@@ -12,8 +12,19 @@ from functools import partial
 from paxoskv.core.result_table import ResultTable
 from paxoskv.core.slots import key_slot
 from paxoskv.paxos.messages import GcRequest, MapState, Message, Proposals, Purged, Reserved, SyncPage, TakeOver
-from paxoskv.paxos.reference import NO_BALLOT, NO_VOTE, Acceptor, Ballot, Refusal, Version, Vote
-from paxoskv.sim.engine.refinement.terms import RefinementError, show, to_ballot, to_register, to_version
+from paxoskv.paxos.reference import (
+    NO_BALLOT,
+    NO_FLOORS,
+    NO_VOTE,
+    Ballot,
+    CollectingAcceptor,
+    Floors,
+    Refusal,
+    Version,
+    Vote,
+    highest_floors,
+)
+from paxoskv.sim.engine.refinement.terms import RefinementError, Value, show, to_ballot, to_register, to_version
 from paxoskv.sim.engine.refinement.tree import Offer, Promise, Tree
 
 Recovered = Callable[[bytes], tuple[int, int, bytes]]
@@ -27,8 +38,8 @@ class Acceptors:
         self._node = node
         self._tree_of = tree_of
         self._counts = counts
-        self._acceptors: dict[bytes, Acceptor] = defaultdict(Acceptor)
-        self._floor, self._time_floor = NO_VOTE.version, 0
+        self._acceptors: dict[bytes, CollectingAcceptor] = defaultdict(CollectingAcceptor)
+        self._floors = NO_FLOORS
         self._uncommitted: deque[tuple[int, Callable[[], None]]] = deque()
         """Journal sequence numbers, each with an update of the durable state below."""
         self._sequence = 0
@@ -37,7 +48,7 @@ class Acceptors:
         """Every durable state of an acceptor. A deleted record may come back from an older checkpoint."""
         self._journaled: set[tuple[bytes, Ballot, Version]] = set()
         """Every state since the last restart, durable or not."""
-        self._durable_floors = (self._floor, self._time_floor)
+        self._durable_floors = NO_FLOORS
         self._own_promises: dict[tuple[bytes, Ballot], Promise] = {}
         """The promises to this node's ballots since its last restart, durable or not."""
         self._promise_floor = self._floor_at_restart = NO_BALLOT
@@ -68,25 +79,29 @@ class Acceptors:
         while self._uncommitted and self._uncommitted[0][0] <= sequence:
             self._uncommitted.popleft()[1]()
 
+    def _acceptor_of(self, key: bytes) -> CollectingAcceptor:
+        """Return the key's acceptor, with the floors that all of this node's keys share."""
+        acceptor = self._acceptors[key]
+        acceptor.floors, acceptor.promise_floor = self._floors, self._promise_floor
+        return acceptor
+
     def _vote(self, request: Proposals) -> None:
         if request.epoch != self._epoch:
             raise RefinementError(f"(M2) node {self._node} votes in epoch {request.epoch} with map {self._epoch}")
         for key, packed in zip(request.prepare_keys, request.prepare_ballots, strict=True):
-            acceptor, ballot = self._acceptors[key], to_ballot(packed)
-            if self._is_below_floor(acceptor, Version(ballot, 0)) or ballot < self._promise_floor:
-                continue
-            reply = acceptor.prepare(ballot)
+            ballot = to_ballot(packed)
+            reply = self._acceptor_of(key).prepare(ballot)
             if not isinstance(reply, Refusal):
                 self._counts["promises checked"] += 1
-                promise = Promise(reply, self._floor, self._time_floor)
+                promise = Promise(reply, *self._floors)
                 self._save(key, promise)
                 if ballot.node == self._node:
                     self._own_promises[key, ballot] = promise
         for key, packed, encoded in zip(
             request.accept_keys, request.accept_versions, request.accept_registers, strict=True
         ):
-            acceptor, tree, version = self._acceptors[key], self._tree_of(key), to_version(packed)
-            if self._is_below_floor(acceptor, version) or version.ballot < self._promise_floor:
+            acceptor, tree, version = self._acceptor_of(key), self._tree_of(key), to_version(packed)
+            if acceptor.is_below_floors(version):
                 continue
             before = acceptor.vote
             if (offer := tree.unconfirmed(version, encoded)) is not None:
@@ -110,7 +125,7 @@ class Acceptors:
                 raise tree.error(f"(P2) the base of {show(version)} is not the durable vote of node {self._node}")
             if version.ballot >= self._reserved:
                 raise tree.error(f"(P5) node {self._node} sends {show(version)} without a durable reservation")
-            tree.offer(version, Offer(encoded, promise))
+            tree.offer(version, Offer(encoded, promise, Floors(to_version(request.floor), request.time_floor)))
 
     def check_page(self, page: SyncPage) -> None:
         """Check that a page which this node sends covers the promises that its restart may have lost."""
@@ -124,15 +139,17 @@ class Acceptors:
 
     def _take_over(self, tree: Tree, packed: int, offer: Offer) -> None:
         """Cast a vote that completes the phase 1 of a take-over. The engine journals only those that it grants."""
-        acceptor, proposal = self._acceptors[tree.key], Vote(to_version(packed), to_register(offer.encoded))
+        acceptor, base = self._acceptor_of(tree.key), offer.promise.vote.version
+        proposal = Vote(to_version(packed), to_register(offer.encoded)._replace(horizon=offer.floors))
         before, sender = acceptor.vote, proposal.version.ballot.node
         if self._node == sender:
             raise tree.error(f"(P4) node {sender} votes for {show(proposal.version)} before any peer has")
-        if isinstance(acceptor.take_over(proposal, offer.promise.vote.version), Refusal):
-            raise tree.error(f"(P3) node {self._node} grants {show(proposal.version)}, which the reference refuses")
+        if isinstance(acceptor.take_over(proposal, base), Refusal):
+            rule = "P6" if acceptor.may_have_dropped_unseen(base, offer.floors) else "P3"
+            raise tree.error(f"({rule}) node {self._node} grants {show(proposal.version)}, which the reference refuses")
         if proposal.version not in tree.proposals:
             self._counts["take-overs checked"] += 1
-            promises = {sender: offer.promise, self._node: Promise(before, self._floor, self._time_floor)}
+            promises = {sender: offer.promise, self._node: Promise(before, *self._floors)}
             tree.propose(sender, self._epoch, packed, offer.encoded, promises)
 
     def _reserve(self, ballot: Ballot) -> None:
@@ -141,36 +158,33 @@ class Acceptors:
     def _store_reservation(self, ballot: Ballot) -> None:
         self._reserved = max(self._reserved, ballot)
 
-    def _is_below_floor(self, acceptor: Acceptor, version: Version) -> bool:
-        """The floor stands in for the promises of dropped records."""
-        return acceptor.promised == NO_BALLOT and version <= self._floor
-
     def _collect(self, request: GcRequest) -> None:
-        """Extension: a tombstone with no later promise may be replaced by the floor and the time floor (R10)."""
+        """Replace tombstones with the floor and the time floor (R10)."""
         for key, version in zip(request.keys, map(to_version, request.versions), strict=True):
-            tree, acceptor = self._tree_of(key), self._acceptors.pop(key, Acceptor())
-            value = acceptor.vote.register.value
-            if (acceptor.promised, acceptor.vote.version) != (version.ballot, version) or value.data is not None:
+            tree, acceptor = self._tree_of(key), self._acceptor_of(key)
+            value = acceptor.vote.register.value or Value()
+            floors = Floors(version, ResultTable(value.table).highest_timestamp())
+            if value.data is not None or not acceptor.drop(floors):
                 raise tree.error(f"node {self._node} drops {show(version)}, but holds a value or a later promise")
             if value.guard:
                 raise tree.error(f"(X1) node {self._node} drops {show(version)}, which has a guard")
             self._counts["tombstones collected"] += 1
             tree.collected.add(version)
             self._save(key)
-            self._raise_floors(version, ResultTable(value.table).highest_timestamp())
+            self._raise_floors(acceptor.floors)
 
     def _adopt(self, page: SyncPage) -> None:
         """Extension: a move may copy any promise, and a vote that a majority of the old replicas holds (M5)."""
         for key, promised, packed, encoded in zip(page.keys, page.promised, page.versions, page.registers, strict=True):
             tree, acceptor = self._tree_of(key), self._acceptors[key]
-            acceptor.prepare(to_ballot(promised))
+            acceptor.promised = max(acceptor.promised, to_ballot(promised))
             if to_version(packed) > acceptor.vote.version:
                 acceptor.vote = tree.vote_for(packed, encoded)
                 if not tree.is_held_by_old_replicas(acceptor.vote.version, page.epoch):
                     raise tree.error(f"(M5) node {self._node} copies {show(acceptor.vote.version)} from a minority")
                 self._counts["votes copied"] += 1
             self._save(key)
-        self._raise_floors(to_version(page.floor), page.time_floor)
+        self._raise_floors(Floors(to_version(page.floor), page.time_floor))
         self._promise_floor = max(self._promise_floor, to_ballot(page.promise_floor))
         self._reserve(to_ballot(page.promise_floor))
 
@@ -190,7 +204,7 @@ class Acceptors:
         self._promise_floor = self._floor_at_restart = promise_floor
         self._own_promises.clear()
         self._uncommitted.clear()
-        self._floor, self._time_floor = self._durable_floors
+        self._floors = self._durable_floors
         for tree in trees:
             packed_ballot, packed, encoded = recovered(tree.key)
             promised, vote = to_ballot(packed_ballot), tree.vote_for(packed, encoded) if packed else NO_VOTE
@@ -200,7 +214,7 @@ class Acceptors:
             state = (tree.key, promised, vote.version)
             if promised != NO_BALLOT and state not in self._recoverable and state not in self._journaled:
                 raise tree.error(f"node {self._node} restarts with a promise or vote that the reference never held")
-            self._acceptors[tree.key] = Acceptor(promised, vote)
+            self._acceptors[tree.key] = CollectingAcceptor(promised, vote)
             self._store(tree.key, promised, vote, None)
             self._counts["uncommitted votes recovered"] += vote.version > durable[1].version
         self._journaled.clear()
@@ -220,12 +234,12 @@ class Acceptors:
         elif vote is not NO_VOTE and not self._is_stale(key):
             self._tree_of(key).record_vote(self._node, self._epoch, vote)
 
-    def _raise_floors(self, floor: Version, time_floor: int) -> None:
-        self._floor, self._time_floor = max(self._floor, floor), max(self._time_floor, time_floor)
-        self._uncommitted.append((self._sequence, partial(self._store_floors, self._floor, self._time_floor)))
+    def _raise_floors(self, floors: Floors) -> None:
+        self._floors = highest_floors(self._floors, floors)
+        self._uncommitted.append((self._sequence, partial(self._store_floors, self._floors)))
 
-    def _store_floors(self, floor: Version, time_floor: int) -> None:
-        self._durable_floors = (floor, time_floor)
+    def _store_floors(self, floors: Floors) -> None:
+        self._durable_floors = floors
 
     def _install(self, state: MapState) -> None:
         """Enter the map's epoch. The votes that the node keeps now count in that epoch's quorums."""

@@ -99,7 +99,7 @@ class Refinement:
                     self._acceptors[node].check_page(message)
                 elif type(message) is Accepted:
                     self._check_accepted(node, self._accepts[peer, node, message.number], message)
-                elif type(message) is Promised:
+                elif type(message) is Promised and message.accepted:
                     self._check_promised(node, self._prepares[peer, node, message.number], message)
                 elif type(message) is Versions and message.versions:
                     self._check_versions(node, self._reads[peer, node, message.number], message)

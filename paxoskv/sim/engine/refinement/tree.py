@@ -14,7 +14,7 @@ from paxoskv.core.retry import ID_BYTES, timestamp_of
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import reference
-from paxoskv.paxos.reference import NO_VOTE, Ballot, Register, Version, Vote
+from paxoskv.paxos.reference import NO_VOTE, Ballot, Floors, Register, Version, Vote
 from paxoskv.sim.engine.refinement.steps import Search
 from paxoskv.sim.engine.refinement.terms import RefinementError, Value, show, to_register, to_version
 
@@ -33,6 +33,8 @@ class Offer(NamedTuple):
     encoded: bytes
     promise: Promise
     """The sender's. Its vote is the base."""
+    floors: Floors
+    """What the request says that a register without a base starts from."""
 
 
 @dataclass(eq=False)
