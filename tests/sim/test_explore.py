@@ -70,20 +70,30 @@ def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
 
 # Node 1 owns the key and writes it again, while node 2 takes it over.
 RACE = Bounds(((1, INCR_OF_1), (2, INCR_OF_1)), crowded=True, take_over=True)
+# Node 2 crashes at any point of its take-over. Node 1, which may still believe that it owns the key, then writes it.
+LOST_PROMISE = Bounds(((2, INCR_OF_1), (1, INCR_OF_1)), crowded=True, take_over=True, crashes=1, interrupt_first=True)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "bounds",
     [
+        LOST_PROMISE,
         Bounds(((2, INCR_OF_1),), crowded=True, take_over=True, crashes=1, slow_disks=True),
         Bounds(((2, INCR_OF_1),), crowded=True, take_over=True, duplicates=1, losses=1, ticks=1),
         RACE,
         Bounds(((2, DELETE_OF_1),), crowded=True, take_over=True, forgets=1),
-        # With three nodes, a race and a crash have over 200,000 states.
+        # With three nodes, a race and a crash at any time have over 200,000 states.
         Bounds(((1, DELETE_OF_1), (2, INCR_OF_1)), nodes=2, crowded=True, take_over=True, forgets=1, crashes=1),
     ],
-    ids=["a crash", "a faulty network", "a race", "tombstone collection", "a race, a crash and collection"],
+    ids=[
+        "a lost promise",
+        "a crash",
+        "a faulty network",
+        "a race",
+        "tombstone collection",
+        "a race, a crash and collection",
+    ],
 )
 def test_no_state_of_a_take_over_violates_anything(bounds: Bounds) -> None:
     found = explore(bounds)
@@ -93,16 +103,24 @@ def test_no_state_of_a_take_over_violates_anything(bounds: Bounds) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("name", "crashes"),
+    ("name", "bounds"),
     [
-        ("take-over ignores a later vote", 0),
-        ("sender votes for its take-over first", 0),
-        ("reservation forgotten in a restart", 1),
+        ("reservation forgotten in a restart", LOST_PROMISE),
+        ("take-over ignores a later vote", RACE),
+        ("sender votes for its take-over first", RACE),
     ],
 )
-def test_search_catches_a_broken_take_over(name: str, crashes: int) -> None:
+def test_search_catches_a_broken_take_over(name: str, bounds: Bounds) -> None:
     with planted(next(mutant for mutant in PAXOS_TAKE_OVER if mutant.name == name)):
-        assert explore(dataclasses.replace(RACE, crashes=crashes)).violation
+        assert explore(bounds).violation
+
+
+def test_only_the_first_operation_is_interrupted_and_the_others_wait_for_the_crash() -> None:
+    world = begin(LOST_PROMISE)
+    for expected in ("a client asks node 2", "node 2 crashes", "a client asks node 1"):
+        [step] = [step for step in steps(world, LOST_PROMISE) if not step.target]
+        assert step.text.startswith(expected)
+        step.act(world)
 
 
 def test_a_crowded_search_starts_with_node_1_owning_the_key() -> None:

@@ -101,6 +101,12 @@ def _parse_members(context: click.Context, parameter: click.Parameter, text: str
     help="Maximum number of crashes with restart.",
 )
 @click.option(
+    "--interrupt-first",
+    is_flag=True,
+    help="With --crashes: crash only the node of the first operation, at any time after it has received it. The other "
+    "operations start after the last crash.",
+)
+@click.option(
     "--ticks",
     type=click.IntRange(0),
     metavar="N",
@@ -175,6 +181,7 @@ def explore(
     losses: int,
     duplicates: int,
     crashes: int,
+    interrupt_first: bool,
     ticks: int,
     forgets: int,
     crowded: bool,
@@ -204,6 +211,8 @@ def explore(
         paxoskv explore --operations "1: incr a; 1: delete a" --forgets 1
         paxoskv explore --operations "2: put a x; 3: put a y" --crowded
         paxoskv explore --operations "2: incr a" --crowded --take-over --crashes 1
+        paxoskv explore --operations "2: incr a; 1: incr a" --crowded \\
+            --take-over --crashes 1 --interrupt-first
         paxoskv explore --operations "" --nodes 1 --move-to 1,2 --losses 1
         paxoskv explore --mode raft --operations "1: incr a; 2: get a"
         paxoskv explore --mode raft --operations "1: incr a" --timeouts 1
@@ -232,6 +241,8 @@ def explore(
         raise click.UsageError("--crowded needs --mode paxos")
     if mode == "raft" and take_over:
         raise click.UsageError("--take-over needs --mode paxos")
+    if interrupt_first and not (crashes and operations):
+        raise click.UsageError("--interrupt-first needs --crashes and an operation")
     if begin == "earlier-term" and nodes != 3:
         raise click.UsageError("--begin earlier-term needs three nodes")
     if move_to and (forgets or crowded or take_over or begin != "elected" or (ticks and mode == "paxos")):
@@ -252,6 +263,7 @@ def explore(
         losses=losses,
         duplicates=duplicates,
         crashes=crashes,
+        interrupt_first=interrupt_first,
         ticks=ticks,
         slow_disks=slow_disks,
         states_max=states,

@@ -235,8 +235,8 @@ class _Shape:
         messages = [paxos.CODEC.decode(message) for message in encoded]
         self.template = tuple([self._part(message) for message in messages])
         self.answers: frozenset[int] | None = None
-        """The requests that the frame answers, if it contains only replies."""
-        if all(isinstance(message, _ANSWERS) for message in messages):
+        """The requests that the frame answers, if it has only replies, and no floors that count even when late."""
+        if all(isinstance(each, _ANSWERS) and not (type(each) is Promised and each.floor) for each in messages):
             self.answers = frozenset(number for _, number in self.numbers)
 
     def _part(self, message: Message) -> tuple[Any, ...]:
@@ -384,6 +384,10 @@ def _sent(walk: _Walk, owner: Any, value: Any) -> Any:
     return walk.batches({number: (walk.names[node], *rest) for number, (node, *rest) in value.items()})
 
 
+def _refusals(walk: _Walk, owner: Any, value: Any) -> Any:
+    return value and tuple([(key, walk.nodes(nodes)) for key, nodes in value.items()])
+
+
 def _kept(walk: _Walk, owner: Any, value: Any) -> Any:
     return tuple([_plain(item) for key in sorted(value) for _, item in sorted(value[key].by_origin.items())])
 
@@ -420,6 +424,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (ReadRepair, "fetches"): _batches,
     (WriteBack, "_sent"): _sent,
     (ProposalBatch, "number"): _batch,
+    (ProposalBatch, "refusals"): _refusals,
     (ReadBatch, "number"): _batch,
     (KeyRead, "fetch"): _batch,
     (KeyState, "forward_number"): _batch,

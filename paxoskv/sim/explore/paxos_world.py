@@ -9,7 +9,7 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.register import is_tombstone
+from paxoskv.paxos.register import descends, is_tombstone
 from paxoskv.sim.explore import paxos_canonical
 from paxoskv.sim.explore.world import FIRST, HELD, SETTLE_TICKS, Bounds, Ignored, Transition, World
 from paxoskv.wire import paxos, peer
@@ -24,6 +24,7 @@ class PaxosWorld(World):
 
     def __init__(self, bounds: Bounds) -> None:
         self._take_over = bounds.take_over
+        self._keys = bounds.keys
         super().__init__(bounds)
         if bounds.take_over:
             self.drain()
@@ -105,6 +106,17 @@ class PaxosWorld(World):
         for number, node in self.nodes.items():
             node.engine.tick(self.now)
             self.end_iteration(number)
+
+    def conclude(self) -> None:
+        """Check the protocol's invariant before settling, because a repair could overwrite the vote that breaks it."""
+        for key in self._keys:
+            durable = [node.peek().acceptor.store.read([key], use=False) for node in self.nodes.values()]
+            votes = [(version, register) for [version], [register] in durable if version]
+            for chosen in votes:
+                if 2 * votes.count(chosen) > len(self.nodes):
+                    is_kept = all(descends(register, chosen[1]) for version, register in votes if version > chosen[0])
+                    assert is_kept, "a vote above a chosen version does not descend from it"
+        super().conclude()
 
     def settle(self) -> None:
         for _ in range(SETTLE_TICKS):

@@ -64,6 +64,8 @@ def steps(world: World, bounds: Bounds) -> Iterator[Transition]:
         position = world.next.get(node, 0)
         if position < len(script):
             number, request = script[position]
+            if bounds.interrupt_first and number and world.crashes:
+                continue
 
             def ask(after: World, node: int = node, number: int = number, request: Request = request) -> None:
                 after.next[node] = after.next.get(node, 0) + 1
@@ -100,7 +102,8 @@ def steps(world: World, bounds: Bounds) -> Iterator[Transition]:
                 after.at(number, World.commit, number)
 
             yield Transition(f"node {number}'s disk commits", commit)
-        if world.crashes:
+        # While crashes remain, `world.next` can only have the node of the first operation.
+        if world.crashes and (not bounds.interrupt_first or number in world.next):
             for keeping in range(len(there.queued) + 1):
 
                 def crash(after: World, number: int = number, keeping: int = keeping) -> None:

@@ -39,6 +39,8 @@ class Bounds:
     losses: int = 0
     duplicates: int = 0
     crashes: int = 0
+    interrupt_first: bool = False
+    """Crash only the node of the first operation, once it has that operation. The others wait for the last crash."""
     ticks: int = 0
     """Maximum clock advances. Each one expires all timers (Paxos) or lasts one heartbeat interval (Raft)."""
     forgets: int = 0

@@ -29,6 +29,7 @@ def test_reaching_the_state_limit_is_reported() -> None:
         (["--timeouts", "1"], "need --mode raft"),
         (["--begin", "cold"], "need --mode raft"),
         (["--mode", "raft", "--begin", "earlier-term", "--nodes", "5"], "needs three nodes"),
+        (["--interrupt-first"], "needs --crashes"),
         (["--move-to", "1,2,3"], "must change the members"),
         (["--move-to", "1,5"], "consecutively from 4"),
         (["--move-to", "1,x"], "is not a valid integer"),
