@@ -9,7 +9,7 @@ import pytest
 from harness.manual import REPOSITORY, code_blocks, read_page
 from harness.sequence_diagram import LABEL_WIDTH, MARGIN, SequenceDiagram
 
-from paxoskv.paxos.reference import NO_VOTE, Accept, Acceptor, Prepare, Proposer, Read, Refusal
+from paxoskv.paxos.reference import NO_VOTE, Accept, Acceptor, Prepare, Proposer, Read, Refusal, TakeOver
 
 PAGE = "docs/how-it-works.md"
 NODES = (1, 2, 3)
@@ -31,6 +31,8 @@ def show_message(message):
             return f"Prepare {show_ballot(ballot)}"
         case Accept(proposal):
             return f"Accept {show_vote(proposal)}"
+        case TakeOver(proposal):
+            return f"TakeOver {show_vote(proposal)}"
         case Read():
             return "Read"
         case Refusal(promised):
@@ -45,13 +47,15 @@ def acceptor_names(nodes):
 class Run:
     """Runs the reference on three nodes and draws what happens. A scenario chooses the calls and deliveries."""
 
-    def __init__(self):
+    def __init__(self, takes_over=False):
         self.acceptors = {node: Acceptor() for node in NODES}
-        self.proposers = {node: Proposer(node, NODES) for node in (1, 3)}
+        self.proposers = {
+            node: Proposer(node, NODES, 0, self.acceptors[node] if takes_over else None) for node in (1, 3)
+        }
         self.exchanges, self.requests, self.replies = {}, {}, {}
         self.results = []
         self.proposals = set()
-        self.start_diagram(has_second_proposer=False)
+        self.start_diagram(has_second_proposer=takes_over)
 
     def start_diagram(self, has_second_proposer=True):
         lifelines = {"proposer 1": MARGIN}
@@ -84,6 +88,8 @@ class Run:
     def begin(self, node, label, exchange):
         self.diagram.boxes({f"proposer {node}": [label]})
         self.exchanges[node], self.requests[node], self.replies[node] = exchange, next(exchange), {}
+        if isinstance(self.requests[node], TakeOver):
+            self.draw_acceptors([node])
 
     def deliver(self, node, reached=NODES):
         """Deliver the node's request to these acceptors. Its proposer continues once a majority has replied."""
@@ -92,7 +98,8 @@ class Run:
             self.proposals.add(show_vote(request.proposal))
         self.steps.append(show_message(request))
         label = show_message(request) + (" (late)" if replies else "")
-        missed = [other for other in NODES if other not in reached and other not in replies]
+        promised_locally = {node} if isinstance(request, TakeOver) else set()
+        missed = [other for other in NODES if other not in {*reached, *replies, *promised_locally}]
         self.diagram.request(len(self.steps), proposer, label, acceptor_names(reached), acceptor_names(missed))
 
         before = {other: vars(self.acceptors[other]).copy() for other in reached}
@@ -103,13 +110,15 @@ class Run:
         self.draw_acceptors([other for other in reached if vars(self.acceptors[other]) != before[other]])
         for label, others in senders.items():
             self.diagram.reply(proposer, label, acceptor_names(others))
-        if 2 * len(replies) > len(NODES):
+        if 2 * len({*replies, *promised_locally}) > len(NODES):
             self.resume(node)
 
     def resume(self, node):
         try:
             self.requests[node], self.replies[node] = self.exchanges[node].send(self.replies[node]), {}
         except StopIteration as done:
+            if isinstance(self.requests[node], TakeOver):
+                self.draw_acceptors([node])
             self.results.append((node, done.value))
             self.diagram.boxes({f"proposer {node}": [f"returns {done.value}"]})
 
@@ -153,6 +162,17 @@ def read_repair():
     return run
 
 
+def take_over():
+    run = Run(takes_over=True)
+    run.add(1, 1)
+    run.deliver(1, reached=(2,))
+    run.add(3, 10)
+    run.deliver(3, reached=(1, 2))
+    run.deliver(3)
+    run.deliver(3)
+    return run
+
+
 def test_every_excerpt_is_in_the_reference():
     source = read_page("paxoskv/paxos/reference.py")
     excerpts = code_blocks(PAGE, "python")
@@ -167,6 +187,7 @@ def test_every_excerpt_is_in_the_reference():
         ("write", write, [(1, 1), (1, 11)]),
         ("preemption", preemption, [(3, 1111), (1, 111)]),
         ("read-repair", read_repair, [(3, 111)]),
+        ("take-over", take_over, [(1, 1), (3, 11)]),
     ],
 )
 def test_a_diagram_and_its_numbered_steps_show_a_real_run(name, scenario, results):

@@ -10,7 +10,6 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 
 import pytest
-from harness.mutants import planted
 from harness.rules import Rules
 
 from paxoskv.paxos import reference
@@ -131,7 +130,9 @@ def test_a_collected_key_leaves_only_floors_and_can_be_written_again_in_one_roun
     assert write.result == "b"
 
 
-@catches("section 6", "a majority confirms", "paxos.reference:collect", "all(node in confirmed", "any(node in confirmed")
+@catches(
+    "section 6", "a majority confirms", "paxos.reference:collect", "all(node in confirmed", "any(node in confirmed"
+)
 def test_a_replica_that_missed_the_delete_does_not_bring_the_value_back():
     cluster = Cluster()
     cluster.write(1, append("a")).finish()
