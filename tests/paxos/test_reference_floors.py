@@ -7,7 +7,6 @@ collection with crashes, resent writes and requests that arrive several lives of
 import itertools
 import random
 from collections import Counter, defaultdict
-from contextlib import suppress
 
 import pytest
 from harness.rules import Rules
@@ -23,6 +22,7 @@ from paxoskv.paxos.reference import (
     Confirm,
     Drop,
     Floors,
+    Prepare,
     Refusal,
     TakeOver,
     Version,
@@ -298,47 +298,105 @@ test_mutant = rules.mutant_test()
 
 
 class RandomCluster(Cluster):
-    """A value lists its appends since the last delete, each as its token and the version that applied it."""
+    """A value lists its appends since the last delete, each as its token and the version that applied it.
+
+    A late take-over needs many steps to do harm. So most calls run to their end at once, and every request can be
+    delivered again at any later time.
+    """
 
     def __init__(self, seed):
         super().__init__()
         self.rng = rng = random.Random(seed)
-        self.reach, self.haste, self.resends = rng.choice((0.7, 0.95)), rng.choice((0.5, 0.9)), rng.choice((0, 0.6))
+        self.reach, self.haste = rng.choice((0.7, 1, 1)), rng.choice((0.5, 1, 1))
+        self.has_timestamps = rng.random() < 0.5
         self.calls = {}
         """By node: a call, and the function that checks its result. Collections are under negative numbers."""
-        self.delayed = []
+        self.sent, self.lost_take_overs = [], []
         self.shunned = None
         """A restarted node that takes part only in collections, so that the others stay below its promise floor."""
         self.tokens = itertools.count(1)
         self.unanswered = []
         self.deletes = []
         """The versions at which a delete was evaluated."""
-        self.applied = {}
         self.votes = defaultdict(dict)
+        self.values = {}
+        """The value of every version that has had a vote."""
         self.chosen = {NO_VOTE.version: ()}
         self.counts = Counter()
 
     def run(self):
-        actions = (self.proceed, self.start_collection, self.deliver_late, self.crash, self.raise_floors)
-        for action in self.rng.choices(actions, (20, 15, 3, 1, 1), k=120):
-            action(self.rng.choice(ABC))
-        self.check_chain()
+        weights = {
+            self.call: 6,
+            self.stall: 2,
+            self.collect: 6,
+            self.crash_in_a_call: 2,
+            self.deliver_late: 2,
+            self.raise_floors: 0.5,
+            self.restart_any: 0.2,
+        }
+        for action in self.rng.choices(list(weights), list(weights.values()), k=60):
+            action(self.rng.choice([node for node in self.proposers if node != self.shunned]))
+        self.check_invariant()
         return self.counts
 
-    def proceed(self, _):
-        node = self.rng.choice([node for node in self.proposers if node != self.shunned])
-        if node not in self.calls:
-            if node != OUTSIDER and self.rng.random() < 0.2:
-                self.raise_floors(node)
-            self.calls[node] = self.start_call(node)
-        if self.shunned is None and self.rng.random() < 0.3:
-            self.delayed.append(self.calls[node][0].request)
-            self.crash(node)
-        else:
-            self.advance(node)
+    # Actions.
 
-    def start_call(self, node):
-        rng, oldest = self.rng, max(self.chosen)
+    def call(self, node):
+        if node not in self.calls:
+            self.calls[node] = self.start_call(node, self.rng.choice(("read", "append", "delete", "delete")))
+        self.advance(node)
+
+    def stall(self, node):
+        """Start an append that reaches one replica, whose reply is lost. A later `call` continues it."""
+        if node not in self.calls:
+            call, _ = self.calls[node] = self.start_call(node, "append")
+            if isinstance(call.request, Prepare):
+                call.step(self.reached())
+            for target in self.reached()[:1]:
+                self.deliver(target, call.request)
+
+    def collect(self, node):
+        if -node not in self.calls:
+            if node == OUTSIDER or self.has_no_vote(node) or self.acceptors[node].vote.register.value is not None:
+                return
+            self.calls[-node] = self.collection(node), lambda _: None
+        self.advance(-node)
+
+    def crash_in_a_call(self, node):
+        if self.shunned is None and node != OUTSIDER and node not in self.calls:
+            self.raise_floors(node)
+            call, _ = self.calls[node] = self.start_call(node, "append")
+            if isinstance(call.request, TakeOver):
+                self.lost_take_overs.append(call.request)
+            self.restart_any(node)
+            self.shunned = node
+            if self.rng.random() < 0.5:
+                self.raise_floors(node)
+
+    def deliver_late(self, _):
+        rng = self.rng
+        for request in rng.sample(self.sent[-30:], min(3, len(self.sent))):
+            self.deliver(rng.choice(ABC), request)
+        for request in self.lost_take_overs[-2:]:
+            if self.has_no_vote(node := rng.choice(ABC)) and request.proposal.version > self.acceptors[node].floors[0]:
+                is_refused = isinstance(self.deliver(node, request), Refusal)
+                self.counts["late take-overs refused" if is_refused else "late take-overs granted"] += 1
+        if rng.random() < 0.2:
+            self.shunned = None
+
+    def raise_floors(self, node):
+        if node != OUTSIDER:
+            self.collect_another_key((node,), max(self.chosen).ballot.round + self.rng.randrange(12))
+
+    def restart_any(self, node):
+        if node in self.calls:
+            self.calls.pop(node)[0].exchange.close()
+        self.restart(node)
+
+    # Calls.
+
+    def start_call(self, node, kind):
+        oldest = max(self.chosen)
 
         def check_read(value):
             recent = [each for version, each in self.chosen.items() if version >= oldest]
@@ -346,46 +404,39 @@ class RandomCluster(Cluster):
 
         def check_append(value):
             self.counts["unknown" if value is UNKNOWN else "appends"] += 1
-            if value is not UNKNOWN:
-                assert oldest < value[-1][1] <= max(self.chosen), "a write is stale"
-                self.check_applied_once(value)
+            assert value is UNKNOWN or oldest < value[-1][1] <= max(self.chosen), "a write is stale"
 
         def remove(value, version):
             self.deletes.append(version)
             return None, None
 
-        kind = rng.random()
-        if kind < 0.2:
-            return self.read(node), check_read
-        if kind < 0.6:
-            return self.write(node, remove), lambda _: None
-        token = self.unanswered.pop() if self.unanswered and rng.random() < self.resends else next(self.tokens)
-        self.unanswered.append(token)
-
         def add(value, version):
             return ((*(value or ()), (token, version)),) * 2
 
-        return self.write(node, add, token if self.resends else 0), check_append
+        if kind != "append":
+            return (self.read(node), check_read) if kind == "read" else (self.write(node, remove), lambda _: None)
+        is_resend = self.has_timestamps and self.unanswered and self.rng.random() < 0.7
+        token = self.unanswered.pop() if is_resend else next(self.tokens)
+        if not is_resend:
+            self.unanswered.append(token)
+        return self.write(node, add, token if self.has_timestamps else 0), check_append
 
-    def start_collection(self, node):
-        if -node not in self.calls:
-            vote = self.acceptors[node].vote
-            if vote == NO_VOTE or vote.register.value is not None:
-                return
-            self.calls[-node] = self.collection(node), lambda _: None
-        self.advance(-node)
+    def reached(self, is_collection=False):
+        nodes = [node for node in self.rng.sample(ABC, 3) if is_collection or node != self.shunned]
+        return [node for node in nodes if self.rng.random() < self.reach]
 
     def advance(self, number):
         call, check = self.calls[number]
-        while call.request is not None:
-            self.delayed.append(call.request)
-            nodes = [node for node in ABC if node != self.shunned or number < 0]
-            call.step([node for node in nodes if self.rng.random() < self.reach])
+        for _ in range(8):
+            self.sent.append(call.request)
+            call.step(self.reached(number < 0))
             self.count_votes()
-            if call.request is not None and self.rng.random() > self.haste:
+            if call.request is None:
+                del self.calls[number]
+                check(call.result)
                 return
-        del self.calls[number]
-        check(call.result)
+            if self.rng.random() > self.haste:
+                return
 
     def deliver(self, node, request):
         reply = super().deliver(node, request)
@@ -393,58 +444,34 @@ class RandomCluster(Cluster):
         self.count_votes()
         return reply
 
-    def deliver_late(self, node):
-        requests = self.delayed[-40:]
-        if self.rng.random() < 0.5:
-            requests = [request for request in self.delayed if isinstance(request, TakeOver)][-10:]
-        if self.rng.random() < 0.3:
-            self.shunned = None
-        for request in self.rng.sample(requests, min(6, len(requests))):
-            if isinstance(request, TakeOver) and self.has_no_vote(node):
-                is_refused = isinstance(self.deliver(node, request), Refusal)
-                self.counts["late take-overs refused" if is_refused else "late take-overs granted"] += 1
-            else:
-                self.deliver(node, request)
-
-    def crash(self, node):
-        """Abandon the node's call, and usually restart the node."""
-        with suppress(KeyError):
-            self.calls.pop(node)[0].exchange.close()
-        if self.rng.random() < 0.8:
-            self.restart(node)
-            if self.shunned is None and node != OUTSIDER:
-                self.shunned = node
-
-    def raise_floors(self, node):
-        self.collect_another_key((node,), max(self.chosen).ballot.round + self.rng.randrange(8))
+    # Checks.
 
     def count_votes(self):
         for node, acceptor in self.acceptors.items():
-            version = acceptor.vote.version
+            version, register = acceptor.vote
             votes = self.votes[version.ballot]
-            if version != NO_VOTE.version and votes.get(node) != acceptor.vote:
-                votes[node] = acceptor.vote
-                for version, register in votes.values():
-                    if is_chosen(version, votes, ABC):
-                        value = register.value or ()
-                        assert self.chosen.setdefault(version, value) == value, "a version has two registers"
+            if version != NO_VOTE.version and votes.get(node) is not acceptor.vote:
+                votes[node], value = acceptor.vote, register.value or ()
+                assert self.values.setdefault(version, value) == value, "a version has two registers"
+                self.chosen |= {each: self.values[each] for each, _ in votes.values() if is_chosen(each, votes, ABC)}
 
-    def check_applied_once(self, value):
-        for token, version in value:
-            assert self.applied.setdefault(token, version) == version, "a write took effect twice"
-
-    def check_chain(self):
-        for (low, before), (high, after) in itertools.pairwise(sorted(self.chosen.items())):
-            self.check_applied_once(after)
-            kept = tuple(entry for entry in after if entry[1] <= low)
+    def check_invariant(self):
+        """Every vote must descend from the chosen versions below it, and repeat none of their appends."""
+        applied, low = {}, NO_VOTE.version
+        for high, value in sorted(self.values.items()):
+            assert len(dict(value)) == len(value), "a write took effect twice"
+            assert all(applied.get(token, version) == version for token, version in value), "a write took effect twice"
+            kept = tuple(entry for entry in value if entry[1] <= low)
             is_deleted = not kept and any(low < version <= high for version in self.deletes)
-            assert kept == before or is_deleted, "the history has forked"
+            assert kept == self.chosen[low] or is_deleted, "the history has forked"
+            if high in self.chosen:
+                applied, low = applied | dict(value), high
 
 
 @pytest.mark.extended
 def test_collection_is_safe_with_crashes_and_late_take_overs():
     counts = Counter()
-    for seed in range(400):
+    for seed in range(1000):
         counts += RandomCluster(seed).run()
     for name in ("appends", "unknown", "dropped", "late take-overs refused", "late take-overs granted"):
         assert counts[name] > 50, counts

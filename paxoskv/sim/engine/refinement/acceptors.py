@@ -1,8 +1,8 @@
 """A reference acceptor for each key of one node, fed with the requests in the node's journal.
 
 The engine journals every request that changes its state, so these acceptors vote as it should have. A request that it
-ignores is never journaled, and counts as a lost message. The reference has one key and no disk, and never copies a vote.
-So moves and restarts are extensions, each with its own condition here.
+ignores is never journaled, and counts as a lost message. The reference has one key and no disk, and never copies a
+vote. So moves and restarts are extensions, each with its own condition here.
 """
 
 from collections import Counter, defaultdict, deque
