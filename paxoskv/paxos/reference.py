@@ -415,7 +415,7 @@ class Proposer:
 # The five kinds of floor
 # -----------------------
 #
-# Each only rises, and applies to all keys. A floor that is too high costs a retry or an unknown outcome, never safety.
+# Each applies to all keys. A floor that is too high costs a retry or an unknown outcome, but never safety.
 #
 #   Kind           | Kept by     | Raised by                      | What it refuses                       | Durable
 #   ---------------+-------------+--------------------------------+---------------------------------------+-------------
@@ -522,8 +522,10 @@ class CollectingAcceptor(Acceptor):
         sender knew are no substitute: other keys raise them, and the proposal has the base's horizon, not theirs.
         Without a base, the proposal starts from an absent key, and may follow any tombstone that its horizon covers.
 
-        Counterexample: a node sends a take-over and crashes. Its client resends the write through another node, and
-        then deletes the key. After the collection the take-over arrives, and applies the write a second time.
+        Counterexamples: a node sends a take-over and crashes. Its client resends the write through another node, and
+        then deletes the key. After the collection the take-over arrives, and applies the write a second time. With a
+        base the floor prevents that, and without one the time floor. If a take-over without a base ignores the floor,
+        its horizon is too low, and another node's retry applies a collected write again.
         """
         if self.vote != NO_VOTE:
             return False

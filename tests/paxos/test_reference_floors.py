@@ -9,6 +9,7 @@ import random
 from collections import Counter, defaultdict
 
 import pytest
+from harness.mutants import Mutant, planted
 from harness.rules import Rules
 
 from paxoskv.paxos import reference
@@ -216,34 +217,25 @@ def test_a_second_copy_of_a_collected_write_is_not_applied():
 # P6 and P7.
 
 
-def overtake_a_take_over(cluster):
-    """Node 3 sends a take-over and crashes. Its write is resent, deleted and collected before the request arrives."""
-    write = cluster.write(3, append("a"), timestamp=7)
-    late = write.request
+def send_take_over_and_crash(cluster, change, timestamp=0):
+    """Return a request of node 3 that is still in flight after its restart."""
+    write = cluster.write(3, change, timestamp)
     write.exchange.close()
     cluster.restart(3)
-    assert cluster.write(2, append("a"), timestamp=7).finish((1, 2)) == "a"
-    cluster.write(2, delete).finish((1, 2))
-    cluster.collect_another_key((3,), round_=5)
-    cluster.collection(2).finish()
-    if not cluster.has_no_vote(*ABC) or late.proposal.version <= cluster.acceptors[2].floors.version:
-        pytest.fail("the schedule does not reach P6")
-    cluster.deliver(2, late)
-    return cluster.read(2).finish()
+    return write.request
 
 
-@catches("P6", "floor above the base", P6, "self.floors.version > base", "False")
-def test_a_late_take_over_of_a_tombstone_does_not_repeat_a_collected_write():
+@catches("P6", "floor above the base", P6, "self.floors.version > base", "False", True)
+@catches("P6", "time floor", P6, "self.floors.time > horizon.time", "False", False)
+@pytest.mark.parametrize("has_base", [True, False])
+def test_a_late_take_over_does_not_repeat_a_collected_write(has_base):
     cluster = Cluster()
-    cluster.write(1, delete).finish()
-    collection = cluster.collection(1)
-    collection.step(ABC)
-    cluster.collect_another_key((3,), round_=5)
-    write = cluster.write(3, append("a"), timestamp=7)
-    late = write.request
-    write.exchange.close()
-    cluster.restart(3)
-    collection.finish()
+    if has_base:
+        cluster.write(1, delete).finish()
+    cluster.collect_another_key((3,), round_=5)  # So node 3 will confirm a tombstone that it has never had.
+    late = send_take_over_and_crash(cluster, append("a"), timestamp=7)
+    if has_base:
+        cluster.collection(1).finish()
     assert cluster.write(2, append("a"), timestamp=7).finish((1, 2)) == "a"
     cluster.write(2, delete).finish((1, 2))
     cluster.collection(2).finish()
@@ -251,21 +243,11 @@ def test_a_late_take_over_of_a_tombstone_does_not_repeat_a_collected_write():
     assert cluster.read(2).finish() is None
 
 
-@catches("P6", "time floor", P6, "self.floors.time > horizon.time", "False")
-def test_a_late_take_over_of_a_new_key_does_not_repeat_a_collected_write():
-    cluster = Cluster()
-    cluster.collect_another_key((3,), round_=5)
-    assert overtake_a_take_over(cluster) is None
-
-
 @catches("P6", "floor above the horizon", P6, "self.floors.version > horizon.version", "False")
 def test_a_late_take_over_does_not_hide_a_collection_from_a_retry():
     cluster = Cluster()
     cluster.proposers[3].round = 4
-    write = cluster.write(3, append("b"))
-    late = write.request
-    write.exchange.close()
-    cluster.restart(3)
+    late = send_take_over_and_crash(cluster, append("b"))
     write = cluster.write(OUTSIDER, append("a"))
     write.step((1, 2))
     cluster.deliver(2, write.request)
@@ -475,3 +457,24 @@ def test_collection_is_safe_with_crashes_and_late_take_overs():
         counts += RandomCluster(seed).run()
     for name in ("appends", "unknown", "dropped", "late take-overs refused", "late take-overs granted"):
         assert counts[name] > 50, counts
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("where", "condition", "replacement"),
+    [
+        (P6, "self.floors.version > base", "False"),
+        (P6, "self.floors.time > horizon.time", "False"),
+        (ACCEPTOR + "_can_drop", "not self.is_busy", "True"),
+        (PROPOSER + "write", "first_sent is None or own is not None", "True"),
+    ],
+    ids=["P6: base", "P6: time floor", "P7: busy", "P7: every write"],
+)
+def test_the_random_search_reaches_the_harm_of_a_broken_take_over(where, condition, replacement):
+    def search():
+        for seed in range(3000):
+            RandomCluster(seed).run()
+
+    mutant = Mutant(condition, "", f"paxoskv.{where}", condition, replacement)
+    with planted(mutant), pytest.raises(AssertionError, match="took effect twice"):
+        search()
