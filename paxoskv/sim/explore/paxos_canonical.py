@@ -384,8 +384,8 @@ def _sent(walk: _Walk, owner: Any, value: Any) -> Any:
     return walk.batches({number: (walk.names[node], *rest) for number, (node, *rest) in value.items()})
 
 
-def _refusals(walk: _Walk, owner: Any, value: Any) -> Any:
-    return value and tuple([(key, walk.nodes(nodes)) for key, nodes in value.items()])
+def _refused_repairs(walk: _Walk, owner: Any, value: Any) -> Any:
+    return tuple(sorted([(walk.names[node], key, refusal) for (node, key), refusal in value.items()]))
 
 
 def _kept(walk: _Walk, owner: Any, value: Any) -> Any:
@@ -424,7 +424,8 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (ReadRepair, "fetches"): _batches,
     (WriteBack, "_sent"): _sent,
     (ProposalBatch, "number"): _batch,
-    (ProposalBatch, "refusals"): _refusals,
+    (ProposalBatch, "refused_early"): lambda walk, owner, value: tuple(sorted(value or ())),
+    (ProposalBatch, "refused_late"): lambda walk, owner, value: walk.by_node(value or {}),
     (ReadBatch, "number"): _batch,
     (KeyRead, "fetch"): _batch,
     (KeyState, "forward_number"): _batch,
@@ -454,6 +455,8 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (HintedHandoff, "_behind"): _by_node,
     (HintedHandoff, "_sent"): _by_node,
     (HintedHandoff, "_wake"): _by_node,
+    (HintedHandoff, "_refused"): _refused_repairs,
+    (HintedHandoff, "_later"): lambda walk, owner, value: tuple([(walk.names[node], key) for _, node, key in value]),
 }
 _PLANS: Final[dict[type, list[tuple[str, _Special | None]]]] = {}
 
