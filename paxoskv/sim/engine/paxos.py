@@ -19,7 +19,7 @@ from paxoskv.paxos.register import decode, is_tombstone
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
 from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
-from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncInvariant
+from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncedPromises, SyncInvariant
 from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.wire import paxos
 
@@ -89,6 +89,9 @@ class _Watch:
         """Uncommitted rows by node: (sequence number, messages)."""
         self._joins = JoinInvariants()
         self._syncs = SyncInvariant()
+        self._promises = SyncedPromises(
+            lambda engine, key: _record(engine, self._disks[engine.node].records.get(key), key)
+        )
         self._recoveries: dict[int, RecoveryCheck] = {}
 
     def build(
@@ -115,6 +118,7 @@ class _Watch:
         self._recoveries[node].check(engine)
         if engine.context.epoch:
             self._syncs.check(engine, effects.journal)
+            self._promises.check(engine)
         for messages in effects.sends.values():
             self._see(messages)
 
@@ -128,6 +132,7 @@ class _Watch:
             journal = queued.pop(0)[1]
             self._see(journal)
             self._syncs.record_commit(node, journal)
+            self._promises.record_commit(journal)
             self._recoveries[node].record_commit(journal)
 
     def _see(self, messages: Iterable[Any]) -> None:

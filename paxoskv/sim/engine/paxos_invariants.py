@@ -2,7 +2,7 @@
 
 import random
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgpack
@@ -10,7 +10,8 @@ import msgpack
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import is_majority, majority
 from paxoskv.core.slots import key_slot
-from paxoskv.paxos.ballot import ballot_of, show_version
+from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.paxos.ballot import ballot_of, show_ballot, show_version
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import GcRequest, Message, Proposals, Purged, SyncPage
 from paxoskv.paxos.records import Record, Records
@@ -149,6 +150,42 @@ class SyncInvariant:
                 is_majority(group.old, {node for node, version in by_node.items() if version >= vote})
                 for by_node in self._votes[key].values()
             ), f"(M5) node {engine.node} has synced {key!r} without disputing its vote {show_version(vote)}"
+
+
+class SyncedPromises:
+    """Checks (M5, P5): a replica that has synced refuses ballots below those that got a vote in an earlier epoch.
+
+    A quorum had promised such a ballot, so one of the sources must pass the promise on, if only as a floor.
+    """
+
+    def __init__(self, record_of: Callable[[PaxosEngine, bytes], Record]) -> None:
+        self._record_of = record_of
+        self._ballots: dict[tuple[bytes, int], int] = defaultdict(int)
+        """By key and epoch: the highest ballot of any durable vote."""
+        self._checked: set[tuple[int, int]] = set()
+        """Nodes, each with the epoch of a sync."""
+
+    def record_commit(self, journal: Iterable[Message]) -> None:
+        """Note a row that has become durable."""
+        for entry in journal:
+            if isinstance(entry, Proposals):
+                for key, version in zip(entry.accept_keys, entry.accept_versions, strict=True):
+                    self._ballots[key, entry.epoch] = max(self._ballots[key, entry.epoch], ballot_of(version))
+
+    def check(self, engine: PaxosEngine) -> None:
+        """Check the node's promises if it has just finished a sync."""
+        node, epoch, acceptor = engine.node, engine.context.epoch, engine.acceptor
+        if engine.cluster_map.move is None or (node, epoch) in self._checked or not engine.move_progress().synced:
+            return
+        self._checked.add((node, epoch))
+        floor = max(acceptor.promise_floor, ballot_of(acceptor.floor))
+        for (key, voted_in), ballot in self._ballots.items():
+            group = engine.context.placement.replicas(key)
+            # The old replicas alone promise the ballot of a map that aborts a move (M13).
+            if voted_in < epoch and group.is_joint and node in group.new and key != MAP_KEY:
+                assert max(floor, self._record_of(engine, key).promised) >= ballot, (
+                    f"(M5) node {node} has synced {key!r} without the promise of ballot {show_ballot(ballot)}"
+                )
 
 
 class JoinInvariants:
