@@ -407,6 +407,38 @@ PAXOS_TAKE_OVER = (
     Mutant("take-over ignores a higher floor", "P6", _ACCEPTOR + "_refuse_take_overs", "has_higher_floor and", "0 and"),
 )
 
+KEEPS_LOWEST_PROMISE_FLOOR = Mutant(
+    "sync keeps the lowest promise floor",
+    "P5",
+    "paxoskv.paxos.move.merge:merge_pages",
+    "promise_floor=max(",
+    "promise_floor=min(",
+    also=("paxoskv.paxos.maintain.bootstrap", "paxoskv.paxos.move.sync"),
+)
+IGNORES_TIME_FLOOR = Mutant(
+    "take-over ignores a higher time floor",
+    "P6",
+    _ACCEPTOR + "_refuse_take_overs",
+    "self.time_floor > request.time_floor",
+    "False",
+)
+RENEWS_EVERY_EXPOSURE = Mutant(
+    "every write in doubt counts as newly exposed",
+    "P7",
+    "paxoskv.paxos.propose.key_state:KeyState.become_owner",
+    "self.phase = Phase.OWNING",
+    "self.phase = Phase.OWNING\n    for each in self.in_doubt:\n        each.exposed = self.ballot",
+)
+MISALIGNS_BASES = Mutant(
+    "resent take-over misaligns its bases",
+    "P3",
+    "paxoskv.paxos.propose.batch:ProposalBatch.unchosen",
+    "tuple([base_of[key] for key in keys])",
+    "take_over.bases[: len(keys)]",
+)
+# Caught by the runs that aim their faults at take-overs, and by tests/paxos/propose/test_take_over_races.py.
+PAXOS_TAKE_OVER_RACES = (KEEPS_LOWEST_PROMISE_FLOOR, IGNORES_TIME_FLOOR, RENEWS_EVERY_EXPOSURE, MISALIGNS_BASES)
+
 # Caught by the simulator. Transcripts have no scans.
 PAXOS_SCANS = (
     Mutant(

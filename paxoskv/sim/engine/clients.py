@@ -34,7 +34,7 @@ class _Client:
 class Clients:
     """All clients of a run. They share one workload and one budget of operations.
 
-    `on_operation` is called with the number of each operation, just before it is issued.
+    `on_operation` is called with the number and the node of each operation, just before it is issued.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Clients:
         carrier: CallCarrier,
         workload: Workload,
         transactions: TransactionWorkload,
-        on_operation: Callable[[int], None],
+        on_operation: Callable[[int, int], None],
     ) -> None:
         self._timeline = timeline
         self._replicas = members.present
@@ -58,6 +58,8 @@ class Clients:
         self._clients = [
             _Client(number, configuration) for number in range(configuration.clients + configuration.scanners)
         ]
+        self._bursts = configuration.new_rng("bursts")
+        self._next_burst: list[_Client] = []
         self._issued = 0
         self._running = len(self._clients)
         carrier.on_completed = self._on_completed
@@ -71,17 +73,32 @@ class Clients:
         """Whether every operation has been issued and has completed."""
         return self._running == 0
 
-    def _issue_next(self, client: _Client) -> None:
+    def _resume(self, client: _Client) -> None:
+        """Issue the client's next request now, or with the next burst."""
+        if self._bursts.random() >= self._configuration.bursts:
+            self._issue_next(client)
+            return
+        if not self._next_burst:
+            self._timeline.after(self._configuration.round_s + self._configuration.think_s, self._issue_burst)
+        self._next_burst.append(client)
+
+    def _issue_burst(self) -> None:
+        clients, self._next_burst = self._next_burst, []
+        node = self._choose_node(clients[0])
+        for client in clients:
+            self._issue_next(client, node)
+
+    def _issue_next(self, client: _Client, node: int = 0) -> None:
         configuration = self._configuration
         if self._issued >= configuration.operations:
             client.has_finished = True
             self._running -= 1
             return
-        self._on_operation(self._issued)
-        self._issued += 1
         successor, client.successor = client.successor, None
         if successor is None:
-            client.node = self._choose_node(client)
+            client.node = node or self._choose_node(client)
+        self._on_operation(self._issued, client.node)
+        self._issued += 1
         client.unanswered = 1
         timeout_s = client.rng.uniform(configuration.timeout_s_min, configuration.timeout_s_max)
         if client.is_scanner:
@@ -141,7 +158,7 @@ class Clients:
         if client.unanswered:
             return
         pause = client.rng.uniform(0, 2 * self._configuration.think_s)
-        self._timeline.after(pause if call.outcome == OK else pause + 0.002, self._issue_next, client)
+        self._timeline.after(pause if call.outcome == OK else pause + 0.002, self._resume, client)
 
 
 def _seen(call: RecordedCall) -> tuple[bytes | None, int]:

@@ -9,12 +9,27 @@ from dataclasses import replace
 from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
-from paxoskv.sim.engine.fault_schedule import draw_coordinator_failures, draw_faults, draw_power_cuts
+from paxoskv.sim.engine.fault_schedule import (
+    draw_coordinator_failures,
+    draw_faults,
+    draw_origin_failures,
+    draw_power_cuts,
+    draw_take_over_failures,
+)
 from paxoskv.sim.engine.faults import MOVE, Fault
 from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.workload import MIXES
 
-__all__ = ["Configuration", "add_moves", "add_rare_paths", "add_retries", "add_transactions", "draw", "draw_swarm"]
+__all__ = [
+    "Configuration",
+    "add_moves",
+    "add_rare_paths",
+    "add_retries",
+    "add_take_overs",
+    "add_transactions",
+    "draw",
+    "draw_swarm",
+]
 
 OPERATIONS_DEFAULT: Final = 300
 
@@ -256,6 +271,44 @@ def add_transactions(configuration: Configuration) -> Configuration:
     if not is_collecting and configuration.new_rng("crowding").random() < _CROWDED_SHARE:
         configuration = replace(configuration, crowding=0.8, group_crashes=0.05, transactions=0.8, clients=6)
     return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
+
+
+def add_take_overs(configuration: Configuration) -> Configuration:
+    """Make most writes take-overs of keys that are often deleted and collected, and aim the faults at them.
+
+    These replace the faults drawn so far, which would mostly keep take-overs and collection from running.
+    """
+    rng = configuration.new_rng("failing take-overs")
+    # Slow rounds cost many steps, and each lost frame of a collection stops it for a second.
+    wire = replace(configuration.wire, delay_s_min=0.001, delay_s_max=0.003, loss=rng.choice((0.0, 0.0, 0.01)))
+    configuration = replace(configuration, wire=wire, commit_s_min=0.001, commit_s_max=0.003)
+    round_s = configuration.round_s
+    clients = rng.choice((3, 5, 8))
+    configuration = replace(
+        configuration,
+        take_over=1.0,
+        workload="churn",
+        expiring=0.0,
+        clients=clients,
+        keys=rng.choice((4, 8, 12)),
+        reads=rng.choice((0.1, 0.3)),
+        # A hot key runs ahead in rounds, so tombstones are not collected in the order of their versions.
+        hot=rng.choice((0.0, 0.3)),
+        sticky=rng.choice((0.0, 0.5)),
+        bursts=rng.choice((0.0, 0.5, 0.9)),
+        think_s=round_s * clients * rng.choice((0.3, 1.0)),
+        timeout_s_min=round_s * 40,
+        timeout_s_max=round_s * 80,
+        sweeps=True,
+        # Tombstone collection must not outrun a round trip, or no remote write could finish.
+        sweep_pace=round_s,
+        tombstones=1,
+        results_ms=0,
+        clock_error_ms=0,
+        parked_messages=max(configuration.parked_messages, 8),
+    )
+    found = draw_take_over_failures(rng, configuration) + draw_origin_failures(rng, configuration)
+    return replace(configuration, faults=found)
 
 
 def _with_parking_slots(configuration: Configuration) -> Configuration:

@@ -16,9 +16,12 @@ from paxoskv.sim.engine.faults import (
     FLAP,
     LEADER,
     LOSSY_LINK,
+    MOVE,
+    ORIGIN,
     PARTITION,
     PAUSE,
     SLOW_LINK,
+    STALLED_LINK,
     TRANSFER,
     Fault,
 )
@@ -45,7 +48,7 @@ _FINAL_CRASH_SHARE: Final = 0.3
 
 def fault_kinds(mode: str) -> tuple[str, ...]:
     """Return the fault kinds that apply to `mode`."""
-    return tuple(_RAFT_FAULT_WEIGHTS if mode == "raft" else _FAULT_WEIGHTS)
+    return tuple(_RAFT_FAULT_WEIGHTS if mode == "raft" else (*_FAULT_WEIGHTS, STALLED_LINK))
 
 
 def draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
@@ -115,6 +118,59 @@ def draw_coordinator_failures(rng: random.Random, configuration: Configuration) 
         delay_s = rng.uniform(0, 2 * round_s)
         found += [Fault(CRASH, configuration.operations - 1, delay_s, 1.0, node, node, 0.0) for node in all_nodes]
     return tuple(found)
+
+
+def draw_take_over_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Generate faults that strike as a take-over leaves, and last while its keys are written, collected or moved.
+
+    One recipient gets the request late or never. Either the other one misses it too, so that it is sent again, or the
+    sender crashes before its promise is on disk. The other recipient may then hold the only trace of that promise.
+    """
+    round_s, collection_s = configuration.round_s, configuration.collection_s
+    found = []
+    for _ in range(rng.choice((3, 6, 12))):
+        late, voter = rng.sample((2, 3), 2)
+        link = Fault(
+            kind=rng.choice((STALLED_LINK, LOSSY_LINK)),
+            operation=rng.randrange(configuration.operations),
+            delay_s=0.0,
+            lasts_s=rng.choice((round_s / 2, round_s / 2, 2 * collection_s)) * rng.uniform(1, 3),
+            node=1,
+            peer=late,
+            amount=1.0,
+            awaits_take_over=True,
+        )
+        found.append(link)
+        crashes = rng.random() < 0.6
+        if not crashes or rng.random() < 0.3:
+            found.append(replace(link, kind=LOSSY_LINK, peer=voter, lasts_s=round_s * rng.uniform(0.1, 1)))
+        if crashes:
+            crash_s = configuration.wire.delay_s_min * rng.uniform(0.1, 3)
+            found.append(replace(link, kind=CRASH, delay_s=crash_s, lasts_s=round_s * rng.uniform(0.1, 1)))
+            if configuration.moves and rng.random() < 0.5:
+                absence_s = round_s * rng.uniform(5, 20)
+                found.append(replace(link, kind=PARTITION, node=voter, delay_s=round_s / 2, lasts_s=absence_s))
+                found.append(replace(link, kind=MOVE, delay_s=round_s * rng.uniform(1, 3), lasts_s=0.0))
+    return tuple(found)
+
+
+def draw_origin_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Generate partitions that hide a write's result from its origin, until the key may have been collected.
+
+    Collection waits for every replica, so only clusters in which an origin may not be one get these faults.
+    """
+    return tuple(
+        Fault(
+            kind=PARTITION,
+            operation=rng.randrange(configuration.operations),
+            delay_s=configuration.round_s * rng.uniform(0.1, 1),
+            lasts_s=configuration.collection_s * rng.uniform(1, 3),
+            node=ORIGIN,
+            peer=ORIGIN,
+            amount=0.0,
+        )
+        for _ in range(rng.choice((0, 6, 12)) if 0 < configuration.replicas < configuration.nodes else 0)
+    )
 
 
 def _bias_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:

@@ -29,7 +29,7 @@ class _Injection:
 
 
 class Injector:
-    """Starts each fault when its operation is issued or its election is won, and ends it after its duration."""
+    """Starts each fault at its operation, election or take-over, and ends it after its duration."""
 
     def __init__(
         self,
@@ -53,6 +53,7 @@ class Injector:
         for fault in configuration.faults:
             self._by_operation.setdefault(fault.operation, []).append(fault)
         self._at_elections = deque(self._by_operation.pop(faults.AT_ELECTION, []))
+        self._at_take_over: list[Fault] = []
         self._injections: list[_Injection] = []
         self._has_workload_begun = False
         self._is_healed = False
@@ -63,11 +64,32 @@ class Injector:
         marks.update(f"fault {injection.fault.kind}" for injection in self._injections)
         return marks
 
-    def on_operation(self, number: int) -> None:
-        """Schedule the faults of the operation that is about to be issued."""
+    def on_operation(self, number: int, origin: int) -> None:
+        """Schedule the faults of the operation that is about to be sent to node `origin`."""
         self._has_workload_begun = True
         for fault in self._by_operation.get(number, ()):
-            self._timeline.after(fault.delay_s, self._inject, fault)
+            if fault.awaits_take_over:
+                self._at_take_over.append(fault)
+                for replica in self._replicas.values():
+                    replica.on_take_over = self._on_take_over
+            elif fault.node == faults.ORIGIN:
+                self._timeline.after(fault.delay_s, self._begin, replace(fault, node=origin, peer=origin))
+            else:
+                self._timeline.after(fault.delay_s, self._inject, fault)
+
+    def _on_take_over(self, sender: int, recipients: list[int]) -> None:
+        """Schedule the faults that wait for a take-over, at the nodes that have their roles in this one."""
+        waiting, self._at_take_over = self._at_take_over, []
+        for replica in self._members.everybody.values():
+            replica.on_take_over = None
+        roles = [node for node in dict.fromkeys((sender, *recipients, *self._replicas)) if node in self._replicas]
+        for fault in waiting:
+            aimed = replace(fault, node=roles[(fault.node - 1) % len(roles)], peer=roles[(fault.peer - 1) % len(roles)])
+            if fault.delay_s:
+                self._timeline.after(fault.delay_s, self._begin, aimed)
+            else:
+                assert fault.kind != faults.CRASH, "a node cannot crash inside its own iteration"
+                self._begin(aimed)
 
     def on_election(self) -> None:
         """Schedule the next fault that waits for an election."""
@@ -93,8 +115,6 @@ class Injector:
                 replica.connected(other)
 
     def _inject(self, fault: Fault) -> None:
-        if self._is_healed:
-            return
         node, peer = self._members.now(fault.node), self._members.now(fault.peer)
         if fault.node == faults.LEADER:
             leader = self._members.leader(self._mode)
@@ -103,8 +123,12 @@ class Injector:
                 # A link needs two distinct ends, so use the next node as the peer.
                 numbers = sorted(self._replicas)
                 peer = numbers[(numbers.index(node) + 1) % len(numbers)]
-        fault = replace(fault, node=node, peer=peer)
-        injection = _Injection(fault, list(self._members.everybody[node].peers.values()))
+        self._begin(replace(fault, node=node, peer=peer))
+
+    def _begin(self, fault: Fault) -> None:
+        if self._is_healed:
+            return
+        injection = _Injection(fault, list(self._members.everybody[fault.node].peers.values()))
         self._injections.append(injection)
         if self._trace is not None:
             self._trace.fault(fault, begins=True)
@@ -141,6 +165,8 @@ class Injector:
             link.slow_s += sign * fault.amount * (0.02 + self._configuration.election_s)
         elif kind == faults.LOSSY_LINK:
             link.loss += sign * fault.amount
+        elif kind == faults.STALLED_LINK:
+            self._stall(replica, self._members.everybody[fault.peer], begins)
         elif kind == faults.DISK_STALL:
             replica.disk.stall() if begins else replica.disk.resume()
         elif kind == faults.DISK_FULL:
@@ -169,6 +195,22 @@ class Injector:
         self._cut(everybody[fault.node], everybody[fault.peer], injection.cut, both=True)
         if not injection.over:
             self._timeline.after(fault.lasts_s / 20, lambda: None if injection.over else self._flap(injection))
+
+    def _stall(self, replica: Replica, other: Replica, begins: bool) -> None:
+        """Stall or release a link in both directions. The held frames arrive before any news of a restart."""
+        if replica is other:
+            return
+        for source, target in ((replica, other), (other, replica)):
+            if begins:
+                self._network.stall(source.number, target.number)
+            else:
+                self._network.release(source.number, target.number)
+                self._timeline.after(self._configuration.round_s, self._report_connection, source, target)
+
+    def _report_connection(self, source: Replica, target: Replica) -> None:
+        source.connected(target)
+        if not target.up or self._network.link(source.number, target.number).cuts:
+            source.disconnected(target)
 
     def _cut(self, replica: Replica, other: Replica, begins: bool, both: bool) -> None:
         """Cut or restore a link in one or both directions, and notify the sender."""

@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from paxoskv.sim.engine.parameters import Wire
@@ -28,6 +28,10 @@ class _Link:
 
     cuts: int = 0
     """Number of active faults that cut this link."""
+    stalls: int = 0
+    """Number of active faults that hold this link's frames back."""
+    held: list[tuple[int, bytes]] = field(default_factory=list)
+    """The id and bytes of each frame that waits for the stalls to end."""
     slow_s: float = 0.0
     loss: float = 0.0
     last_arrival: float = 0.0
@@ -92,7 +96,22 @@ class Network:
             self.duplicated += 1
             self._carry(link, identifier, source, target, frame)
 
+    def stall(self, source: int, target: int) -> None:
+        """Hold back the frames that are sent on a link, until a matching `release`. Calls nest."""
+        self.link(source, target).stalls += 1
+
+    def release(self, source: int, target: int) -> None:
+        """Undo one `stall`. Held frames go on their way even if their sender has died, as its kernel's buffers do."""
+        link = self.link(source, target)
+        link.stalls -= 1
+        held, link.held = link.held, []
+        for identifier, frame in held:
+            self._carry(link, identifier, source, target, frame)
+
     def _carry(self, link: _Link, identifier: int, source: int, target: int, frame: bytes) -> None:
+        if link.stalls:
+            link.held.append((identifier, frame))
+            return
         wire = self._wire
         rng = self._rng
         shortest = wire.delay_s_min
@@ -121,7 +140,7 @@ class Network:
     def heal(self) -> None:
         """Stop injecting loss, duplication and long delays."""
         self._healed = True
-        assert not any(link.cuts for link in self._links.values()), "every fault has ended"
+        assert not any(link.cuts or link.stalls for link in self._links.values()), "every fault has ended"
         for link in self._links.values():
             # Model a reconnect: new frames do not queue behind delayed ones.
             link.last_arrival = link.trickles_until = 0.0

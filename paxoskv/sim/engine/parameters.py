@@ -131,6 +131,8 @@ class Configuration:
     """Probability that a node crashes in an iteration in which it has a committed group to finish."""
     take_over: float = 0.0
     """Paxos: probability that a node has one-round take-overs enabled when it starts."""
+    bursts: float = 0.0
+    """Fraction of requests that wait for the next burst, in which they reach one node at the same moment."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""
@@ -140,6 +142,11 @@ class Configuration:
     def round_s(self) -> float:
         """The longest time that one replicated write needs without faults."""
         return 2 * (self.wire.delay_s_max + self.turn_s) + self.commit_s_max
+
+    @property
+    def collection_s(self) -> float:
+        """Paxos: about how long an idle tombstone lasts. It rests, is confirmed, has a grace period and is dropped."""
+        return 6 * self.sweep_pace + 2 * self.round_s
 
     @property
     def capacity(self) -> Capacity:

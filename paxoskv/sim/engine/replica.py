@@ -16,6 +16,7 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.paxos.messages import TakeOver
 from paxoskv.sim.engine.call import is_same_stream
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
@@ -82,6 +83,8 @@ class Replica:
         self.on_crash: Callable[[Replica], None] = lambda replica: None
         self.on_elected: Callable[[], None] = lambda: None
         """Called when this node becomes the leader."""
+        self.on_take_over: Callable[[int, list[int]], None] | None = None
+        """Called with this node and the recipients, just before it sends a take-over."""
         self._configuration = configuration
         self._mode = mode
         self._leads = mode.leads
@@ -124,6 +127,8 @@ class Replica:
             on_queued=self._on_queued,
         )
         self._incarnations: dict[int, int] = {}
+        self._unmet: set[int] = set()
+        """The peers whose link has been stalled ever since this incarnation started."""
         self._scheduled = False
         self._timer_at = float("inf")
         self._checkpointing = False
@@ -222,6 +227,7 @@ class Replica:
         self._watch.started(self.number, engine)
         if self._trace is not None:
             self._trace.started(self.number, disk.incarnation)
+        self._unmet = {number for number, other in self.peers.items() if not self._hears(other)}
         for other in self.peers.values():
             self.connected(other)
             other.connected(self)
@@ -276,7 +282,7 @@ class Replica:
 
     def connected(self, other: "Replica") -> None:
         """Report a connection to the peer's current incarnation."""
-        if self.engine is not None and other.engine is not None:
+        if self.engine is not None and other.engine is not None and self._hears(other):
             if self._configuration.moves and other.number not in self.cluster_map.ids:
                 self.engine.offer_map(other.cluster_map, self.clock())  # As the handshake does.
             self._record_incarnation(other.number, other.disk.incarnation)
@@ -285,14 +291,19 @@ class Replica:
 
     def disconnected(self, other: "Replica") -> None:
         """Report that the connection to a peer is lost."""
-        if self.engine is not None and other.number in self.peers:
+        if self.engine is not None and other.number in self.peers and self._hears(other):
             self.engine.peer_lost(other.number, self.clock())
             self._schedule()
+
+    def _hears(self, other: "Replica") -> bool:
+        """Whether a handshake or a reset of the connection can arrive from the peer."""
+        return not self._network.link(other.number, self.number).stalls
 
     def _record_incarnation(self, sender: int, incarnation: int) -> None:
         """Record a peer's incarnation and discard queued messages from its previous one."""
         if self._incarnations.get(sender) != incarnation:
             self._incarnations[sender] = incarnation
+            self._unmet.discard(sender)
             self._runner.discard_messages(sender)
             assert self.engine is not None
             self.engine.peer_up(sender, incarnation, self.clock())
@@ -385,6 +396,8 @@ class Replica:
             return
         engine = self.engine
         effects = self._runner.feed(engine)
+        for number in self._unmet:
+            effects.sends.pop(number, None)  # There is no connection to send them on.
         self._watch.check_iteration(self.number, engine, effects)
         if self._configuration.moves and engine.cluster_map is not self.cluster_map:
             self.cluster_map = engine.cluster_map
@@ -396,6 +409,10 @@ class Replica:
                 self.on_elected()
         if self.transactions.counters["finishing_groups"] and self._rng.random() < self.group_crashes:
             self.die_after = self._rng.randrange(100)
+        if self.on_take_over is not None:
+            recipients = [node for node, sent in effects.sends.items() if TakeOver in map(type, sent)]
+            if recipients:
+                self.on_take_over(self.number, recipients)
         if self.die_after is not None and effects.journal:
             self._crash_during_effects(effects)
         else:
