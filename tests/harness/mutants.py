@@ -404,7 +404,13 @@ PAXOS_TAKE_OVER = (
         "pass",
     ),
     Mutant("take-over without a reservation", "P5", _TAKE_OVERS + "promise_locally", "ballot < self.limit", "True"),
-    Mutant("take-over ignores a higher floor", "P6", _ACCEPTOR + "_refuse_take_overs", "has_higher_floor and", "0 and"),
+    Mutant(
+        "take-over ignores a higher floor",
+        "P6",
+        _ACCEPTOR + "_refuse_take_overs",
+        "else has_higher_floor",
+        "else False",
+    ),
 )
 
 KEEPS_LOWEST_PROMISE_FLOOR = Mutant(
@@ -422,6 +428,13 @@ IGNORES_TIME_FLOOR = Mutant(
     "self.time_floor > request.time_floor",
     "False",
 )
+TRUSTS_ANY_BASE = Mutant(
+    "take-over builds on a base below the floor",
+    "P6",
+    _ACCEPTOR + "_refuse_take_overs",
+    "self.floor > base if base",
+    "False if base",
+)
 RENEWS_EVERY_EXPOSURE = Mutant(
     "every write in doubt counts as newly exposed",
     "P7",
@@ -437,7 +450,13 @@ MISALIGNS_BASES = Mutant(
     "take_over.bases[: len(keys)]",
 )
 # Caught by the runs that aim their faults at take-overs, and by tests/paxos/propose/test_take_over_races.py.
-PAXOS_TAKE_OVER_RACES = (KEEPS_LOWEST_PROMISE_FLOOR, IGNORES_TIME_FLOOR, RENEWS_EVERY_EXPOSURE, MISALIGNS_BASES)
+PAXOS_TAKE_OVER_RACES = (
+    KEEPS_LOWEST_PROMISE_FLOOR,
+    IGNORES_TIME_FLOOR,
+    TRUSTS_ANY_BASE,
+    RENEWS_EVERY_EXPOSURE,
+    MISALIGNS_BASES,
+)
 
 # Caught by the simulator. Transcripts have no scans.
 PAXOS_SCANS = (
