@@ -4,6 +4,7 @@ import random
 from dataclasses import dataclass, replace
 
 from paxoskv.core.limits import Capacity, Retention
+from paxoskv.paxos.context import Timing
 from paxoskv.sim.engine.faults import Fault
 from paxoskv.sim.engine.limits import draw_capacity
 
@@ -133,6 +134,8 @@ class Configuration:
     """Paxos: probability that a node has one-round take-overs enabled when it starts."""
     bursts: float = 0.0
     """Fraction of requests that wait for the next burst, in which they reach one node at the same moment."""
+    owner_s: float = Timing().owner_s
+    """Paxos: how long a forwarded write waits for its owner. A lookup of the owner delays collection about as long."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""

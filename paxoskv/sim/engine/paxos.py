@@ -61,6 +61,7 @@ def _build(
         timing=Timing(
             forget_s=configuration.sweep_pace,
             checkpoint_s=10 * configuration.sweep_pace,
+            owner_s=configuration.owner_s,
             map_status_s=0.03,
             sync_grace_s=configuration.sync_grace_s,
         ),
