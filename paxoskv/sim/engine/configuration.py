@@ -12,7 +12,6 @@ from paxoskv.core.limits import Capacity
 from paxoskv.sim.engine.fault_schedule import (
     draw_coordinator_failures,
     draw_faults,
-    draw_origin_failures,
     draw_power_cuts,
     draw_take_over_failures,
 )
@@ -296,19 +295,19 @@ def add_take_overs(configuration: Configuration) -> Configuration:
         hot=rng.choice((0.0, 0.3)),
         sticky=rng.choice((0.0, 0.5)),
         bursts=rng.choice((0.0, 0.5, 0.9)),
-        think_s=round_s * clients * rng.choice((0.3, 1.0)),
+        think_s=round_s * clients * rng.choice((0.3, 1.0, 2.0)),
         timeout_s_min=round_s * 40,
         timeout_s_max=round_s * 80,
         sweeps=True,
         # Tombstone collection must not outrun a round trip, or no remote write could finish.
         sweep_pace=round_s,
+        owner_s=3 * round_s,
         tombstones=1,
         results_ms=0,
         clock_error_ms=0,
         parked_messages=max(configuration.parked_messages, 8),
     )
-    found = draw_take_over_failures(rng, configuration) + draw_origin_failures(rng, configuration)
-    return replace(configuration, faults=found)
+    return replace(configuration, faults=draw_take_over_failures(rng, configuration))
 
 
 def _with_parking_slots(configuration: Configuration) -> Configuration:

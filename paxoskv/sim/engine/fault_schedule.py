@@ -44,6 +44,9 @@ _FAULT_WEIGHTS: Final = {
 }
 _RAFT_FAULT_WEIGHTS: Final = {**_FAULT_WEIGHTS, TRANSFER: 3}
 _FINAL_CRASH_SHARE: Final = 0.3
+# Roles in a take-over. See `Fault.awaits_take_over`.
+_SENDER: Final = 1
+_RECIPIENTS: Final = (2, 3)
 
 
 def fault_kinds(mode: str) -> tuple[str, ...]:
@@ -121,56 +124,66 @@ def draw_coordinator_failures(rng: random.Random, configuration: Configuration) 
 
 
 def draw_take_over_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
-    """Generate faults that strike as a take-over leaves, and last while its keys are written, collected or moved.
+    """Generate repeats of one or two patterns, which strike as a write leaves its origin.
 
-    One recipient gets the request late or never. Either the other one misses it too, so that it is sent again, or the
-    sender crashes before its promise is on disk. The other recipient may then hold the only trace of that promise.
+    More patterns in one run would get in each other's way, since most of them hold up tombstone collection.
     """
-    round_s, collection_s = configuration.round_s, configuration.collection_s
-    found = []
-    for _ in range(rng.choice((3, 6, 12))):
-        late, voter = rng.sample((2, 3), 2)
-        link = Fault(
-            kind=rng.choice((STALLED_LINK, LOSSY_LINK)),
-            operation=rng.randrange(configuration.operations),
-            delay_s=0.0,
-            lasts_s=rng.choice((round_s / 2, round_s / 2, 2 * collection_s)) * rng.uniform(1, 3),
-            node=1,
-            peer=late,
-            amount=1.0,
-            awaits_take_over=True,
-        )
-        found.append(link)
-        crashes = rng.random() < 0.6
-        if not crashes or rng.random() < 0.3:
-            found.append(replace(link, kind=LOSSY_LINK, peer=voter, lasts_s=round_s * rng.uniform(0.1, 1)))
-        if crashes:
-            crash_s = configuration.wire.delay_s_min * rng.uniform(0.1, 3)
-            found.append(replace(link, kind=CRASH, delay_s=crash_s, lasts_s=round_s * rng.uniform(0.1, 1)))
-            if configuration.moves and rng.random() < 0.5:
-                absence_s = round_s * rng.uniform(5, 20)
-                found.append(replace(link, kind=PARTITION, node=voter, delay_s=round_s / 2, lasts_s=absence_s))
-                found.append(replace(link, kind=MOVE, delay_s=round_s * rng.uniform(1, 3), lasts_s=0.0))
+    patterns = [_draw_lost_take_over, _draw_late_take_over]
+    if configuration.moves:
+        patterns.append(_draw_move_after_lost_promise)
+    if 0 < configuration.replicas < configuration.nodes:
+        patterns.append(_draw_absent_origin)
+    enabled = rng.choices(patterns, k=rng.choice((1, 1, 2)))
+    found: list[Fault] = []
+    for operation in sorted(rng.randrange(configuration.operations) for _ in range(rng.choice((6, 12)))):
+        found += rng.choice(enabled)(rng, configuration, operation)
     return tuple(found)
 
 
-def draw_origin_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
-    """Generate partitions that hide a write's result from its origin, until the key may have been collected.
+def _at_take_over(kind: str, operation: int, delay_s: float, lasts_s: float, node: int, peer: int) -> Fault:
+    return Fault(kind, operation, delay_s, lasts_s, node, peer, amount=1.0, awaits_take_over=True)
 
-    Collection waits for every replica, so only clusters in which an origin may not be one get these faults.
-    """
-    return tuple(
-        Fault(
-            kind=PARTITION,
-            operation=rng.randrange(configuration.operations),
-            delay_s=configuration.round_s * rng.uniform(0.1, 1),
-            lasts_s=configuration.collection_s * rng.uniform(1, 3),
-            node=ORIGIN,
-            peer=ORIGIN,
-            amount=0.0,
-        )
-        for _ in range(rng.choice((0, 6, 12)) if 0 < configuration.replicas < configuration.nodes else 0)
-    )
+
+def _draw_sender_crash(rng: random.Random, configuration: Configuration, operation: int) -> Fault:
+    """Crash the sender of a take-over before an answer can make it store its promise, and restart it quickly."""
+    delay_s = configuration.wire.delay_s_min * rng.uniform(0.1, 3)
+    return _at_take_over(CRASH, operation, delay_s, configuration.round_s * rng.uniform(0.1, 1), _SENDER, _SENDER)
+
+
+def _draw_lost_take_over(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Lose a take-over on both links. Other writes and deadlines change its batch before it is sent again."""
+    lasts_s = configuration.round_s * rng.uniform(0.1, 1)
+    return [_at_take_over(LOSSY_LINK, operation, 0.0, lasts_s, _SENDER, peer) for peer in _RECIPIENTS]
+
+
+def _draw_late_take_over(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Let a take-over outlive its sender on a stalled link, while its keys may be deleted and collected."""
+    late, other = rng.sample(_RECIPIENTS, 2)
+    found = [
+        _at_take_over(STALLED_LINK, operation, 0.0, configuration.collection_s * rng.uniform(0.2, 4), _SENDER, late),
+        _draw_sender_crash(rng, configuration, operation),
+    ]
+    if rng.random() < 0.5:
+        found.append(_at_take_over(LOSSY_LINK, operation, 0.0, configuration.wire.delay_s_min, _SENDER, other))
+    return found
+
+
+def _draw_move_after_lost_promise(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Let one peer vote for a take-over whose sender crashes, and begin a move while that peer is cut off."""
+    voter, other = rng.sample(_RECIPIENTS, 2)
+    round_s, crash = configuration.round_s, _draw_sender_crash(rng, configuration, operation)
+    return [
+        _at_take_over(LOSSY_LINK, operation, 0.0, configuration.wire.delay_s_min, _SENDER, other),
+        crash,
+        _at_take_over(PARTITION, operation, round_s / 2, round_s * rng.uniform(5, 15), voter, voter),
+        _at_take_over(MOVE, operation, crash.delay_s + crash.lasts_s + round_s / 2, 0.0, _SENDER, _SENDER),
+    ]
+
+
+def _draw_absent_origin(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Hide a write's result from its origin. Unless that is a replica, the key may be collected meanwhile."""
+    delay_s = configuration.round_s * rng.uniform(0.2, 1.5)
+    return [Fault(PARTITION, operation, delay_s, configuration.collection_s * rng.uniform(1, 4), ORIGIN, ORIGIN, 0.0)]
 
 
 def _bias_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:
