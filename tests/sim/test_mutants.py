@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from harness.mutants import (
     KEEPS_DROPPED_TOMBSTONE,
+    KEEPS_LOWEST_PROMISE_FLOOR,
     LEAP,
     PAXOS,
     PAXOS_MEMORY,
@@ -20,7 +21,9 @@ from harness.mutants import (
     PAXOS_SLOW_JOURNAL,
     PAXOS_STEPS,
     PAXOS_TAKE_OVER,
+    PAXOS_TAKE_OVER_RACES,
     PAXOS_TOMBSTONE_GC,
+    RENEWS_EVERY_EXPOSURE,
     MethodMutant,
     Mutant,
     planted,
@@ -28,7 +31,7 @@ from harness.mutants import (
 from harness.raft_mutants import RAFT
 
 from paxoskv.sim.engine import run
-from paxoskv.sim.engine.configuration import Configuration, add_moves, draw
+from paxoskv.sim.engine.configuration import Configuration, add_moves, add_retries, add_take_overs, draw
 
 from . import transaction_mutants
 
@@ -73,6 +76,21 @@ def test_the_simulator_catches_each_mutant_that_needs_a_slow_journal(mutant: Met
     replicas = 0 if mutant is KEEPS_DROPPED_TOMBSTONE else 3
     simulations = run.Simulations("paxos", None, 300, replicas=replicas, transactions=False)
     assert run.simulate(_find(mutant, "paxos", simulations.configuration)).failure is None
+
+
+@pytest.mark.parametrize("mutant", PAXOS_TAKE_OVER_RACES, ids=str)
+@pytest.mark.slow
+def test_the_simulator_catches_each_mutant_that_needs_faults_around_a_take_over(mutant: Mutant) -> None:
+    def configure(seed: int) -> Configuration:
+        drawn = draw(seed, nodes=3)
+        if mutant is KEEPS_LOWEST_PROMISE_FLOOR:
+            drawn = add_moves(drawn)
+        elif mutant is RENEWS_EVERY_EXPOSURE:
+            drawn = add_moves(drawn, nodes=5, replicas=3)  # Some origins are not replicas.
+        return add_retries(add_take_overs(drawn))
+
+    failing = _find(mutant, "paxos", configure, ("exception",))
+    assert run.simulate(failing).failure is None, "the run also fails without the mutant"
 
 
 @pytest.mark.parametrize(

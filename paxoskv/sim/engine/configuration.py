@@ -4,6 +4,7 @@ Each group of parameters has its own random generator, seeded with the run's see
 group therefore disturbs the rest of the run as little as possible.
 """
 
+import math
 import random
 from dataclasses import replace
 from typing import Any, Final
@@ -28,6 +29,7 @@ __all__ = [
     "add_transactions",
     "draw",
     "draw_swarm",
+    "suits_take_overs",
 ]
 
 OPERATIONS_DEFAULT: Final = 300
@@ -272,8 +274,14 @@ def add_transactions(configuration: Configuration) -> Configuration:
     return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
 
 
+def suits_take_overs(configuration: Configuration) -> bool:
+    """Whether a run has faults, and keys with three replicas: the most that a take-over allows (P1)."""
+    replicas = min(configuration.replicas or configuration.nodes, configuration.nodes)
+    return configuration.mode == "paxos" and replicas == 3 and bool(configuration.faults)
+
+
 def add_take_overs(configuration: Configuration) -> Configuration:
-    """Make most writes take-overs of keys that are often deleted and collected, and aim the faults at them.
+    """Make nodes take over keys that are often deleted and collected, and aim the faults at them.
 
     These replace the faults drawn so far, which would mostly keep take-overs and collection from running.
     """
@@ -285,6 +293,8 @@ def add_take_overs(configuration: Configuration) -> Configuration:
     clients = rng.choice((3, 5, 8))
     configuration = replace(
         configuration,
+        # Collection and restarts make each operation cost about twice the usual number of steps.
+        operations=math.ceil(configuration.operations / 2),
         take_over=1.0,
         workload="churn",
         expiring=0.0,
@@ -303,8 +313,6 @@ def add_take_overs(configuration: Configuration) -> Configuration:
         sweep_pace=round_s,
         owner_s=3 * round_s,
         tombstones=1,
-        results_ms=0,
-        clock_error_ms=0,
         parked_messages=max(configuration.parked_messages, 8),
     )
     return replace(configuration, faults=draw_take_over_failures(rng, configuration))

@@ -157,6 +157,7 @@ const FAULT_WORDS = {
   flap: ["The link between nodes {node} and {peer} is flapping", "The link between nodes {node} and {peer} is stable again"],
   "slow-link": ["The link from node {node} to node {peer} becomes slow", "The link from node {node} to node {peer} is fast again"],
   "lossy-link": ["The link from node {node} to node {peer} loses frames", "The link from node {node} to node {peer} stops losing frames"],
+  "stalled-link": ["The link between nodes {node} and {peer} stalls", "The link between nodes {node} and {peer} delivers its held frames"],
   "disk-stall": ["The disk of node {node} stalls", "The disk of node {node} works again"],
   "disk-full": ["The disk of node {node} is full", "The disk of node {node} has free space again"],
   "disk-failure": ["The next write to the disk of node {node} will fail", "The disk of node {node} is healthy again"],

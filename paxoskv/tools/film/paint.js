@@ -79,7 +79,7 @@ class Moment {
       if (kind === "partition" && (node === source || node === target)) return "cut";
       if (kind === "cut-one-way" && node === source && peer === target) return "cut";
       // A node that has lost its peer does not know in which direction.
-      if ((kind === "flap" || kind === "link") && ((node === source && peer === target) || (node === target && peer === source))) return "bad";
+      if ((kind === "flap" || kind === "stalled-link" || kind === "link") && ((node === source && peer === target) || (node === target && peer === source))) return "bad";
       if ((kind === "slow-link" || kind === "lossy-link") && node === source && peer === target) return "bad";
     }
     return "";
