@@ -12,7 +12,16 @@ from multiprocessing import resource_tracker
 from typing import Final, Protocol
 
 from paxoskv.sim.engine import history, transaction_history
-from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retries, add_transactions, draw, draw_swarm
+from paxoskv.sim.engine.configuration import (
+    add_moves,
+    add_rare_paths,
+    add_retries,
+    add_take_overs,
+    add_transactions,
+    draw,
+    draw_swarm,
+    suits_take_overs,
+)
 from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
@@ -25,6 +34,7 @@ _RETRYING_SHARE: Final = 0.6
 _TRANSACTIONS_SHARE: Final = 0.2
 _OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
+_TAKE_OVERS_SHARE: Final = 0.25
 _OPTIONAL: Final = ("turn_s", "retryable", "pipelines", "drift", "slow_s_max", "commit_stall_s", "trim_stall_s")
 """The parameters that shrinking tries to set to 0."""
 _WIRE_PARAMETERS: Final = parameters_of(Wire, probabilities=("duplicate", "loss", "straggle"))
@@ -144,6 +154,8 @@ class Simulations:
             drawn = add_moves(drawn, self.nodes, self.replicas)
         if transactions:
             drawn = add_transactions(drawn)
+        elif transactions is None and suits_take_overs(drawn) and drawn.new_rng("aim").random() < _TAKE_OVERS_SHARE:
+            drawn = add_take_overs(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
         return change(add_rare_paths(drawn), self.changes)
@@ -232,6 +244,7 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
             "clients": [each for each in (1, 2, 3) if each < now.clients],
             **{name: [0.0] for name in ("loss", "duplicate", "straggle") if getattr(now.wire, name)},
             **{name: [0.0] for name in _OPTIONAL if getattr(now, name)},
+            "bursts": [0.0] if now.bursts else [],
             "tiny_limits": [False] if now.tiny_limits else [],
             "cache_bytes": [1 << 28] if now.cache_bytes < 1 << 28 else [],
             "journal_bytes": [1 << 25] if now.journal_bytes < 1 << 25 else [],
