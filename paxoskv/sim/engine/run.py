@@ -23,6 +23,7 @@ from paxoskv.sim.engine.configuration import (
     suits_take_overs,
 )
 from paxoskv.sim.engine.parameters import Configuration, Wire
+from paxoskv.sim.engine.replication import make_healthy
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.sim.overrides import Parameter, Shrinker, keep_faults, parameters_of, parse
@@ -32,6 +33,7 @@ from paxoskv.sim.workload import key_names
 SHRINK_ATTEMPTS_MAX: Final = 400
 _RETRYING_SHARE: Final = 0.6
 _TRANSACTIONS_SHARE: Final = 0.2
+_HEALTHY_SHARE: Final = 0.08
 _OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
 _TAKE_OVERS_SHARE: Final = 0.25
@@ -41,7 +43,7 @@ _WIRE_PARAMETERS: Final = parameters_of(Wire, probabilities=("duplicate", "loss"
 _PARAMETERS: Final = {
     **parameters_of(
         Configuration,
-        fixed=("seed", "mode", "moves", "replicas"),
+        fixed=("seed", "mode", "moves", "replicas", "distant_s"),
         positive=("clients", "in_flight", "keys", "nodes", "operations"),
         probabilities=("expiring", "hot", "pipelines", "reads", "retryable", "scan_ends", "sticky", "transactions"),
     ),
@@ -152,13 +154,15 @@ class Simulations:
         drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
+        elif transactions is None and not self.swarm and drawn.new_rng("is healthy").random() < _HEALTHY_SHARE:
+            drawn = make_healthy(drawn, self.nodes)
         if transactions:
             drawn = add_transactions(drawn)
         elif transactions is None and suits_take_overs(drawn) and drawn.new_rng("aim").random() < _TAKE_OVERS_SHARE:
             drawn = add_take_overs(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
-        return change(add_rare_paths(drawn), self.changes)
+        return change(drawn if drawn.distant_s else add_rare_paths(drawn), self.changes)
 
     def simulate(self, seed: int) -> Report:
         """Run and check one seed. Raises ValueError if the overrides are invalid for it."""
