@@ -84,9 +84,9 @@ def test_the_simulator_catches_each_mutant_that_needs_faults_around_a_take_over(
     def configure(seed: int) -> Configuration:
         drawn = draw(seed, nodes=3)
         if mutant is KEEPS_LOWEST_PROMISE_FLOOR:
-            drawn = add_moves(drawn)
-        elif mutant is RENEWS_EVERY_EXPOSURE:
-            drawn = add_moves(drawn, nodes=5, replicas=3)  # Some origins are not replicas.
+            return add_take_overs(add_moves(drawn))  # A resent write would replace the lost promise.
+        if mutant is RENEWS_EVERY_EXPOSURE:
+            return add_take_overs(add_moves(drawn, nodes=5, replicas=3))  # Some origins are not replicas.
         return add_retries(add_take_overs(drawn))
 
     failing = _find(mutant, "paxos", configure, ("exception",))

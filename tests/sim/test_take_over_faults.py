@@ -27,9 +27,8 @@ def first(events: list[dict], name: str, **fields: object) -> dict:
 @pytest.mark.extended
 def test_a_stalled_link_delivers_a_take_over_after_its_sender_has_restarted() -> None:
     stall = Fault(faults.STALLED_LINK, 10, 0.0, 0.05, 1, 2, 0.0, awaits_take_over=True)
-    events = events_of(
-        stall, replace(stall, kind=faults.CRASH, delay_s=0.0001, lasts_s=0.001), changes=("think_s=0.1",)
-    )
+    crash = replace(stall, kind=faults.CRASH, delay_s=0.0001, lasts_s=0.001)
+    events = events_of(stall, crash, changes=("think_s=0.1",))
     began = first(events, "fault", kind=faults.STALLED_LINK)
     sent = first(events, "send", t=began["t"], source=began["node"], target=began["peer"])
     assert any("base" in message for message in sent["messages"])

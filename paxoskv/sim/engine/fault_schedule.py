@@ -129,10 +129,11 @@ def draw_take_over_failures(rng: random.Random, configuration: Configuration) ->
     More patterns in one run would get in each other's way, since most of them hold up tombstone collection.
     """
     patterns = [_draw_lost_take_over, _draw_late_take_over]
+    # Fewer runs allow these two, so they count double.
     if configuration.moves:
-        patterns.append(_draw_move_after_lost_promise)
+        patterns += 2 * [_draw_move_after_lost_promise]
     if 0 < configuration.replicas < configuration.nodes:
-        patterns.append(_draw_absent_origin)
+        patterns += 2 * [_draw_absent_origin]
     enabled = rng.choices(patterns, k=rng.choice((1, 1, 2)))
     found: list[Fault] = []
     for operation in sorted(rng.randrange(configuration.operations) for _ in range(rng.choice((6, 12)))):
