@@ -158,7 +158,7 @@ class Simulations:
             drawn = make_healthy(drawn, self.nodes)
         if transactions:
             drawn = add_transactions(drawn)
-        elif transactions is None and suits_take_overs(drawn) and drawn.new_rng("aim").random() < _TAKE_OVERS_SHARE:
+        elif suits_take_overs(drawn) and drawn.new_rng("aim").random() < _TAKE_OVERS_SHARE:
             drawn = add_take_overs(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
