@@ -16,9 +16,12 @@ from paxoskv.sim.engine.faults import (
     FLAP,
     LEADER,
     LOSSY_LINK,
+    MOVE,
+    ORIGIN,
     PARTITION,
     PAUSE,
     SLOW_LINK,
+    STALLED_LINK,
     TRANSFER,
     Fault,
 )
@@ -41,11 +44,14 @@ _FAULT_WEIGHTS: Final = {
 }
 _RAFT_FAULT_WEIGHTS: Final = {**_FAULT_WEIGHTS, TRANSFER: 3}
 _FINAL_CRASH_SHARE: Final = 0.3
+# Roles in a take-over. See `Fault.awaits_take_over`.
+_SENDER: Final = 1
+_RECIPIENTS: Final = (2, 3)
 
 
 def fault_kinds(mode: str) -> tuple[str, ...]:
     """Return the fault kinds that apply to `mode`."""
-    return tuple(_RAFT_FAULT_WEIGHTS if mode == "raft" else _FAULT_WEIGHTS)
+    return tuple(_RAFT_FAULT_WEIGHTS if mode == "raft" else (*_FAULT_WEIGHTS, STALLED_LINK))
 
 
 def draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
@@ -115,6 +121,70 @@ def draw_coordinator_failures(rng: random.Random, configuration: Configuration) 
         delay_s = rng.uniform(0, 2 * round_s)
         found += [Fault(CRASH, configuration.operations - 1, delay_s, 1.0, node, node, 0.0) for node in all_nodes]
     return tuple(found)
+
+
+def draw_take_over_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Generate repeats of one or two patterns, which strike as a write leaves its origin.
+
+    More patterns in one run would get in each other's way, since most of them hold up tombstone collection.
+    """
+    patterns = [_draw_lost_take_over, _draw_late_take_over]
+    # Fewer runs allow these two, so they count double.
+    if configuration.moves:
+        patterns += 2 * [_draw_move_after_lost_promise]
+    if 0 < configuration.replicas < configuration.nodes:
+        patterns += 2 * [_draw_absent_origin]
+    enabled = rng.choices(patterns, k=rng.choice((1, 1, 2)))
+    found: list[Fault] = []
+    for operation in sorted(rng.randrange(configuration.operations) for _ in range(rng.choice((6, 12)))):
+        found += rng.choice(enabled)(rng, configuration, operation)
+    return tuple(found)
+
+
+def _at_take_over(kind: str, operation: int, delay_s: float, lasts_s: float, node: int, peer: int) -> Fault:
+    return Fault(kind, operation, delay_s, lasts_s, node, peer, amount=1.0, awaits_take_over=True)
+
+
+def _draw_sender_crash(rng: random.Random, configuration: Configuration, operation: int) -> Fault:
+    """Crash the sender of a take-over before an answer can make it store its promise, and restart it quickly."""
+    delay_s = configuration.wire.delay_s_min * rng.uniform(0.1, 3)
+    return _at_take_over(CRASH, operation, delay_s, configuration.round_s * rng.uniform(0.1, 1), _SENDER, _SENDER)
+
+
+def _draw_lost_take_over(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Lose a take-over on both links. Other writes and deadlines change its batch before it is sent again."""
+    lasts_s = configuration.round_s * rng.uniform(0.1, 1)
+    return [_at_take_over(LOSSY_LINK, operation, 0.0, lasts_s, _SENDER, peer) for peer in _RECIPIENTS]
+
+
+def _draw_late_take_over(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Let a take-over outlive its sender on a stalled link, while its keys may be deleted and collected."""
+    late, other = rng.sample(_RECIPIENTS, 2)
+    found = [
+        _at_take_over(STALLED_LINK, operation, 0.0, configuration.collection_s * rng.uniform(0.2, 4), _SENDER, late),
+        _draw_sender_crash(rng, configuration, operation),
+    ]
+    if rng.random() < 0.5:
+        found.append(_at_take_over(LOSSY_LINK, operation, 0.0, configuration.wire.delay_s_min, _SENDER, other))
+    return found
+
+
+def _draw_move_after_lost_promise(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Let one peer vote for a take-over whose sender crashes, and begin a move while that peer is cut off."""
+    voter, other = rng.sample(_RECIPIENTS, 2)
+    round_s, crash = configuration.round_s, _draw_sender_crash(rng, configuration, operation)
+    return [
+        _at_take_over(LOSSY_LINK, operation, 0.0, configuration.wire.delay_s_min, _SENDER, other),
+        crash,
+        _at_take_over(PARTITION, operation, round_s / 2, round_s * rng.uniform(5, 15), voter, voter),
+        _at_take_over(MOVE, operation, crash.delay_s + crash.lasts_s + round_s / 2, 0.0, _SENDER, _SENDER),
+    ]
+
+
+def _draw_absent_origin(rng: random.Random, configuration: Configuration, operation: int) -> list[Fault]:
+    """Hide a write's result from its origin. Unless that is a replica, the key may be collected meanwhile."""
+    delay_s = configuration.round_s * rng.uniform(0.2, 1.5)
+    return [Fault(PARTITION, operation, delay_s, configuration.collection_s * rng.uniform(1, 4), ORIGIN, ORIGIN, 0.0)]
 
 
 def _bias_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:

@@ -4,6 +4,7 @@ import random
 from dataclasses import dataclass, replace
 
 from paxoskv.core.limits import Capacity, Retention
+from paxoskv.paxos.context import Timing
 from paxoskv.sim.engine.faults import Fault
 from paxoskv.sim.engine.limits import draw_capacity
 
@@ -133,6 +134,10 @@ class Configuration:
     """Extra delay on one node's links. Above 0, the run is healthy and has no anti-entropy (`replication`)."""
     take_over: float = 0.0
     """Paxos: probability that a node has one-round take-overs enabled when it starts."""
+    bursts: float = 0.0
+    """Fraction of requests that wait for the next burst, in which they reach one node at the same moment."""
+    owner_s: float = Timing().owner_s
+    """Paxos: how long a forwarded write waits for its owner. A lookup of the owner delays collection about as long."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""
@@ -142,6 +147,11 @@ class Configuration:
     def round_s(self) -> float:
         """The longest time that one replicated write needs without faults."""
         return 2 * (self.wire.delay_s_max + self.turn_s) + self.commit_s_max
+
+    @property
+    def collection_s(self) -> float:
+        """Paxos: about how long an idle tombstone lasts. It rests, is confirmed, has a grace period and is dropped."""
+        return 6 * self.sweep_pace + 2 * self.round_s
 
     @property
     def capacity(self) -> Capacity:

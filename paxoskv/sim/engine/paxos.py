@@ -19,7 +19,7 @@ from paxoskv.paxos.register import decode, is_tombstone
 from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
 from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
-from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncInvariant
+from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncedPromises, SyncInvariant
 from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.wire import paxos
 
@@ -62,6 +62,7 @@ def _build(
         timing=Timing(
             forget_s=configuration.sweep_pace,
             checkpoint_s=10 * configuration.sweep_pace,
+            owner_s=configuration.owner_s,
             map_status_s=0.03,
             sync_grace_s=configuration.sync_grace_s,
         ),
@@ -92,6 +93,9 @@ class _Watch:
         """Uncommitted rows by node: (sequence number, messages)."""
         self._joins = JoinInvariants()
         self._syncs = SyncInvariant()
+        self._promises = SyncedPromises(
+            lambda engine, key: _record(engine, self._disks[engine.node].records.get(key), key)
+        )
         self._recoveries: dict[int, RecoveryCheck] = {}
 
     def build(
@@ -118,6 +122,7 @@ class _Watch:
         self._recoveries[node].check(engine)
         if engine.context.epoch:
             self._syncs.check(engine, effects.journal)
+            self._promises.check(engine)
         for messages in effects.sends.values():
             self._see(messages)
 
@@ -131,6 +136,7 @@ class _Watch:
             journal = queued.pop(0)[1]
             self._see(journal)
             self._syncs.record_commit(node, journal)
+            self._promises.record_commit(journal)
             self._recoveries[node].record_commit(journal)
 
     def progress(self, engine: Engine[Any], stored: bytes | None, key: bytes) -> int:
