@@ -154,7 +154,7 @@ class Simulations:
         drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
-        elif transactions is None and not self.swarm and drawn.new_rng("is healthy").random() < _HEALTHY_SHARE:
+        elif not transactions and not self.swarm and drawn.new_rng("is healthy").random() < _HEALTHY_SHARE:
             drawn = make_healthy(drawn, self.nodes)
         if transactions:
             drawn = add_transactions(drawn)
