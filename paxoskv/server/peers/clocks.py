@@ -5,7 +5,6 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.quorum import majority
 from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.view import is_wrong_clock
 from paxoskv.server.peers.cluster_time import ROUNDING_MS, STEP_MS, ClusterTime
@@ -148,7 +147,8 @@ class Clocks:
         self._time.observe(now, system_ms)
         if self._map is not self._host.cluster_map:
             self._map = cluster_map = self._host.cluster_map
-            self._time.set_voters(_voters(cluster_map), min([majority(nodes) for nodes in cluster_map.replica_sets()]))
+            # During a move, a majority of a range's new replicas serves no key by itself.
+            self._time.set_voters(_voters(cluster_map), sorted({each.old for each in cluster_map.ranges}))
         self._announce_changes(now, system_ms)
         return now, system_ms
 

@@ -31,19 +31,23 @@ sent before it arrived, and after the heartbeat that it echoes left this node. D
      clock, so that the usual age and delay of readings lengthen no TTL.
 (T9) Wide bounds would make keys expire very late, so the node then does not know the time, and sets no TTLs. Slow links
      alone do not have this effect: a node that knows the time keeps it while enough steady clocks agree with its own.
+(T10) Wrong clocks may all be wrong in the same way, so agreement within a minority proves nothing. A minority can widen
+     the bounds, and so delay expiry or stop new TTLs. Only a group that must include a right clock can narrow them, and
+     only to a range that covers all its clocks.
 
 A shard can have a quorum without a majority of all members. Its nodes then use the span of the steady clocks that they
-can read, which contains the true time unless all of those are wrong. Drift can thus separate the bounds of two
-nodes in such a cluster, so the second sign of a suspension (T4) does not apply there.
+can read, if those include a majority of one replica set. A sharded cluster thus needs a majority of right clocks in
+every replica set too. If it lacks that, drift can separate the bounds of two nodes, so the second sign of a suspension
+(T4) does not apply there.
 
 This module is deterministic. All times are in milliseconds, and `now` is the monotonic clock.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import floor, inf
 from typing import Final, NamedTuple
 
-from paxoskv.core.cluster.quorum import majority
+from paxoskv.core.cluster.quorum import blocking_size, is_majority, majority
 from paxoskv.server.peers.intervals import DRIFT_MAX, TOLERANCE_MS, UNBOUNDED, Interval, span, supported_range
 from paxoskv.wire.clock import TIME_MAX_MS, ClockReport, Echo, Estimate
 
@@ -88,7 +92,8 @@ class ClusterTime:
         """Numbers the requests for new readings. It starts at the time, so echoes of an earlier process are ignored."""
         self._node = node
         self._voters: Sequence[int] = ()
-        self._shard_quorum = 1
+        self._shards: Sequence[Sequence[int]] = ()
+        """The replica sets that can have a quorum without a majority of the voters."""
         self._now = self._updated_at = now
         self._own = system_ms - now
         self._readings: dict[int, _Reading] = {}
@@ -157,10 +162,11 @@ class ClusterTime:
         if abs(self._own - previous) > STEP_MS or now - self._updated_at >= _UPDATE_MS:
             self._update()
 
-    def set_voters(self, voters: Sequence[int], shard_quorum: int) -> None:
-        """Count the clocks of these members from now on. `shard_quorum` is the fewest that can serve a key."""
-        if voters != self._voters or shard_quorum != self._shard_quorum:
-            self._voters, self._shard_quorum = voters, shard_quorum
+    def set_voters(self, voters: Sequence[int], replica_sets: Sequence[Sequence[int]]) -> None:
+        """Count the clocks of these members from now on. Every key needs a majority of one of the replica sets."""
+        shards = [nodes for nodes in replica_sets if majority(nodes) < majority(voters)]
+        if voters != self._voters or shards != self._shards:
+            self._voters, self._shards = voters, shards
             self._update()
 
     def record(self, peer: int, system_ms: int, report: ClockReport | None) -> bool:
@@ -215,7 +221,7 @@ class ClusterTime:
 
     def _has_fallen_behind(self, bounds: Interval) -> bool:
         """Whether a peer's bounds lie ahead of this node's, and no majority of the clocks contradicts them (T4)."""
-        if self._shard_quorum < majority(self._voters):
+        if self._shards:
             return False  # The peer may have served a shard by its own fast clock, so its bounds prove nothing.
         own_high = self._bounds.aged(self._now - self._updated_at).high
         return own_high + SLACK_MS < bounds.low <= self._majority_range(self._system_clocks()).high
@@ -279,15 +285,29 @@ class ClusterTime:
         if not told:
             return None
         bounds, steady = min(told, key=lambda each: each[0].width)
-        return steady.low if bounds.distance(self._own) else self._own, bounds
+        # Right clocks differ a little. Wide bounds may end at one of them, and the peer's steady clock may be wrong.
+        return steady.low if abs(bounds.distance(self._own)) > STEP_MS else bounds.clamp(self._own), bounds
 
     def _confirm_old_offset(self, width_max: float) -> tuple[float, Interval] | None:
-        """Return the old offset and new bounds if a peer's clock shows that this node was not suspended."""
-        for reading in self._readings.values():
-            clock = reading.system
-            if self._offset is not None and clock.width + abs(clock.distance(self._offset)) <= width_max:
-                return self._offset, self._aged(reading, clock)
-        return None
+        """Return the old offset and new bounds if enough peers' clocks show that this node was not suspended (T10)."""
+        if (offset := self._offset) is None:
+            return None
+        agreeing = {
+            peer: self._aged(each, each.system)
+            for peer, each in self._readings.items()
+            if peer in self._voters and each.system.width + abs(each.system.distance(offset)) <= width_max
+        }
+        if not agreeing or not self._includes_right_clock([self._node, *agreeing]):
+            return None
+        return offset, span([Interval(offset, offset), *agreeing.values()])
+
+    def _includes_right_clock(self, nodes: Collection[int]) -> bool:
+        """Whether these nodes are too many to be the wrong minority (T10)."""
+        voters = [node for node in nodes if node in self._voters]
+        return len(voters) >= blocking_size(self._voters) or self._has_shard_quorum(nodes)
+
+    def _has_shard_quorum(self, nodes: Collection[int]) -> bool:
+        return any([is_majority(shard, nodes) for shard in self._shards])
 
     def _follow(self, offset: float) -> None:
         """Follow drift at once, and a step when it is confirmed (T3)."""
@@ -363,9 +383,9 @@ class ClusterTime:
     def _steady_range(self, clocks: dict[int, Interval]) -> Interval:
         """Return the majority range or, if only a shard's quorum can be read, the span of its clocks."""
         votes = self._votes(clocks)
-        return (
-            span(votes) if self._shard_quorum <= len(votes) < majority(self._voters) else self._majority_range(clocks)
-        )
+        if len(votes) < majority(self._voters) and self._has_shard_quorum(clocks):
+            return span(votes)
+        return self._majority_range(clocks)
 
     # Readings.
 

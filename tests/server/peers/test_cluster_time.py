@@ -16,6 +16,8 @@ EPOCH = 1_800_000_000_000
 HOUR = 3_600_000
 EARLY_MS_MAX = 300
 """The limit that docs/guarantees.md states."""
+ROWS = [(1, 2, 3), (4, 5, 6)]
+SINGLE_COPIES = [(1,), (2,), (3,)]
 
 
 @dataclass
@@ -38,7 +40,7 @@ class Machine:
 class Network:
     """Nodes that exchange heartbeats as `Clocks` makes them. Each link delivers in order."""
 
-    def __init__(self, *errors, seed=0, voters=None, down=(), shard_quorum=None):
+    def __init__(self, *errors, seed=0, voters=None, down=(), shards=None):
         self.rng = random.Random(seed)
         self.now = 0.0
         self.delay = (0.1, 5.0)
@@ -55,7 +57,7 @@ class Network:
         self.heartbeats = 0
         self.machines = {number: Machine(error) for number, error in enumerate(errors, 1)}
         self.voters = voters or list(self.machines)
-        self.shard_quorum = shard_quorum or len(self.voters) // 2 + 1
+        self.shards = shards or [self.voters]
         self._events = []
         self._order = itertools.count()
         for number in self.machines:
@@ -67,7 +69,7 @@ class Network:
         machine = self.machines[number]
         machine.origin = self.rng.uniform(0, 1e7)
         machine.time = ClusterTime(number, *self._read(machine))
-        machine.time.set_voters(self.voters, self.shard_quorum)
+        machine.time.set_voters(self.voters, self.shards)
         self._at(self.now, self._send, number)
 
     def stop(self, number):
@@ -75,6 +77,11 @@ class Network:
 
     def cut_link(self, one, other):
         self.cut_links |= {(one, other), (other, one)}
+
+    def separate(self, group):
+        """Cut these nodes off together."""
+        for one, other in itertools.product(group, self.machines.keys() - set(group)):
+            self.cut_link(one, other)
 
     def drift(self, number, drift):
         """Let both clocks of a machine gain this fraction from now on, as when NTP slews them."""
@@ -476,7 +483,7 @@ def test_a_single_node_has_only_its_own_clock(drift):
 
 @DRIFTS
 def test_a_shard_without_a_majority_of_the_members_keeps_the_time_until_its_clocks_drift_apart(drift):
-    network = settled(*[0] * 6, shard_quorum=2)
+    network = settled(*[0] * 6, shards=ROWS)
     for number in (3, 4, 5, 6):
         network.stop(number)
     network.run(30_000)
@@ -488,7 +495,7 @@ def test_a_shard_without_a_majority_of_the_members_keeps_the_time_until_its_cloc
 
 
 def test_a_fast_node_that_has_served_its_shard_alone_does_not_pull_a_right_one_ahead():
-    network = settled(0, 0, 0, shard_quorum=1)
+    network = settled(0, 0, 0, shards=SINGLE_COPIES)
     network.stop(3)
     network.drift(2, 0.08)
     network.cut = {2}
@@ -587,7 +594,8 @@ def test_a_resumed_machine_does_not_claim_to_know_the_time():
 def test_a_machine_whose_clocks_both_stopped_catches_up_with_its_peers(size, down, loses_heartbeats, duration):
     for seed in range(5):
         # With all members running, a majority shows the time even if a shard needs none.
-        network = settled(*[0] * size, down=down, seed=seed, shard_quorum=seed % 2 if (size, down) == (3, []) else None)
+        shards = SINGLE_COPIES if seed % 2 and (size, down) == (3, []) else None
+        network = settled(*[0] * size, down=down, seed=seed, shards=shards)
         network.pause(1, duration, stops_monotonic=True, stops_system=True)
         network.cut = {1} if loses_heartbeats else set()
         network.run(duration)
@@ -625,6 +633,94 @@ def test_a_drifting_node_whose_only_peer_sends_no_bounds_cuts_no_ttl_short(drift
     network.check_no_ttl_is_cut_short()
 
 
+def drifted_together(size, wrong, drift, **options):
+    """Return a network in which these nodes have been cut off together, with clocks that are wrong in the same way."""
+    network = settled(*[0] * size, **options)
+    network.separate(wrong)
+    for number in wrong:
+        network.drift(number, drift)
+    network.run(30_000)
+    return network
+
+
+@DRIFTS
+@pytest.mark.parametrize(
+    ("size", "wrong", "options"),
+    [
+        (5, (4, 5), {}),
+        (6, (5, 6), {}),
+        (7, (5, 6, 7), {}),
+        (4, (3, 4), {"voters": [1, 2, 3]}),
+        (6, (3, 4), {"shards": ROWS}),
+    ],
+    ids=["five", "six", "seven", "a joining node", "two shards"],
+)
+def test_a_minority_of_wrong_clocks_does_not_confirm_itself(size, wrong, options, drift):
+    network = drifted_together(size, wrong, drift, **options)
+    for number in wrong:
+        network.machines[number].error += 400
+    network.run(3000)
+    assert [network.errors()[number - 1] for number in wrong] == [None] * len(wrong)
+    network.cut_links.clear()
+    network.run(2000)
+    assert network.errors() == [0] * size
+    network.check_no_ttl_is_cut_short(EARLY_MS_MAX)
+
+
+def test_half_of_six_clocks_confirm_the_time_after_they_have_all_stepped():
+    network = settled(*[0] * 6)
+    network.separate((1, 2, 3))
+    network.run(4000)
+    for number in (1, 2, 3):
+        network.machines[number].error += 400
+    network.run(2000)
+    assert None not in network.errors()[:3]
+    network.check_no_ttl_is_cut_short()
+
+
+def test_a_nearly_right_node_that_starts_beside_a_wrong_minority_does_not_make_it_a_majority():
+    network = drifted_together(5, (4, 5), -0.1)
+    network.stop(3)
+    network.run(4000)
+    network.cut_links.clear()
+    network.separate((3, 4, 5))
+    network.set_error(3, 50)
+    network.start(3)
+    network.run(5000)
+    network.check_no_ttl_is_cut_short(EARLY_MS_MAX)
+
+
+def run_colluding_seed(seed):
+    """Let the largest minority drift and step in unison, among partitions that often keep it together."""
+    rng = random.Random(seed)
+    size = rng.choice((5, 5, 6, 7))
+    wrong = rng.sample(range(1, size + 1), (size - 1) // 2)
+    network = drifted_together(size, wrong, rng.choice([-0.1, -0.08, 0.08, 0.1]), seed=seed)
+    for _ in range(8):
+        number = rng.randint(1, size)
+        fault = rng.choice(["step", "step", "restart", "stop", "separate", "visit", "heal"])
+        if fault == "step":
+            step = rng.choice([400, 400, 1500, 5000, -400, -5000])
+            for each in wrong:
+                network.machines[each].error += step
+        elif fault == "restart":
+            network.start(number)
+        elif fault == "stop":
+            network.stop(number)
+        else:
+            network.cut_links.clear()
+            network.separate({"separate": wrong, "visit": [*wrong, number], "heal": []}[fault])
+        network.run(rng.choice([3, 300, 4000, 15_000]))
+    assert network.earliest + network.shortest < EARLY_MS_MAX, seed
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 60), marks=pytest.mark.slow)])
+def test_a_minority_of_clocks_that_are_wrong_in_unison_cuts_no_ttl_short(seeds):
+    for seed in seeds:
+        run_colluding_seed(seed)
+
+
 def trust_own_clock(self, clocks):
     return clocks[self._node]
 
@@ -649,7 +745,7 @@ MUTANTS = {
         test_two_new_nodes_that_disagree_expire_nothing_early_and_wait_for_the_third(HOUR)
     ),
     Mutant(
-        "a peer's clock replaces a right one", "T2", TIME + "_learn_from_peer", "bounds.distance(self._own)", "True"
+        "a peer's clock replaces a right one", "T2", TIME + "_learn_from_peer", "bounds.distance(self._own)", "inf"
     ): lambda: test_a_restart_does_not_make_one_of_two_drifting_clocks_the_time(1, 0.08),
     MethodMutant("a step is not confirmed", "T3", TIME + "_confirmed_step", accept_a_step_at_once): (
         test_an_old_reading_of_a_corrected_clock_completes_no_majority
@@ -660,7 +756,7 @@ MUTANTS = {
     MethodMutant("clocks never stop", "T4", TIME + "_has_fallen_behind", lambda self, bounds: False): lambda: (
         test_a_machine_whose_clocks_both_stopped_catches_up_with_its_peers(3, [3], False, 60_000)
     ),
-    Mutant("a lone shard's bounds count", "T4", TIME + "_has_fallen_behind", "self._shard_quorum", "inf"): (
+    Mutant("a lone shard's bounds count", "T4", TIME + "_has_fallen_behind", "self._shards", "False"): (
         test_a_fast_node_that_has_served_its_shard_alone_does_not_pull_a_right_one_ahead
     ),
     Mutant(
@@ -722,8 +818,24 @@ MUTANTS = {
         "False",
     ): (test_slow_links_neither_set_the_time_back_nor_make_it_unknown),
     Mutant(
-        "a shard needs a majority of the members", "T9", TIME + "_steady_range", "self._shard_quorum", "inf"
+        "a shard needs a majority of the members",
+        "T9",
+        TIME + "_steady_range",
+        "self._has_shard_quorum(clocks)",
+        "False",
     ): lambda: test_a_shard_without_a_majority_of_the_members_keeps_the_time_until_its_clocks_drift_apart(0.08),
+    MethodMutant(
+        "any two clocks confirm each other", "T10", TIME + "_includes_right_clock", lambda self, nodes: True
+    ): (lambda: test_a_minority_of_wrong_clocks_does_not_confirm_itself(5, (4, 5), {}, -0.08)),
+    MethodMutant(
+        "any two nodes are a shard",
+        "T10",
+        TIME + "_has_shard_quorum",
+        lambda self, nodes: bool(self._shards) and len(nodes) > 1,
+    ): lambda: test_a_minority_of_wrong_clocks_does_not_confirm_itself(6, (3, 4), {"shards": ROWS}, -0.08),
+    Mutant("a nearly right clock is replaced", "T10", TIME + "_learn_from_peer", "> STEP_MS", "> 0"): (
+        test_a_nearly_right_node_that_starts_beside_a_wrong_minority_does_not_make_it_a_majority
+    ),
 }
 
 
