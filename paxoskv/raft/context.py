@@ -34,6 +34,8 @@ class Timing:
     """A follower rejects client requests when applying a committed entry takes longer than this."""
     purge_s: float = 10.0
     """Interval between checkpoint reports to peers, and the maximum time a tombstone waits for a checkpoint."""
+    handover_s: float = 10.0
+    """How long a move waits for a sign of life from a node that it removes, if another node is missing (L19)."""
     clock_drift: float = 0.1
     """Maximum relative difference between clock rates. Used only for leases (6.4.1)."""
 

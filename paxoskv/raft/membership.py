@@ -11,6 +11,8 @@ A move takes three configuration entries:
 - The quorums of consecutive configurations intersect (L16).
 - A leader appends a configuration only once the previous one and an entry of its own term are committed (L17).
 - A leader appends the final entry only once a majority of the new voters has stored the joint entry (L18).
+- It appends neither the joint nor the final entry while a live node would leave for one that is not ready (L19). If
+  a joining node is lost in between, it repeats the learning entry, so that the old voters alone can elect and abort.
 
 A joint quorum is a majority of the old voters and at least half of the new ones, which is enough for (L16). When one
 node is added, every old majority is such a quorum, so the newcomer is not needed until the final entry.
@@ -21,6 +23,7 @@ to connect to, and a node that it has been removed, but never decides a quorum.
 
 from collections.abc import Callable
 
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import ReplicaSet, is_majority
 from paxoskv.raft.configuration import Configuration
@@ -36,6 +39,7 @@ class Membership:
 
     def __init__(self, context: Context, log: Log, journal: Journal, on_change: Callable[[], None]) -> None:
         """`on_change` is called after the peers or voters may have changed."""
+        self.handover = Handover(context.timing.handover_s)
         self._context = context
         self._log = log
         self._journal = journal
@@ -65,8 +69,10 @@ class Membership:
 
     def learn(self, chosen: ClusterMap) -> None:
         """Adopt a committed map unless a newer one is known."""
-        if chosen.epoch > self._context.map.epoch:
-            self._context.map = chosen
+        context = self._context
+        if chosen.epoch > context.map.epoch:
+            context.map = chosen
+            self.handover.begin(chosen, {context.node, *context.up}, context.now)
             self._update_context()
 
     def _update_context(self) -> None:
@@ -143,11 +149,20 @@ class Membership:
         if move is None:
             return None
         ready = leader.caught_up_nodes(active_index)
+        if awaited := self._awaited_nodes(ready):
+            has_lost_joiner = any([node in move.joining and node not in self._context.up for node in awaited])
+            return active.successor(active.map, index) if active.is_joint and has_lost_joiner else None
         if active.is_joint:
             return active.successor(active.map.finish_move(), index) if self._has_new_majority(ready) else None
         if ready.issuperset(move.joining) and self._has_new_majority(ready):
             return active.successor(active.map, index, is_joint=True)
         return None
+
+    def _awaited_nodes(self, ready: set[int]) -> list[int]:
+        """Return the new voters that must catch up before the nodes that leave may go (L19)."""
+        context, joint = self._context, self._active.map
+        self.handover.record_reachable(joint, {context.node, *context.up}, context.now)
+        return self.handover.awaited(joint, ready, context.now)
 
     def _has_new_majority(self, ready: set[int]) -> bool:
         """Whether these nodes could commit the final entry, after which the move cannot be aborted (L18)."""

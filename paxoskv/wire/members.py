@@ -62,6 +62,10 @@ class MemberList(Struct, frozen=True):
     members: list[MemberInfo]
     routing: str | None = None
     """The routing setting. Release 0.2.0 has none."""
+    waiting_for: tuple[int, ...] = ()
+    """The nodes that hold up the move because they are unreachable or stuck. Releases up to 0.3.0 do not say."""
+    waiting_reason: str = ""
+    """What is wrong with them, and what the operator can do."""
 
 
 class Remove(Struct, frozen=True, tag="remove"):

@@ -13,6 +13,7 @@ from harness.mutants import (
     planted,
 )
 
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, GET, OK, PUT, Operation
 from paxoskv.paxos.messages import GcRequest, Proposals, SyncPage, SyncRequest
@@ -148,6 +149,7 @@ def test_a_staying_replica_disputes_a_vote_that_is_uncommitted_when_it_reads_its
     run(cluster, lambda p: among(2, 3, 4)(p) and not is_sync(p) and not (p.target == 4 and is_accept(p)), 0.1)
     for node in ABC:
         cluster.cut(node, 4)
+        cluster.engine(node).mover.handover = Handover(0.0)  # As in the releases without M15.
     run(cluster, among(*ABC), 15.0, until=lambda: all(cluster.map(node).move is None for node in ABC))
     cluster.crash(3)
     for node in (1, 2):

@@ -1,4 +1,4 @@
-"""Online membership changes: (L15) to (L18) in `paxoskv.raft.membership`, (L14) in `paxoskv.raft.purge`."""
+"""Online membership changes: (L15) to (L19) in `paxoskv.raft.membership`, (L14) in `paxoskv.raft.purge`."""
 
 import msgspec
 import pytest
@@ -7,6 +7,7 @@ from harness.raft import Cluster
 from msgspec.structs import replace
 from raft.purging import KEY, delete, get, idle_with_checkpoints, purging, put
 
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.raft import messages
 from paxoskv.raft.configuration import VERSION_FLOOR_MAX, Configuration, decode_configuration
@@ -61,6 +62,7 @@ def test_single_node_grows_to_three_and_can_then_fail():
 
 def test_dead_newcomer_blocks_neither_writes_nor_the_abort():
     cluster = purging(1)
+    cluster.engine(1).membership.handover = Handover(0.0)  # (L19) would keep the newcomer a learner too.
     cluster.move(1, 2)
     cluster.settle(1)
     cluster.run(1, put(b"v"))
@@ -195,6 +197,9 @@ def test_joint_election_needs_both_majorities():
     cluster.settle(2)
     assert list(cluster.leaders) == [1]
     cluster.restart(5)
+    cluster.settle(5, lambda: len(cluster.leaders) > 1)
+    assert cluster.engine(2).cluster_map.move is not None, "(L19)"
+    cluster.restart(6)
     await_epoch(cluster, 2)
 
 

@@ -255,6 +255,9 @@ class _Progress:
         self._report(f"waiting: {reason}")
 
     def moving(self, found: MemberList) -> None:
+        if found.waiting_reason:
+            self._report(found.waiting_reason)
+            return
         done = min([each.progress for each in found.members if each.up and each.state != "leaving"], default=0.0)
         copied = sum([each.copied_keys for each in found.members])
         down = ", ".join([str(each.id) for each in found.members if not each.up])
@@ -397,7 +400,9 @@ def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
     health = f"further failures tolerated: {spare}" if spare >= 0 else "some keys have no quorum"
     routing = f"routing: {found.routing}; " if found.routing not in (None, PREFERRED) else ""
     click.echo(f"map epoch {found.epoch}; replicas: {found.replicas or 'all'}; {routing}{health}")
-    if found.moving and spare < 0:
+    if found.waiting_reason:
+        click.echo(found.waiting_reason)
+    elif found.moving and spare < 0:
         click.echo("start the nodes that are down, or go back to the previous members with `paxoskv member abort`")
     if found.shared_zones:
         warn(f"some keys have several replicas in one zone ({', '.join(found.shared_zones)})")

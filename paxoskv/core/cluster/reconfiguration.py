@@ -2,6 +2,7 @@
 
 from typing import NamedTuple, Protocol, TypeVar
 
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 
@@ -36,6 +37,10 @@ class ClusterEngine(Engine[MessageT], Protocol[MessageT]):
     @property
     def cluster_map(self) -> ClusterMap:
         """The newest map that this node knows to be chosen. The object changes only when the epoch does."""
+
+    @property
+    def handover(self) -> Handover:
+        """Decides whom a move waits for. During a move, the driver tells it which nodes the peers reach."""
 
     def propose_map(self, successor: ClusterMap, now: float) -> None:
         """Try once to get a map chosen as the successor of `cluster_map`. A map of any other epoch is ignored.

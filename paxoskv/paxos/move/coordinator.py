@@ -1,4 +1,4 @@
-"""Rules M1 and M6: chooses cluster maps, spreads them, and finishes or aborts moves.
+"""Rules M1, M6 and M15: chooses cluster maps, spreads them, and finishes or aborts moves.
 
 The map is an ordinary register, changed by compare-and-swap. Every node runs a coordinator, and none has durable state
 of its own, so a move survives the crash of whichever node began it.
@@ -9,6 +9,7 @@ from math import inf
 from typing import Final
 
 from paxoskv.core import operations
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.operations import Operation
@@ -40,6 +41,7 @@ class MoveCoordinator(Component):
         vote: Callable[[Proposals], None],
     ) -> None:
         self.abort = Abort(context, vote, self.offer)
+        self.handover = Handover(context.timing.sync_grace_s)
         self._context = context
         self._store = store
         self._sync = sync
@@ -50,6 +52,8 @@ class MoveCoordinator(Component):
         self._sent_at: dict[int, float] = {}
         self._synced: set[int] = set()
         """The nodes that have synced in the current epoch."""
+        self._confirmed: set[int] | None = None
+        """The nodes that have reported so again since the move became ready to finish. None while it is not ready."""
         self._progress: dict[int, tuple[int, float]] = {}
         """By node: the steps that its sync has taken in the current epoch, and when that number last changed."""
         self._is_busy = False
@@ -58,6 +62,8 @@ class MoveCoordinator(Component):
         """The last such operation failed, so a newer map may be chosen without any node knowing."""
         self._successor: ClusterMap | None = None
         """The map to write once the read in flight has returned its predecessor."""
+        self._final: ClusterMap | None = None
+        """The final map that this node has last proposed by itself."""
         self._wake = 0.0
 
     # Choosing.
@@ -116,7 +122,8 @@ class MoveCoordinator(Component):
         """Install a chosen map if it is newer, and send it to the peers ahead of any request that depends on it."""
         context = self._context
         if chosen.epoch > context.epoch:
-            self._synced, self._progress = set(), {}
+            self._synced, self._confirmed, self._progress = set(), None, {}
+            self.handover.begin(chosen, {context.node, *context.up}, context.now)
             self.abort.clear()
             self._install(chosen)
             for peer in sorted(context.up):
@@ -139,7 +146,7 @@ class MoveCoordinator(Component):
         context = self._context
         encoded = self._store.latest.map if self._epochs.get(peer, 0) < context.epoch else b""
         self._sent_at[peer] = context.now
-        context.send(peer, MapStatus(context.epoch, encoded, self._sync.is_complete, self._sync.steps))
+        context.send(peer, MapStatus(context.epoch, encoded, self._sync.is_ready, self._sync.steps))
 
     def on_status(self, sender: int, status: MapStatus) -> None:
         """Learn a peer's map and progress. Reply to acknowledge a map, or if the epochs differ."""
@@ -154,7 +161,11 @@ class MoveCoordinator(Component):
     def _record_progress(self, node: int, synced: bool, steps: int) -> None:
         if synced:
             self._synced.add(node)
-        elif node not in self._progress or self._progress[node][0] != steps:
+            if self._confirmed is not None:
+                self._confirmed.add(node)
+            return
+        self._synced.discard(node)
+        if node not in self._progress or self._progress[node][0] != steps:
             self._progress[node] = (steps, self._context.now)
 
     def _uninformed(self) -> list[int]:
@@ -183,13 +194,37 @@ class MoveCoordinator(Component):
         for peer in self._uninformed():
             self._send_status(peer)
         if context.placement.map.move is not None:
-            self._record_progress(context.node, self._sync.is_complete, self._sync.steps)
-            if not self._awaits_member() and self._is_synced():
-                self._swap(context.placement.map.finish_move())
+            self._record_progress(context.node, self._sync.is_ready, self._sync.steps)
+            self.handover.record_reachable(context.placement.map, {context.node, *context.up}, context.now)
+            if not self._awaits_member() and self._is_synced() and not self._drops_live_copy(self._reachable_synced()):
+                self._finish()
+            else:
+                self._postpone_finish()
         if self._is_unsure:
             self.refresh()
 
     # Finishing.
+
+    def _finish(self) -> None:
+        """Propose the final map, once the nodes that take the place of live replicas have reported again (M15).
+
+        A node that synced long ago may have lost its power since, and still count as reachable.
+        """
+        if self._confirmed is None:
+            self._confirmed = {self._context.node}
+        if not self._is_busy and not self._drops_live_copy(self._confirmed):
+            self._confirmed, self._final = None, self._context.placement.map.finish_move()
+            self._swap(self._final)
+
+    def _postpone_finish(self) -> None:
+        """Forget the confirmations, and withdraw a final map that still waits for its read."""
+        self._confirmed = None
+        if self._successor is self._final:
+            self._successor = None
+
+    def _drops_live_copy(self, ready: set[int]) -> bool:
+        """Whether finishing with only these nodes would trade a live replica for one that is not ready (M15)."""
+        return bool(self.handover.awaited(self._context.placement.map, ready, self._context.now))
 
     def _is_synced(self) -> bool:
         """Whether the move may finish. Ranges that stay count too, so that a new version floor binds all of them."""

@@ -35,6 +35,7 @@ from paxoskv.paxos.move.throttle import Throttle
 _PROPOSAL_TIMEOUT_S: Final = 10.0
 _PROPOSAL_TIMEOUT_S_MAX: Final = 640.0
 _READ_TIMES: Final = 3
+_COMMIT_S_MAX: Final = 5.0
 
 _UNCOMMITTED_VOTE: Final = Probe("sync disputes an uncommitted vote", "paxos")
 _LATER_VOTE: Final = Probe("sync disputes a vote that the sources lack", "paxos")
@@ -103,6 +104,11 @@ class Sync(Component):
         """Whether the map and all synced data are durable."""
         durable = self._store.durable
         return durable.epoch == self._context.epoch and (not self._sources or durable.cursor is None)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the sync is complete, and the disk still takes writes."""
+        return self.is_complete and self._context.now < self._durability.uncommitted_since + _COMMIT_S_MAX
 
     @property
     def position(self) -> tuple[bytes | None, bool]:

@@ -24,6 +24,7 @@ from paxoskv.server.driver import Driver
 from paxoskv.server.membership import move_plan, standby
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.move_plan import Busy, Target
+from paxoskv.server.membership.move_watch import MoveWatch
 from paxoskv.server.monitoring.health import judge
 from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.peers.peers import Peers
@@ -48,6 +49,7 @@ class Members:
     def __init__(
         self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers, cluster: ClusterState
     ) -> None:
+        self.move_watch = MoveWatch(context, driver, peers)
         self._context = context
         self._storage = storage
         self._driver = driver
@@ -75,6 +77,8 @@ class Members:
             current.shared_zones(),
             [self._describe_member(member) for member in current.members],
             current.routing,
+            self.move_watch.wait.nodes,
+            self.move_watch.wait.reason,
         )
 
     def _describe_member(self, member: Member) -> MemberInfo:
@@ -156,7 +160,8 @@ class Members:
     def _check_idle(self, staying: Collection[int]) -> None:
         current = self._context.cluster_map
         if current.move is not None:
-            raise Busy("another move is in progress; `paxoskv member abort` cancels it")
+            remedy = self.move_watch.wait.reason or "`paxoskv member abort` cancels it"
+            raise Busy(f"another move is in progress; {remedy}")
         if self._storage.membership.joining or not self._cluster.has_stored_id or self._driver.draining:
             raise Busy(f"node {self._context.id} is starting or stopping")
         # A node with a stored `joining` state can copy its data only at map epoch 0 (N3).

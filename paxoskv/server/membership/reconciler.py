@@ -1,7 +1,7 @@
 """Compares a node's configuration with the cluster map, and acts on the differences.
 
 It begins the move for a cluster.toml with a raised file epoch, publishes the node's new addresses, and stops the node
-once the cluster has removed it.
+once the cluster has removed it. It also keeps the node's `MoveWatch` up to date.
 """
 
 import asyncio
@@ -41,16 +41,19 @@ class Reconciler:
         self._members = members
         self._release_clients = release_clients
         self._map_changed = asyncio.Event()
+        self._move_may_have_begun = asyncio.Event()
         self._logged: dict[str, str] = {}
 
     def wake(self) -> None:
         """Report a new map."""
         self._map_changed.set()
+        self._move_may_have_begun.set()
 
     async def run(self) -> None:
         """Reconcile after every change of the map, until the node is removed."""
         context = self._context
         self._warn_of_ignored_settings()
+        context.spawn(self._watch_moves())
         while context.id in context.cluster_map.ids:
             self._map_changed.clear()
             self._record_listed_members()
@@ -64,6 +67,15 @@ class Reconciler:
                 async with asyncio.timeout(None if is_done else _RETRY_S):
                     await self._map_changed.wait()
         await self._leave()
+
+    async def _watch_moves(self) -> None:
+        while True:
+            self._move_may_have_begun.clear()
+            self._members.move_watch.update()
+            if self._context.cluster_map.move is None:
+                await self._move_may_have_begun.wait()
+            else:
+                await asyncio.sleep(_INTERVAL_S)
 
     def _record_listed_members(self) -> None:
         context = self._context

@@ -310,7 +310,7 @@ def test_a_report_from_another_epoch_does_not_finish_a_move():
     cluster = MovingCluster()
     cluster.begin_move(ABC, (3,))
     cluster.engine(1).receive(3, [MapStatus(0, b"", True, 1)], cluster.now)
-    cluster.run_among(drop=SyncRequest)
+    cluster.run_among(drop=(SyncRequest, MapStatus))
     assert cluster.map(1).move is not None
 
 
