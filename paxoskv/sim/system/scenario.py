@@ -47,7 +47,7 @@ ROUTING_COMMANDS: Final = ("route-spread", "route-preferred")
 SUBTLE_FAULTS: Final = ("thin-link", "forget-connections", "drifting-clock")
 TRIALS: Final = (
     *("write-burst", "transact-burst", "thin-client", "crawling-client", "thin-peers", "distant-client"),
-    *("forgetful-nat", "drifting-clock", "thin-move", "repeated-replacement"),
+    *("forgetful-nat", "drifting-clock", "thin-move", "repeated-replacement", "lost-successor"),
 )
 TRIAL_NODES_MIN: Final = 3
 # Faults that wait for a node to run a transaction, and then strike it.

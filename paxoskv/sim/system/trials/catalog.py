@@ -17,6 +17,7 @@ _TRIALS: Final = {
     "drifting-clock": drift.drifting_clock,
     "thin-move": moves.thin_move,
     "repeated-replacement": moves.repeated_replacement,
+    "lost-successor": moves.lost_successor,
 }
 
 

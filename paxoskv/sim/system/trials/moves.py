@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any, Final
 
+from paxoskv.client.admin import members
 from paxoskv.client.client import Client
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import PaxosKVError
@@ -14,6 +15,8 @@ from paxoskv.wire.members import Replace, SetReplicas
 
 _COMMAND_S_MAX: Final = 300.0
 _STANDBY_S: Final = 1.0
+# Longer than a move waits for an unreachable node if it drops no live replica.
+_WAIT_S: Final = 15.0
 
 
 async def thin_move(trial: Trial) -> None:
@@ -56,6 +59,34 @@ async def repeated_replacement(trial: Trial) -> None:
             trial.log(f"the repeated command fails: {error}")
             await _run(trial, kv, Replace(cluster.lost_members()[0], standby.peer_address))
         _check_copies(trial, standby, values)
+
+
+async def lost_successor(trial: Trial) -> None:
+    """The successor of a running node is lost before it has the keys. The move must wait and say so (M15, L19)."""
+    rng, cluster, values = trial.rng, trial.cluster, trial.draw_values(4, 100_000)
+    async with trial.connect() as kv:
+        await _fill(trial, kv, values)
+        placement = Placement(cluster.map)
+        old = rng.choice(placement.replicas(next(iter(values))).old)
+        successor, new = cluster.add_joiner(standby=True), cluster.map.last_id + 1
+        await asyncio.sleep(_STANDBY_S)
+        # One value takes most of a second, so the successor cannot have synced when it is lost.
+        trial.limit_bandwidth([successor.host], 1e6)
+        await trial.require("the replacement", members.begin_change(kv, Replace(old, successor.peer_address)))
+        await asyncio.sleep(0.2 * rng.random())
+        cluster.lose(successor, cuts_power=rng.random() < 0.5)
+        await asyncio.sleep(_WAIT_S)
+        found = await trial.require("listing the members", members.list_members(kv))
+        if old not in cluster.map.ids or found.waiting_for != (new,):
+            raise TrialFailed("member", f"the move does not wait for the lost node {new}: {found}")
+        if rng.random() < 0.5:
+            await trial.require("the abort", members.abort_move(kv))
+            holder = cluster.server_of(next(member for member in cluster.map.members if member.id == old))
+        else:
+            holder = cluster.add_joiner(standby=True)
+            await asyncio.sleep(_STANDBY_S)
+            await _run(trial, kv, Replace(new, holder.peer_address))
+        _check_copies(trial, holder, values)
 
 
 async def _fill(trial: Trial, kv: Client, values: dict[bytes, bytes]) -> None:
