@@ -37,8 +37,8 @@ sent before it arrived, and after the heartbeat that it echoes left this node. D
 
 A shard can have a quorum without a majority of all members. Its nodes then use the span of the steady clocks that they
 can read, if those include a majority of one replica set. A sharded cluster thus needs a majority of right clocks in
-every replica set too. If it lacks that, drift can separate the bounds of two nodes, so the second sign of a suspension
-(T4) does not apply there.
+every replica set too. If it lacks that, drift can separate the bounds of two nodes, so the second sign of a
+suspension (T4) does not apply there.
 
 This module is deterministic. All times are in milliseconds, and `now` is the monotonic clock.
 """

@@ -304,6 +304,13 @@ TRIAL_CASES = [
             "repeated-replacement",
             BOTH,
         ),
+        (
+            "a move trades a live copy for a dead one (M15)",
+            {"core.cluster.handover:Handover.awaited": lambda self, joint, ready, now: []},
+            ("member",),
+            "lost-successor",
+            ("paxos",),
+        ),
     )
     for mode in modes
 ]
