@@ -18,6 +18,7 @@ _TRIALS: Final = {
     "thin-move": moves.thin_move,
     "repeated-replacement": moves.repeated_replacement,
     "distant-replica": replication.distant_replica,
+    "lost-successor": moves.lost_successor,
 }
 
 
