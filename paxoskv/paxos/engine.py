@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from paxoskv.core import errors, features
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.cluster.reconfiguration import MoveProgress
@@ -338,6 +339,10 @@ class PaxosEngine:
     @property
     def cluster_map(self) -> ClusterMap:
         return self.context.placement.map
+
+    @property
+    def handover(self) -> Handover:
+        return self.mover.handover
 
     def propose_map(self, successor: ClusterMap, now: float) -> None:
         self.context.advance(now)

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
+from paxoskv.core.cluster.handover import Handover
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.core.engine import Effects, EngineHealth, Scan
@@ -261,6 +262,10 @@ class RaftEngine:
     @property
     def cluster_map(self) -> ClusterMap:
         return self.context.map
+
+    @property
+    def handover(self) -> Handover:
+        return self.membership.handover
 
     def propose_map(self, successor: ClusterMap, now: float) -> None:
         self.context.advance(now)

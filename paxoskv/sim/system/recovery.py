@@ -11,6 +11,7 @@ from typing import Final
 from paxoskv.client.admin.members import abort_move
 from paxoskv.client.client import Client
 from paxoskv.core import operations
+from paxoskv.core.cluster.handover import awaited_replicas
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError, Unavailable
 from paxoskv.sim.history.transaction import Action
@@ -75,7 +76,8 @@ class Recovery:
         current, lost = self._cluster.map, self._cluster.lost_members()
         present = set(current.ids).difference(lost)
         has_lost_joiner = current.move is not None and any([node in lost for node in current.move.joining])
-        return has_lost_joiner or not all([is_majority(each.new, present) for each in current.ranges])
+        awaits_lost = any([awaited_replicas(current, each, present, current.ids) for each in current.ranges])
+        return has_lost_joiner or awaits_lost or not all([is_majority(each.new, present) for each in current.ranges])
 
     async def _map_changes(self, seconds: float) -> bool:
         current = self._cluster.map
