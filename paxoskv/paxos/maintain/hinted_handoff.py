@@ -39,6 +39,10 @@ class HintedHandoff(Component):
         self._renew = renew
         self.lost_entries = 0
         """Number of entries for reachable peers that were dropped for lack of room."""
+        self.dropped: dict[int, int] = {}
+        """By peer: the number of entries that were given up, so that only a comparison can find their keys."""
+        self.answered: dict[int, int] = {}
+        """By peer: the number of repairs that it has accepted or refused."""
         self._behind: dict[int, dict[bytes, None]] = {}
         self._sent: dict[int, dict[bytes, int]] = {}
         """Keys and versions in flight, by peer."""
@@ -64,14 +68,19 @@ class HintedHandoff(Component):
         behind = self._behind.setdefault(peer, {})
         for key in keys:
             if context.is_partial and not context.is_local(key) and (peer, key) not in self._steps:
+                self._count_dropped(peer)
                 continue
             if len(behind) >= context.capacity.repairs and key not in behind:
                 self.counters["repairs_dropped"] += 1
                 self.lost_entries += peer in context.up
+                self._count_dropped(peer)
                 self._refused.pop((peer, key), None)
                 self._forget_step(peer, key)
             else:
                 behind[key] = None
+
+    def _count_dropped(self, peer: int) -> None:
+        self.dropped[peer] = self.dropped.get(peer, 0) + 1
 
     def _keep_step(self, peer: int, accept: PendingAccept) -> None:
         kept = self._steps.get((peer, accept.key))
@@ -79,6 +88,7 @@ class HintedHandoff(Component):
             return
         if self._steps_bytes > self._context.capacity.window_bytes:
             self.counters["repairs_dropped"] += 1
+            self._count_dropped(peer)
             return
         self._forget_step(peer, accept.key)
         self._steps[peer, accept.key] = accept.version, accept.register
@@ -92,6 +102,10 @@ class HintedHandoff(Component):
     def behind(self, peer: int) -> int:
         """Return the number of entries for the peer."""
         return len(self._behind.get(peer, ()))
+
+    def owed(self, peer: int) -> int:
+        """Return the number of repairs for the peer that are queued or in flight."""
+        return self.behind(peer) + len(self._sent.get(peer, ()))
 
     def on_accepted(self, node: int, key: bytes) -> None:
         """Complete one repair."""
@@ -110,6 +124,7 @@ class HintedHandoff(Component):
         if len(self._refused) >= self._context.capacity.repairs:
             self.counters["repairs_dropped"] += 1
             self.lost_entries += 1
+            self._count_dropped(node)
             return
         self._refused[node, key] = version, refusal.promised
         if refusal.by_floor:
@@ -120,6 +135,7 @@ class HintedHandoff(Component):
     def _answered(self, peer: int, key: bytes) -> int:
         """Remove an in-flight repair and return its version, or 0 if there is none."""
         version = self._sent.get(peer, {}).pop(key, 0)
+        self.answered[peer] = self.answered.get(peer, 0) + 1
         if self._steps and key not in self._behind.get(peer, ()):
             self._forget_step(peer, key)
         return version
@@ -130,6 +146,9 @@ class HintedHandoff(Component):
 
     def map_changed(self) -> None:
         """Drop all entries after a change of map. The anti-entropy pass that follows replaces them."""
+        for peer in self._behind:
+            if self.owed(peer):
+                self._count_dropped(peer)
         self._behind, self._sent, self._refused, self._later = {}, {}, {}, deque()
         self._steps, self._steps_bytes = {}, 0
 
