@@ -32,6 +32,7 @@ from paxoskv.paxos.feed.subscriber import Subscriber
 from paxoskv.paxos.forward.owner_service import OwnerService
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
+from paxoskv.paxos.maintain.catch_up import CatchUp
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.maintain.sweeps import Sweeps
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
@@ -167,9 +168,12 @@ class PaxosEngine:
         )
         self.sweeps: Sweeps | None = None
         if sweep_pace is not None:
-            audit = AntiEntropy(context, self.scanner.read, self.handoff, self.transit, self.maps, sweep_pace)
+            audit = AntiEntropy(context, self.scanner.read, self.handoff, self.transit, sweep_pace)
+            catch_up = CatchUp(context, acceptor, self.maps, self.scanner.read)
             storage = (acceptor, self.durability, self.pages, self.storage.load)
-            self.sweeps = Sweeps(context, *storage, self.intake, self.proposer, self.tombstone_gc, audit, sweep_pace)
+            self.sweeps = Sweeps(
+                context, *storage, self.intake, self.proposer, self.tombstone_gc, audit, catch_up, sweep_pace
+            )
 
     def _build_services(self) -> None:
         """The parts that answer peers' requests, and the feed of changes for watches."""
@@ -420,7 +424,10 @@ class PaxosEngine:
             self.scanner.on_pages(sender, message)
 
     def _on_page(self, sender: int, message: Page) -> None:
-        if self.sweeps is None or not self.sweeps.anti_entropy.on_page(sender, message):
+        sweeps = self.sweeps
+        if sweeps is None or not (
+            sweeps.anti_entropy.on_page(sender, message) or sweeps.catch_up.on_page(sender, message)
+        ):
             self.scanner.on_page(sender, message)
 
     def _on_sync_page(self, sender: int, message: SyncPage) -> None:
@@ -478,6 +485,29 @@ class PaxosEngine:
         for component in self._components:
             component.peer_lost(peer)
         self.map_refresh.start()
+
+    # Catching up, which `server.monitoring.lag` reports on. It needs the sweeps.
+
+    @property
+    def is_lagging(self) -> bool:
+        """Whether this replica has had an outage, and may still lack writes from before its end."""
+        return self.sweeps is not None and self.sweeps.catch_up.is_lagging
+
+    def catch_up_progress(self) -> tuple[int, int]:
+        """Return how many keys have been compared since the outage, and how many of them have yet to arrive."""
+        if self.sweeps is None:
+            return 0, 0
+        return self.sweeps.catch_up.compared_keys, len(self.sweeps.catch_up.wanted)
+
+    def suspect_missed_writes(self) -> None:
+        """Report an outage that the engine cannot see, so that it compares its keys with its peers'."""
+        if self.sweeps is not None:
+            self.sweeps.catch_up.suspect()
+
+    def set_client_load(self, load: float) -> None:
+        """Report how busy the cluster is with client operations, from 0 to 1. Catching up yields to them."""
+        if self.sweeps is not None:
+            self.sweeps.catch_up.client_load = load
 
     # The clock, commits and checkpoints.
 

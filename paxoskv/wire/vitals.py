@@ -20,7 +20,11 @@ class Condition(Struct):
     lacks_keys: bool = False
     """A move has finished without this node, which is still copying its slots."""
     lagging_followers: tuple[int, ...] = ()
-    """Reported by the Raft leader."""
+    """The replicas that it knows to lag. A Raft leader names followers. A Paxos node names any replica, even itself."""
+    lag_keys: tuple[tuple[int, int], ...] = ()
+    """Paxos: some of those nodes, each with an estimate of the keys that it has yet to compare or receive."""
+    lag_entries: tuple[tuple[int, int], ...] = ()
+    """Raft: each of those nodes, with the number of log entries that it has not confirmed."""
     mtu_black_holes: tuple[int, ...] = ()
     """The peers to which small packets pass and large ones do not."""
     cpu_load: float | None = None
@@ -34,6 +38,10 @@ class Vitals(Condition):
 
     reaches: tuple[int, ...] | None = None
     """The peers to which it has a live link."""
+    abandoned: tuple[int, ...] | None = None
+    """Paxos: the replicas that have missed writes which no handoff queue holds. They must compare their keys."""
+    operations_per_s: int | None = None
+    """Paxos: the engine's load over the last heartbeat interval, to which catching up yields."""
     keys: int | None = None
     requests_per_s: float | None = None
     errors_per_s: float | None = None

@@ -36,7 +36,7 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
 
     One endpoint is enough to find all members. A member counts as failed if neither this command nor its peers reach
     it, or if it is joining, is cut off from its peers, or has a full or hung disk. Broken links between working nodes
-    lower the margin too.
+    lower the margin too, and so does a member that is catching up on writes that it has missed.
 
     Exits with 3 unless a quorum for every slot is confirmed, with 1 if there is one but --strict or --without fails,
     and otherwise with 0.
@@ -68,7 +68,8 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
         click.echo(json.dumps(msgspec.to_builtins(verdict) | extra))
     else:
         for member in verdict.members:
-            problems = [each for each in (member.problem, member.clock_problem) if each]
+            state = member.problem or ("catching up" if member.lagging else None)
+            problems = [each for each in (state, member.clock_problem) if each]
             zone = f" (zone {zones[member.node]})" if zones.get(member.node) else ""
             click.echo(f"node {member.node}: {', '.join(problems) or 'ok'}{zone}")
         print_findings(given + discovered, verdict)

@@ -1,8 +1,8 @@
 """Anti-entropy: compares versions with the other replicas in the background (protocol.md section 9).
 
 Handoff entries are bounded and lost on restart, so a write can stay on a bare majority until it is read. Each node
-therefore pages through its keys after a reconnect, after dropping entries, and periodically. Hinted handoff repairs the
-differences.
+therefore pages through its keys after a link is lost or returns, after dropping entries, and periodically. Hinted
+handoff repairs the differences. A replica that knows of its own outage does not wait for these passes; see `catch_up`.
 """
 
 from collections.abc import Callable
@@ -10,10 +10,8 @@ from typing import Final
 
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.maintain.catch_up import CatchUp
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Page, Pages
-from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.register import is_tombstone
 from paxoskv.paxos.transit import Transit
 
@@ -29,7 +27,7 @@ _BUSY_KEYS: Final = 32
 # Delay after a page without differences while the CPU budget is spent.
 _YIELD_S: Final = 0.25
 _TIMEOUT_S: Final = 10.0
-# Interval between checks for an overdue page, or for keys that this node lacks.
+# Interval between checks for an overdue page.
 _POLL_S: Final = 0.5
 _KEYS_MAX: Final = 256
 # Repair backlog above which the pass pauses.
@@ -49,7 +47,6 @@ class AntiEntropy(Component):
         read: Callable[[bytes, bytes | None, int | None, bool, Found], None],
         handoff: HintedHandoff,
         transit: Transit,
-        maps: MapStore,
         pace: float,
     ) -> None:
         """`read` is `Scanner.read`. `pace` scales all intervals."""
@@ -58,8 +55,6 @@ class AntiEntropy(Component):
         self._read = read
         self._handoff = handoff
         self._transit = transit
-        self._maps = maps
-        self._catch_up = CatchUp(context, maps)
         self._pace = pace
         self._start: bytes | None = None
         """Where the next page begins, None between two passes."""
@@ -83,6 +78,10 @@ class AntiEntropy(Component):
 
     def peer_up(self, peer: int) -> None:
         """Trigger a pass, since the peer may have missed writes."""
+        self._trigger_pass()
+
+    def peer_lost(self, peer: int) -> None:
+        """Trigger a pass, since the peer's last writes may have reached only some replicas."""
         self._trigger_pass()
 
     def _trigger_pass(self) -> None:
@@ -115,7 +114,6 @@ class AntiEntropy(Component):
             return
         if self._start is None:
             self._start, self._began, self._due_at = b"", context.now, _NEVER
-            self._catch_up = CatchUp(context, self._maps)
         if max(map(self._handoff.behind, peers)) > _BEHIND_MAX:
             self._wake = context.now + _PAGE_S * self._pace
             return
@@ -166,9 +164,6 @@ class AntiEntropy(Component):
         own = [(key, version) for key, version in self._own.items() if end is None or key < end]
         now = self._context.now
         pages = {peer: theirs or {} for peer, theirs in self._theirs.items()}
-        if self._catch_up.awaits_keys(self._own, pages, end):
-            self._number, self._wake = 0, now + _POLL_S * self._pace
-            return
         pause = _YIELD_S if self._context.scan_budget.is_spent else _PAGE_S
         for peer, theirs in pages.items():
             lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]
@@ -185,7 +180,6 @@ class AntiEntropy(Component):
         self._began += max(pause - _PAGE_S, 0.0) * self._pace  # Yielding must not lengthen the rest between passes.
         if end is None:
             self.counters["audits"] += 1
-            self._catch_up.finish_pass()
             self._due_at = min(self._due_at, now + max(_REST_S * self._pace, _REST_TIMES * (now - self._began)))
 
     def _lacks(self, peer: int, key: bytes, version: int, theirs: int | None) -> bool:

@@ -1,4 +1,4 @@
-"""The background work that needs no request to start it: expiry, garbage collection and anti-entropy."""
+"""The background work that needs no request to start it: expiry, garbage collection, anti-entropy and catching up."""
 
 from collections.abc import Callable, Iterable
 
@@ -10,6 +10,7 @@ from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
+from paxoskv.paxos.maintain.catch_up import CatchUp
 from paxoskv.paxos.maintain.gc_scheduler import GcScheduler
 from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.table_trimmer import TableTrimmer
@@ -31,6 +32,7 @@ class Sweeps:
         proposer: Proposer,
         tombstone_gc: TombstoneCollector,
         anti_entropy: AntiEntropy,
+        catch_up: CatchUp,
         pace: float,
     ) -> None:
         """`load` requests records from storage. `pace` scales all intervals."""
@@ -42,8 +44,9 @@ class Sweeps:
         self.orphan_promises = promises = OrphanPromises(context, records, load, self._take_promised, pace)
         self.gc_scheduler = GcScheduler(context, acceptor, pages, tombstone_gc, promises, self._expire, pace)
         self.anti_entropy = anti_entropy
+        self.catch_up = catch_up
         trimmer = TableTrimmer(context, records, proposer.renew)
-        self.components: list[Component] = [self.gc_scheduler, trimmer, anti_entropy]
+        self.components: list[Component] = [self.gc_scheduler, trimmer, anti_entropy, catch_up]
 
     def _expire(self, operation: Operation) -> None:
         """Start an internal get of an expired key. The key's owner skips the quorum read."""

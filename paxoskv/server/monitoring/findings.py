@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.server.monitoring.domains import list_domains
 from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, REFUSED, REJECTED, TLS_FAILED, Report, View
 from paxoskv.wire.vitals import Condition
 
@@ -104,8 +105,9 @@ KINDS: Final = {
     ),
     "node-lagging": Kind(
         WARNING,
-        "A Raft follower is more than about 2 s behind, so it adds no fault tolerance",
-        "Wait before you stop another node. If this lasts, check the node's disk and links.",
+        "The node has not caught up since an outage, or is more than about 2 s behind, so it adds no fault tolerance",
+        "Wait before you stop another node. If the estimate does not fall, check the node's disk and links, start "
+        "the nodes that are down, and let any move finish.",
     ),
     "link-broken": Kind(
         WARNING,
@@ -163,6 +165,20 @@ KINDS: Final = {
         "Run `paxoskv member set-replicas 3`.",
         is_notice=True,
     ),
+    "replicas-share-host": Kind(
+        WARNING,
+        "One host has so many replicas of some keys that its failure would make them unavailable",
+        "Use at least three hosts, and move a node to a new one if necessary. Give all nodes of a host the same `zone` "
+        "in cluster.toml, increment its `epoch`, and run `paxoskv member apply`.",
+        is_notice=True,
+    ),
+    "replicas-share-zone": Kind(
+        WARNING,
+        "One zone has so many replicas of some keys that its failure would make them unavailable",
+        "Use at least three zones: add or replace a node with `paxoskv serve --join --zone`. If zones are wrong, "
+        "correct them in cluster.toml, increment its `epoch`, and run `paxoskv member apply`.",
+        is_notice=True,
+    ),
     "mixed-releases": Kind(WARNING, "The nodes run different releases", "Finish the upgrade.", is_notice=True),
 }
 _ORDER: Final = {name: position for position, name in enumerate(KINDS)}
@@ -195,7 +211,7 @@ def printable(text: str) -> str:
 def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> list[Finding]:
     """Return all findings, the most serious first. `working` are the members that count towards quorums."""
     found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view), *_check_load(view)]
-    found += [finding("node-lagging", node, f"node {node} is catching up") for node in view.lagging()]
+    found += [*_check_lag(view), *_check_layout(view)]
     for report in view.reports:
         found += _check_state(report)
         # A node that is cut off cannot know the time, but its clock is not the cause.
@@ -247,6 +263,34 @@ def _describe_outage(view: View, working: Collection[int]) -> str:
     else:
         keys = "keys" if view.is_moving else "some keys, and all scans,"
     return f"{keys} are unavailable without {missing}"
+
+
+def _check_lag(view: View) -> Iterator[Finding]:
+    lagging = view.lagging()
+    for report in view.reports:
+        # A node that lacks keys after a move has the finding `node-syncing` instead.
+        if report.node in lagging and not (report.condition and report.condition.lacks_keys):
+            estimate = describe_lag(view.lag_keys(report.node), view.lag_entries(report.node))
+            yield finding("node-lagging", report.node, f"node {report.node} is catching up", estimate)
+
+
+def describe_lag(keys: int | None, entries: int | None) -> str:
+    """Describe what a lagging node has left to do."""
+    if entries:
+        return f"up to {entries:,} log {'entry' if entries == 1 else 'entries'} behind"
+    if keys:
+        return f"about {keys:,} {'key' if keys == 1 else 'keys'} left to compare or copy"
+    return "no estimate yet"
+
+
+def _check_layout(view: View) -> Iterator[Finding]:
+    reported: list[set[int]] = []
+    for domains in list_domains(view.places):
+        for name, nodes in domains.find_critical(view.replica_sets).items():
+            if nodes not in reported:  # A zone is often one host.
+                reported.append(nodes)
+                message = f"keys would be unavailable without {domains.kind} {printable(name)}"
+                yield finding(f"replicas-share-{domains.kind}", None, message, f"it runs {name_nodes(nodes)}")
 
 
 def _check_links(view: View) -> Iterator[Finding]:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from paxoskv.core.cluster.map import Range
 from paxoskv.core.cluster.quorum import spare_votes
+from paxoskv.server.monitoring.domains import list_domains
 from paxoskv.server.monitoring.findings import KINDS, UNCHECKED_KINDS, Finding, list_findings, name_nodes
 from paxoskv.server.monitoring.view import DOWN, PARTITIONED, REJECTED, UNCHECKED, Report, View
 from paxoskv.wire.vitals import Condition
@@ -41,6 +42,12 @@ class MemberHealth(Struct, frozen=True):
     release: str | None
     disk_available_bytes: int | None
     certificate_expires_at: float | None
+    lagging: bool = False
+    """It votes and serves, but may lack acknowledged writes, so it adds no fault tolerance."""
+    lag_keys: int | None = None
+    """Paxos: an estimate of the keys that it has yet to compare or receive."""
+    lag_entries: int | None = None
+    """Raft: the log entries that it has not confirmed."""
 
 
 class Health(Struct, frozen=True):
@@ -89,8 +96,9 @@ def judge(view: View) -> Health:
         state, details = NO_QUORUM, [count]
     else:
         state = HEALTHY if all(KINDS[each.kind].is_notice for each in findings) else DEGRADED
-        details = [count, _describe_margin(spare), *_describe_findings(findings)]
-    members = [_describe_member(each, problems[each.node]) for each in view.reports]
+        details = [count, _describe_margin(view, working, spare), *_describe_findings(findings)]
+    lagging = view.lagging()
+    members = [_describe_member(view, each, problems[each.node], each.node in lagging) for each in view.reports]
     return Health(state, spare >= 0, spare, f"{state}: {'; '.join(details)}", members, findings)
 
 
@@ -100,6 +108,7 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     working = {each.node for each in after.reports if each.problem is None} - view.unreliable()
     # A node that only its peers reach may be stopping, or out of every client's reach.
     indirect = working.intersection([each.node for each in view.reports if each.is_indirect])
+    lagging = after.lagging()
     spare, stopped = _spare_with_links(after, working - indirect), name_nodes(nodes)
     if any(state == REJECTED for state, _ in view.unchecked):
         # The node may be one of another cluster than the one that happened to answer first.
@@ -109,9 +118,11 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     elif spare >= 0 and view.lacks_leader:
         spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
     elif spare >= 0:
-        summary = f"safe to stop {stopped}: the cluster then {_describe_margin(spare)}"
+        summary = f"safe to stop {stopped}: the cluster then {_describe_margin(after, working - indirect, spare)}"
     elif _spare_with_links(after, working) >= 0:
         summary = f"not safe to stop {stopped}: the cluster would need {name_nodes(indirect)}, which did not answer"
+    elif lagging and _spare_with_links(_without_lag(after), working | lagging) >= 0:
+        summary = f"not safe to stop {stopped}: {name_nodes(lagging)} must catch up first"
     elif spare_connected_nodes(working, after.broken_links(), view.replica_sets, view.is_moving) >= 0:
         summary = f"not safe to stop {stopped}: large packets are lost between the remaining nodes"
     elif spare_nodes(working, view.replica_sets) >= 0:
@@ -119,6 +130,14 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     else:
         summary = f"not safe to stop {stopped}: too few working copies of some keys would remain"
     return StopCheck(sorted(nodes), spare >= 0, spare, summary)
+
+
+def _without_lag(view: View) -> View:
+    def caught_up(report: Report) -> Report:
+        condition = report.condition and replace(report.condition, lagging_followers=(), lacks_keys=False)
+        return replace(report, condition=condition)
+
+    return replace(view, reports=[caught_up(each) for each in view.reports])
 
 
 def _find_best_reach(view: View) -> list[Report]:
@@ -163,8 +182,20 @@ def _describe_unchecked(view: View) -> str:
     return f"{nodes} could not be checked ({', '.join(states)})"
 
 
-def _describe_margin(spare: int) -> str:
-    return "tolerates 1 more failure" if spare == 1 else f"tolerates {spare or 'no'} more failures"
+def _describe_margin(view: View, working: set[int], spare: int) -> str:
+    """Say how many more nodes may fail, and how many hosts or zones if that is fewer."""
+    least, kind, reliable = spare, "", working - view.unreliable()
+    for domains in list_domains(view.places):
+        if (count := domains.spare(reliable, view.replica_sets, spare)) < least:
+            least, kind = count, domains.kind
+    if not kind:
+        return "tolerates 1 more failure" if spare == 1 else f"tolerates {spare or 'no'} more failures"
+    fewer = f"only {_count_failures(least, kind)}" if least else f"no {kind} failure"
+    return f"tolerates {_count_failures(spare, 'more node')}, but {fewer}"
+
+
+def _count_failures(count: int, kind: str) -> str:
+    return f"{count} {kind} failure{'' if count == 1 else 's'}"
 
 
 def _describe_findings(findings: list[Finding]) -> list[str]:
@@ -177,7 +208,7 @@ def _describe_findings(findings: list[Finding]) -> list[str]:
     return named
 
 
-def _describe_member(report: Report, problem: str | None) -> MemberHealth:
+def _describe_member(view: View, report: Report, problem: str | None, is_lagging: bool) -> MemberHealth:
     condition = report.condition or Condition()
     return MemberHealth(
         report.node,
@@ -188,6 +219,9 @@ def _describe_member(report: Report, problem: str | None) -> MemberHealth:
         condition.release,
         condition.disk_available_bytes,
         condition.certificate_expires_at,
+        is_lagging,
+        view.lag_keys(report.node) if is_lagging else None,
+        view.lag_entries(report.node) if is_lagging else None,
     )
 
 

@@ -98,6 +98,7 @@ class Scrape(Collector):
         yield from self._collect_cluster()
         yield from self._collect_clocks()
         yield from self._collect_findings()
+        yield self._collect_lag()
 
     def _collect_requests(self) -> Iterator[Metric]:
         counts: Counter[tuple[str, str]] = Counter()
@@ -149,6 +150,14 @@ class Scrape(Collector):
         yield _labelled(
             "peer_clock_offset_seconds", "The peer's system clock minus the cluster time.", ("peer",), known
         )
+
+    def _collect_lag(self) -> Metric:
+        if self.status["mode"] == "raft":
+            name, text = "lag_entries", "Log entries that a lagging member has not confirmed."
+        else:
+            name, text = "lag_keys", "Estimated keys that a lagging member has yet to compare or receive."
+        estimates = {(str(each.node),): each.lag_entries or each.lag_keys for each in self.health.members}
+        return _labelled(name, text, ("member",), {labels: count for labels, count in estimates.items() if count})
 
     def _collect_findings(self) -> Iterator[Metric]:
         found = {(each.kind, each.severity, str(each.node or "")): 1 for each in self.health.findings}

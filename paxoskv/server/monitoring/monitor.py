@@ -14,6 +14,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.findings import CPU_WINDOW_S, CRITICAL, DAY_S, check_expiry
+from paxoskv.server.monitoring.lag import LagTracker, PaxosLag, RaftLag
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
@@ -34,28 +35,6 @@ _NO_QUORUM_CHECKS: Final = 3
 # Fractions of an incarnation's operation numbers: when to reserve the next range, and when that must be durable.
 _RESERVE_AT: Final = 0.5
 _RESERVED_BY: Final = 0.9
-# Samples are taken twice a second, so a follower may be up to two seconds behind.
-_LAG_SAMPLES: Final = 4
-
-
-class _FollowerLag:
-    """Finds the Raft followers that are catching up. A write that needs one of them waits until it has caught up.
-
-    It compares their logs with an earlier commit index, because entries vary too much in size to be a useful unit.
-    """
-
-    def __init__(self) -> None:
-        # Followers keep samples too, so that a new leader can judge at once.
-        self._committed: deque[int] = deque(maxlen=_LAG_SAMPLES)
-
-    def sample(self, raft: dict[str, Any]) -> None:
-        """Record the `raft` section of the engine's status."""
-        self._committed.append(raft["commit_index"])
-
-    def find_lagging(self, raft: dict[str, Any]) -> tuple[int, ...]:
-        """Return the followers that lack entries from before the oldest sample. Only a leader has followers."""
-        needed = self._committed[0] if self._committed else raft["commit_index"]
-        return tuple([int(node) for node, follower in raft["followers"].items() if follower["match"] < needed])
 
 
 class Monitor:
@@ -80,7 +59,11 @@ class Monitor:
         self._placement = Placement(context.cluster_map)
         self._cpu_samples: deque[tuple[float, float]] = deque(maxlen=int(CPU_WINDOW_S / _INTERVAL_S) + 1)
         """Monotonic time and CPU time."""
-        self._follower_lag = _FollowerLag()
+        self._lag: LagTracker = (
+            RaftLag(context, driver, peers)
+            if context.config.mode == "raft"
+            else PaxosLag(context, storage, driver, peers)
+        )
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
@@ -98,8 +81,7 @@ class Monitor:
             # After a process pause, finished commits may not have been collected yet.
             if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
                 self._check_disk()
-            if raft := self._raft_status():
-                self._follower_lag.sample(raft)
+            self._lag.sample()
             self._sample_cpu()
             self._update_vitals()
             self._warn_of_expiry()
@@ -145,9 +127,8 @@ class Monitor:
         vitals.lacks_keys = self._context.cluster_map.move is None and not self._driver.engine.move_progress().synced
         links = self._peers.member_links()
         vitals.mtu_black_holes = tuple([node for node, link in links.items() if link.path.drops_large_packets])
-        if raft := self._raft_status():
-            vitals.lagging_followers = self._follower_lag.find_lagging(raft)
-        elif features.TAKE_OVER in self._cluster.features:
+        self._lag.update(is_disk_failing=self.disk_state() in (FULL, HANGS))
+        if self._context.config.mode == "paxos" and features.TAKE_OVER in self._cluster.features:
             vitals.preferred_over = self._preferred_over()
 
     def _preferred_over(self) -> tuple[int, ...]:
@@ -163,9 +144,6 @@ class Monitor:
         if len(samples) == samples.maxlen:
             (first_at, first_s), (last_at, last_s) = samples[0], samples[-1]
             self._context.vitals.cpu_load = round((last_s - first_s) / (last_at - first_at), 2)
-
-    def _raft_status(self) -> dict[str, Any] | None:
-        return self._driver.engine.status()["raft"] if self._context.config.mode == "raft" else None
 
     def _warn_of_expiry(self) -> None:
         """Log once a day while the certificate is about to expire, and again as soon as it has."""

@@ -1,7 +1,9 @@
 """A node's view of its cluster, from its peers' heartbeats. It needs no credentials and never waits for a peer."""
 
+from paxoskv.core.cluster.map import Member
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
+from paxoskv.server.monitoring.domains import Place
 from paxoskv.server.monitoring.view import DOWN, JOINING, PARTITIONED, READY, REFUSED, Report, View
 from paxoskv.server.peers.peers import Peers
 from paxoskv.wire.vitals import Vitals
@@ -34,6 +36,12 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
             return REFUSED
         return READY if node in voters and node not in added else JOINING
 
+    def peer_address_of(member: Member) -> str:
+        """The address in the map is out of date if the node has moved."""
+        if member.id == context.id:
+            return str(context.config.node(context.id).peer)
+        return str(peers.links[member.id].target.peer) if member.id in peers.links else member.peer
+
     reports = [
         Report(
             member.id,
@@ -54,4 +62,5 @@ def own_view(context: NodeContext, peers: Peers, driver: Driver) -> View:
         context.machine.wall_ms() / 1000,
         is_moving=current.move is not None,
         lacks_leader=context.config.mode == "raft" and not leader,
+        places={member.id: Place.of(peer_address_of(member), member.zone) for member in current.members},
     )

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, PermissionDenied
+from paxoskv.server.monitoring.domains import Place
 from paxoskv.server.monitoring.health import Health, judge
 from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, READY, REJECTED, TLS_FAILED, Report, View
 from paxoskv.wire.vitals import Condition, Vitals
@@ -164,13 +165,31 @@ def view_of(statuses: Sequence[Status]) -> View:
         newest.get("replica_sets", [list(addresses)] if addresses else []),
         time.time(),
         is_moving=newest.get("membership", {}).get("moving", False),
-        lacks_leader="raft" in newest and not any(each.get("raft", {}).get("leader") for each in answers),
+        lacks_leader="raft" in newest and not _has_leader(answers, heard),
         unchecked=[
             (STATE_BY_CAUSE[each["cause"]], each["error"])
             for address, each in failures.items()
             if each.get("cause") in STATE_BY_CAUSE and address not in asked_in_vain
         ],
+        places=_find_places(newest, own),
     )
+
+
+def _has_leader(answers: list[Status], heard: dict[int, Vitals | None]) -> bool:
+    """Whether a Raft leader is running. Followers may still name one that has stopped, and reports no lag."""
+    leaders = {each["node"]: each.get("raft", {}).get("leader") for each in answers}
+    return any(leader == node or leader in heard for node, leader in leaders.items())
+
+
+def _find_places(newest: Status, own: dict[int, Status]) -> dict[int, Place]:
+    """Return where the members run. The address in the map is out of date if a node has moved."""
+
+    def peer_address_of(member: Status) -> str:
+        link = newest["peers"].get(str(member["id"]), {})
+        return str(own.get(member["id"], {}).get("peer") or link.get("address") or member.get("peer", ""))
+
+    members = newest.get("membership", {}).get("members", ())
+    return {each["id"]: Place.of(peer_address_of(each), each.get("zone", "")) for each in members}
 
 
 def _heard_by(answers: list[Status]) -> dict[int, Vitals | None]:

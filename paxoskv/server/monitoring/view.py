@@ -4,11 +4,12 @@ The command line builds a view from the nodes' status reports (`survey`), and a 
 heartbeats (`own_view`). `health.judge` turns a view into a verdict and `findings`.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct, field
 
+from paxoskv.server.monitoring.domains import Place
 from paxoskv.wire.vitals import Condition
 
 # States of a member.
@@ -25,7 +26,7 @@ UNCHECKED: Final = (LOGIN_FAILED, TLS_FAILED, REJECTED)
 
 CLOCK_OFFSET_S_MAX: Final = 2.0
 # A disk that is only behind with checkpoints catches up by itself.
-_DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
+DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
 # A node notices a full disk only when a write fails. Less than this is too little for a checkpoint.
 _FULL_BELOW_BYTES: Final = 4 << 20
 
@@ -67,7 +68,7 @@ class Report(Struct, frozen=True):
     @property
     def disk_problem(self) -> str | None:
         """Why the member's disk keeps it from voting, or None."""
-        return _DISK_PROBLEMS.get(self.condition.disk) if self.condition else None
+        return DISK_PROBLEMS.get(self.condition.disk) if self.condition else None
 
     @property
     def is_out_of_space(self) -> bool:
@@ -102,11 +103,22 @@ class View(Struct, frozen=True):
     """In Raft mode, whether no observer knows a leader."""
     unchecked: Sequence[tuple[str, str]] = ()
     """The state and error of each endpoint that gave no status and cannot be matched with a member."""
+    places: Mapping[int, Place] = field(default_factory=dict)
+    """Where the members run, as far as that is known."""
 
     def lagging(self) -> set[int]:
-        """Return the working members that a Raft leader reports as catching up."""
+        """Return the working members that may lack acknowledged writes, by their own report or that of a peer."""
         named = {node for each in self.reports if each.condition for node in each.condition.lagging_followers}
+        named |= {each.node for each in self.reports if each.condition and each.condition.lacks_keys}
         return {each.node for each in self.reports if each.node in named and each.problem is None}
+
+    def lag_keys(self, node: int) -> int | None:
+        """Estimate the keys that a lagging Paxos replica has yet to compare or receive. None if nobody knows."""
+        return _largest_for(node, [each.condition.lag_keys for each in self.reports if each.condition])
+
+    def lag_entries(self, node: int) -> int | None:
+        """Return the log entries that a lagging Raft follower has not confirmed. None if nobody knows."""
+        return _largest_for(node, [each.condition.lag_entries for each in self.reports if each.condition])
 
     def unreliable(self) -> set[int]:
         """Return the members that may vote now, but that the cluster cannot fall back on.
@@ -144,3 +156,8 @@ class View(Struct, frozen=True):
                     pair = min(each.node, other), max(each.node, other)
                     broken[pair] = broken.get(pair) or reason
         return broken
+
+
+def _largest_for(node: int, estimates: list[tuple[tuple[int, int], ...]]) -> int | None:
+    # Several nodes may have queued the same keys, so their figures cannot be added.
+    return max([count for pairs in estimates for other, count in pairs if other == node], default=None)

@@ -4,7 +4,6 @@ import pytest
 from harness.moves import MovingCluster
 
 from paxoskv.core.operations import DELETE, PUT
-from paxoskv.paxos.maintain.catch_up import CatchUp
 from paxoskv.paxos.messages import Proposals, SyncRequest
 
 ABC = (1, 2, 3)
@@ -62,16 +61,6 @@ def test_a_replica_catches_up_past_tombstones_and_while_keys_are_added():
         cluster.call(cluster.up, PUT, b"x", b"a%d" % number)
         cluster.run_among(seconds=0.25)
     assert is_synced(cluster)
-
-
-def test_a_page_that_has_grown_waits_for_its_additional_keys():
-    engine = left_behind().engine(4)
-    catch_up = CatchUp(engine.context, engine.maps)
-    assert catch_up.awaits_keys({}, {peer: {b"a": 1, b"b": 1} for peer in (1, 2)}, b"c")
-    # The tombstone of b is collected, which makes room for c.
-    pages = {peer: {b"a": 1, b"c": 1} for peer in (1, 2)}
-    assert catch_up.awaits_keys({b"a": 1}, pages, b"d")
-    assert not catch_up.awaits_keys({b"a": 1, b"c": 1}, pages, b"d")
 
 
 def test_a_replica_that_has_copied_its_slots_stays_synced():

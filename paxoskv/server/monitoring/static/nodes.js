@@ -5,9 +5,10 @@ import { MISSING, bytes, count, date, milliseconds, offset, percent, rate } from
 
 const badge = (tone, text) => element("span", { className: `badge ${tone}` }, text);
 
-function stateBadge({ problem, state, disk }) {
+function stateBadge({ problem, state, disk }, isLagging) {
   if (problem) return badge(problem === "joining" ? "warning" : "bad", problem);
   if (disk !== "ok") return badge("warning", `disk ${disk}`);
+  if (isLagging && state === "active") return badge("warning", "catching up");
   return state === "active" ? badge("good", "up") : badge("warning", state);
 }
 
@@ -41,8 +42,9 @@ function showTable(id, { members, leader }, allColumns) {
 }
 
 export function showNodes(overview) {
+  const lagging = new Set(overview.health.members.filter((each) => each.lagging).map((each) => each.node));
   showTable("nodes", overview, [
-    { label: "State", className: "state", cell: (member) => [stateBadge(member)] },
+    { label: "State", className: "state", cell: (member) => [stateBadge(member, lagging.has(member.id))] },
     { label: "Requests/s", className: "number", cell: (member) => [rate(member.requests_per_s)] },
     { label: "Errors/s", className: "number", cell: (member) => [errorRate(member)] },
     { label: "Median ms", className: "number", cell: (member) => [milliseconds(member.p50_ms)] },
