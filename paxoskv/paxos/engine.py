@@ -169,7 +169,7 @@ class PaxosEngine:
         self.sweeps: Sweeps | None = None
         if sweep_pace is not None:
             audit = AntiEntropy(context, self.scanner.read, self.handoff, self.transit, sweep_pace)
-            catch_up = CatchUp(context, acceptor, self.maps, self.scanner.read)
+            catch_up = CatchUp(context, acceptor, self.maps, self.transit, self.scanner.read)
             storage = (acceptor, self.durability, self.pages, self.storage.load)
             self.sweeps = Sweeps(
                 context, *storage, self.intake, self.proposer, self.tombstone_gc, audit, catch_up, sweep_pace

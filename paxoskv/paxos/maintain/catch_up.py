@@ -24,6 +24,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.anti_entropy import Found
 from paxoskv.paxos.messages import Missed, Page, Pages
 from paxoskv.paxos.move.store import MapStore
+from paxoskv.paxos.transit import Transit
 
 # The keys in a page, and the requested keys at which the next page waits. Under load both are `_BUSY_KEYS`.
 _PAGE_KEYS: Final = 2048
@@ -53,6 +54,8 @@ class _Comparison:
         """By node. Version 0 means that the node has a record, but could not report its version."""
         self.ends: list[bytes] = []
         """End keys of the pages that stop before the end of the range."""
+        self.asked: dict[int, int] = {}
+        """By peer: the `Transit` mark at which its page became late, or 0."""
         self.attempt = 0
         self.late_at = 0.0
 
@@ -65,12 +68,14 @@ class CatchUp(Component):
         context: Context,
         acceptor: Acceptor,
         maps: MapStore,
+        transit: Transit,
         read: Callable[[bytes, bytes | None, int | None, bool, Found], None],
     ) -> None:
         """`read` is `Scanner.read`."""
         self._context = context
         self._acceptor = acceptor
         self._maps = maps
+        self._transit = transit
         self._read = read
         self.client_load = 0.0
         """From 0 for an idle cluster to 1 for a busy one. The driver sets it, since repairs look like any write."""
@@ -195,8 +200,10 @@ class CatchUp(Component):
         limit = _BUSY_KEYS if self.client_load else _PAGE_KEYS
         request = Pages(context.next_batch(), start, end, limit, True, context.epoch)
         comparison = self._comparison = _Comparison(request, is_recheck, context.now)
+        comparison.late_at = context.now + context.timeout(_LATE_S)
         sources = [peer for peer in self._sources if peer in context.up]
-        self._ask(comparison, sources if self._is_quorum(sources) and not is_recheck else self._peers())
+        for peer in sources if self._is_quorum(sources) and not is_recheck else self._peers():
+            self._ask(comparison, peer)
 
         def found(versions: dict[bytes, int], registers: dict[bytes, bytes], following: bytes | None) -> None:
             self._record_page(comparison, context.node, versions, following)
@@ -206,20 +213,31 @@ class CatchUp(Component):
     def _peers(self) -> list[int]:
         return sorted({node for group in self._groups() for node in group.nodes if node in self._context.up})
 
-    def _ask(self, comparison: _Comparison, peers: list[int]) -> None:
-        context = self._context
-        comparison.late_at = context.now + context.timeout(_LATE_S, comparison.attempt)
-        comparison.attempt += 1
-        for peer in peers:
-            if peer not in comparison.versions:
-                context.send(peer, comparison.request)
+    def _ask(self, comparison: _Comparison, peer: int) -> None:
+        comparison.asked[peer] = 0
+        self._context.send(peer, comparison.request)
 
     def _retry(self, comparison: _Comparison) -> None:
-        context = self._context
+        """Ask the other peers for a late page. Repeat a request only once a later ping shows that it is not queued."""
+        context, transit = self._context, self._transit
         if context.node not in comparison.versions and comparison.began + _OWN_PAGE_S_MAX <= context.now:
             self._comparison = None  # The requests to a hung disk may be dropped.
-        elif comparison.late_at <= context.now and not self._is_quorum(comparison.versions):
-            self._ask(comparison, self._peers())
+            return
+        if self._is_quorum(comparison.versions):
+            return
+        is_late = comparison.late_at <= context.now
+        if is_late:
+            comparison.attempt += 1
+            comparison.late_at = context.now + context.timeout(_LATE_S, comparison.attempt)
+        for peer in self._peers():
+            if peer in comparison.versions:
+                continue
+            mark = comparison.asked.get(peer, 0)
+            if (is_late and peer not in comparison.asked) or (mark and transit.is_settled(peer, mark)):
+                self._ask(comparison, peer)
+            elif is_late:
+                comparison.asked[peer] = mark or transit.mark()
+                transit.ping(peer)
 
     def on_page(self, sender: int, message: Page) -> bool:
         """Handle a peer's page. Returns False if it answers another request."""

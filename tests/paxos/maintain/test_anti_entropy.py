@@ -127,7 +127,7 @@ def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
     restart(cluster, 1, 2)
     cluster.restart(3)
     cluster.settle(60)
-    assert stored_versions(cluster, 3) == {b"k": stored_versions(cluster, 1)[b"k"]}
+    assert stored_versions(cluster, 3) == stored_versions(cluster, 1)
 
 
 def test_an_evicted_version_below_a_replicas_floor_is_proposed_again() -> None:

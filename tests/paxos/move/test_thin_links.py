@@ -115,6 +115,7 @@ def test_a_repeated_request_is_answered_only_once_its_page_is_known_to_be_lost(b
 def test_anti_entropy_waits_for_a_page_that_is_queued_on_its_link():
     cluster = MovingCluster(2, sweeps=True)
     cluster.put((1, 2), b"x", KEY)
+    cluster.run_among(seconds=0.5, until=lambda: not cluster.engine(2).is_lagging)
     assert asked(run(cluster, 17, target=2, slow=(1,)), Pages, requester=2) == [1]
     run(cluster, 1, target=2)
     assert cluster.engine(2).status()["engine"]["audits"] == 1

@@ -11,6 +11,9 @@ from harness.mutants import Mutant, planted
 from paxoskv.paxos.records import Record
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.health import check_stop, judge
+from paxoskv.server.monitoring.histogram import Histogram
+from paxoskv.server.monitoring.metrics import Scrape
+from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.monitoring.survey import view_of
 from sim.system.faults import leader_of, probe, seen_by
 from sim.system.scripted import run
@@ -205,6 +208,8 @@ def test_a_lagging_replica_has_a_falling_estimate_and_passes_the_probes():
         await stage.until(lambda: [each.lag_keys for each in seen_by(stage, 1).members if each.node == 3] != [None])
         assert check_stop(await ask(stage), [1]).summary == "not safe to stop node 1: node 3 must catch up first"
         assert check_stop(await ask(stage), [3]).safe
+        scrape = Scrape(stage.server(1).node.status(), seen_by(stage, 1), RequestStats(), Histogram())
+        assert b'paxoskv_lag_keys{member="3"}' in scrape.render()
         probing = asyncio.gather(*[probe(stage, 3, check) for check in (probes.check_node, probes.check_cluster)])
         seen = await watch_return(stage, 3, count_missing, within_s=60)
         assert await probing == [None, None]
