@@ -251,6 +251,7 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
             "3 nodes",
             {key: ["value"] for key in ("CPU ms per s", "busiest node's", "connections", "frames per s", "kB per s")},
         ),
+        ("catch_up", 3, "idle", {key: ["value"] for key in ("keys per s", "CPU µs per key")}),
         ("non_replica", 6, "SET, clients: 1, p50 ms", {key: ["value"] for key in ("replica", "non-replica", "ratio")}),
         (
             "failover",

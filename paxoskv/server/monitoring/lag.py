@@ -57,14 +57,13 @@ class RaftLag:
         raft = self._driver.engine.status()["raft"]
         vitals = current_vitals(self._context, self._peers)
         working = [node for node, each in vitals.items() if each.disk not in DISK_PROBLEMS]
-        committed = raft["commit_index"]
-        needed = self._committed[0] if self._committed else committed
+        needed = self._committed[0] if self._committed else raft["commit_index"]
         matches = {int(node): follower["match"] for node, follower in raft["followers"].items()}
         sessions = {node: (raft["term"], self._peers.incarnation_of(node)) for node in matches if node in working}
         for node in matches:
             if node not in sessions or sessions[node] != self._sessions.get(node):
                 # A new leader's commit index may be far too low, but its log has every committed entry.
-                self._owed[node] = raft["last_index"] if not matches[node] else committed
+                self._owed[node] = raft["last_index"]
         self._sessions = sessions
         lagging = [node for node, match in matches.items() if match < max(needed, self._owed[node])]
         self._context.vitals.lagging_followers = tuple(lagging)
