@@ -251,7 +251,6 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
             "3 nodes",
             {key: ["value"] for key in ("CPU ms per s", "busiest node's", "connections", "frames per s", "kB per s")},
         ),
-        ("catch_up", 3, "idle", {key: ["value"] for key in ("keys per s", "CPU µs per key")}),
         ("non_replica", 6, "SET, clients: 1, p50 ms", {key: ["value"] for key in ("replica", "non-replica", "ratio")}),
         (
             "failover",
@@ -362,3 +361,11 @@ def test_lock_hand_overs_are_measured_on_each_system(systems: str, ratios: list[
         assert min(alone["hand-overs per s"], alone["writes"], alone["node CPU ms"]) > 0
         assert alone["overtaken"] == 0
     assert all(figures[ratio]["1"]["ratio"] > 0 for ratio in ratios)
+
+
+@pytest.mark.slow
+def test_the_catch_up_benchmark_measures_an_idle_and_a_busy_cluster(tmp_path: Path) -> None:
+    run("bench.catch_up", "--quick", "--json", str(tmp_path / "figures.json"))
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    assert [row["keys per s"]["value"] > 0 for row in figures.values()] == [True] * 3
+    assert figures["under load"]["client errors"]["value"] == 0
