@@ -11,9 +11,10 @@ from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
-from paxoskv.paxos.propose.batch import LARGE_BYTES
 
 _FORGET_S = 2.0
+# A larger batch is resent only once a probe has overtaken it. On a thin link, copies would queue faster than they pass.
+_LARGE_BYTES = 4096
 
 
 class Waiter(Protocol):
@@ -77,7 +78,7 @@ class WriteBack(Component):
             node,
             self._context.now,
             list(zip(queue.keys, queue.waiters, strict=True)),
-            queue.bytes > LARGE_BYTES,
+            queue.bytes > _LARGE_BYTES,
         )
         if node == self._context.node:
             self._vote(message)
