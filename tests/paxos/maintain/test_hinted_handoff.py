@@ -88,8 +88,11 @@ def test_repair_batches_are_bounded_in_keys_and_sent_one_at_a_time() -> None:
     cluster.exchange(1, 3)
     cluster.tick(TIMING.tick_s)
     assert repairs(cluster) == [512]
-    # An unanswered batch times out and is sent again.
+    # An unanswered batch may be queued on a thin link, so it is sent again only once a probe has overtaken it.
     cluster.packets.clear()
+    cluster.tick(TIMING.repair_delay_s)
+    assert repairs(cluster) == []
+    cluster.exchange(1, 3)
     cluster.tick(TIMING.repair_delay_s)
     assert repairs(cluster) == [512]
     cluster.settle()
