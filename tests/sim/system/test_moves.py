@@ -51,16 +51,18 @@ def test_a_replacement_behind_a_thin_link_receives_each_page_once_from_each_sour
     run(script, mode)
 
 
-def test_a_command_fails_until_a_replica_that_the_move_left_behind_has_its_keys():
+def test_a_command_fails_until_a_replica_that_the_move_left_behind_has_its_keys(monkeypatch):
     async def script(stage, kv):
         await kv.put_many([(key, b"x") for key in KEYS])
         with stage.killed(4):
             for _ in range(2):
                 with pytest.raises(OutcomeUnknown, match="may lack a copy: node 4 is unreachable"):
                     await apply(kv, SetReplicas(0))
-        await asyncio.sleep(3)
-        assert states(await members.list_members(kv))[4] == "syncing"
-        assert await findings(stage, kv) == [[("node-syncing", 4)]] * 2
+        with monkeypatch.context() as held:  # It would fetch so few keys at once.
+            held.setattr("paxoskv.paxos.maintain.catch_up.CatchUp.tick", lambda catch_up: None)
+            await asyncio.sleep(3)
+            assert states(await members.list_members(kv))[4] == "syncing"
+            assert await findings(stage, kv) == [[("node-syncing", 4)]] * 2
         assert set(states(await apply(kv, SetReplicas(0))).values()) == {"active"}
         await asyncio.sleep(1)
         assert await findings(stage, kv) == [[], []]
