@@ -47,6 +47,7 @@ class Membership:
         self._first = Configuration(context.map)
         self._first_voters = context.voters
         self._active = self._first
+        self._active_since = context.now
         self._proposal: ClusterMap | None = None
         self.durable_epoch = context.map.epoch
         self._journaled_epoch = context.map.epoch
@@ -60,7 +61,7 @@ class Membership:
         configurations = self._log.configurations
         index, latest = configurations[-1] if configurations else (0, self._first)
         if latest is not self._active:
-            self._active = latest
+            self._active, self._active_since = latest, self._context.now
             self._update_context()
         if index <= self._log.committed:
             self.learn(latest.map)
@@ -150,7 +151,10 @@ class Membership:
             return None
         ready = leader.caught_up_nodes(active_index)
         if awaited := self._awaited_nodes(ready):
-            has_lost_joiner = any([node in move.joining and node not in self._context.up for node in awaited])
+            context = self._context
+            # A connected node whose disk takes no writes cannot vote either.
+            is_overdue = context.now > self._active_since + context.timing.handover_s
+            has_lost_joiner = any([node in move.joining and (is_overdue or node not in context.up) for node in awaited])
             return active.successor(active.map, index) if active.is_joint and has_lost_joiner else None
         if active.is_joint:
             return active.successor(active.map.finish_move(), index) if self._has_new_majority(ready) else None

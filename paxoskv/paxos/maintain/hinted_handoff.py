@@ -210,7 +210,7 @@ class HintedHandoff(Component):
                 # Send only durable state (D1).
                 [version], [register] = self._acceptor.store.read([key])
                 size += len(register)
-                if version and not self._renews(peer, key, version):
+                if not self._renews(peer, key, version) and version:
                     sent[key] = version
                     self._write_back.accept(peer, key, version, register, self)
             if missing:

@@ -111,4 +111,8 @@ class MoveWatch:
             reason += f", or stop that node and replace it with `paxoskv serve --join ... --replace {nodes[0]}`"
         elif members := [node for node in nodes if node not in joint.move.joining]:
             reason += f" and, if lost, replace or remove {name_nodes(members)} first"
+            if lost := [node for node in joint.move.leaving if node not in live]:
+                # Removing either node alone can wait for the other.
+                ids = " ".join(map(str, sorted([*lost, *members])))
+                reason += f", or remove the lost nodes together with `paxoskv member remove {ids}`"
         return Wait(tuple(nodes), reason)

@@ -56,19 +56,19 @@ async def check_aborts(stage, kv, ids):
     await kv.put("after", "abort")
 
 
-def kill_at_joint_entry(stage, successor):
-    """Raft mode: kill the successor when the leader has appended the entry that makes it a voter."""
+def fail_at_joint_entry(stage, successor, fail):
+    """Raft mode: call `fail` when the leader has appended the entry that makes the successor a voter."""
 
     def intercept(server):
         membership = server.node.driver.engine.membership
         refresh = membership.refresh
 
-        def refresh_and_kill():
+        def refresh_and_fail():
             refresh()
             if membership._active.is_joint and successor.is_running:
-                stage.world.scheduler.at(stage.now, successor.kill)
+                stage.world.scheduler.at(stage.now, fail)
 
-        membership.refresh = refresh_and_kill
+        membership.refresh = refresh_and_fail
 
     for server in stage.cluster.servers[:3]:
         intercept(server)
@@ -319,7 +319,7 @@ def test_a_move_waits_for_a_successor_that_fails_after_its_sync(mode, fault):
 def test_a_raft_move_that_loses_its_successor_after_the_joint_entry_still_tolerates_a_failure():
     async def script(stage, kv):
         successor = await begin_replacement(stage, kv)
-        kill_at_joint_entry(stage, successor)
+        fail_at_joint_entry(stage, successor, successor.kill)
         await stage.until(lambda: not successor.is_running, 20)
         await check_waits(stage, (4,))
         with stage.killed(2):
@@ -328,6 +328,35 @@ def test_a_raft_move_that_loses_its_successor_after_the_joint_entry_still_tolera
             await check_aborts(stage, kv, (1, 2, 3))
 
     run(script, "raft")
+
+
+def test_a_raft_move_whose_successor_hangs_at_the_joint_entry_still_tolerates_a_failure():
+    async def script(stage, kv):
+        successor = await begin_replacement(stage, kv)
+        fail_at_joint_entry(stage, successor, lambda: successor.drive.hung_until.update(dict.fromkeys(CHANNELS, 500)))
+        await check_waits(stage, (4,), 25)
+        with stage.killed(2):
+            await asyncio.sleep(2)
+            assert stage.server(1).node.driver.engine.leader_hint in (1, 3), "the old voters have no leader"
+            await kv.put("during", "the wait")
+            await check_aborts(stage, kv, (1, 2, 3))
+        successor.drive.hung_until.update(dict.fromkeys(CHANNELS, 0))
+
+    run(script, "raft")
+
+
+def test_two_lost_members_that_wait_for_each_other_can_be_removed_together():
+    async def script(stage, kv):
+        stage.server(1).kill()
+        stage.server(4).kill()
+        await asyncio.sleep(3)
+        await members.begin_change(kv, Remove((1,)))
+        assert "`paxoskv member remove 1 4`" in await check_waits(stage, (4,), through=2)
+        await check_aborts(stage, kv, (1, 2, 3, 4, 5, 6, 7))
+        await members.begin_change(kv, Remove((1, 4)))
+        await check_ends_with(stage, (2, 3, 5, 6, 7))
+
+    run(script, "paxos", nodes=7, replicas=3)
 
 
 HANDOVER = "paxoskv.core.cluster.handover:Handover."
@@ -352,6 +381,9 @@ MUTANTS = {
     Mutant("a reboot is a death", "M15", HANDOVER + "record_reachable", "_REBOOT_FACTOR", "1"): lambda: (
         test_a_leaving_node_that_reboots_is_not_taken_for_dead("paxos", (3,))
     ),
+    Mutant("a connected node can vote", "L19", MEMBERSHIP + "next_configuration", "is_overdue or ", ""): (
+        test_a_raft_move_whose_successor_hangs_at_the_joint_entry_still_tolerates_a_failure
+    ),
     MethodMutant("a new majority is enough", "L19", MEMBERSHIP + "_awaited_nodes", lambda self, ready: []): (
         test_a_raft_move_that_loses_its_successor_after_the_joint_entry_still_tolerates_a_failure
     ),
@@ -364,5 +396,5 @@ MUTANTS = {
 @pytest.mark.interpreted
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_a_mutant_is_caught(mutant):
-    with planted(mutant), pytest.raises(AssertionError, match=r"the move has finished|have no leader"):
+    with planted(mutant), pytest.raises(AssertionError, match=r"the move has finished|have no leader|OutcomeUnknown"):
         MUTANTS[mutant]()
