@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally
-from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import LostVotes
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
@@ -29,12 +29,9 @@ Asked = dict[int, tuple[KeyState, int]]
 """The key state and ballot of each general-path Prepare, by index in its batch."""
 
 
-def lost_writes(key: bytes) -> StorageError:
+def lost_writes(key: bytes) -> LostVotes:
     """Build the error for a node that finds steps of its own ballot of which it has no record."""
-    return StorageError(
-        f"this node's disk has lost writes to key {key[:64]!r} that other replicas have. "
-        "Keep the node stopped and replace it (docs/guides/scale.md)."
-    )
+    return LostVotes(f"this node's disk has lost writes to key {key[:64]!r} that other replicas have")
 
 
 class FastAccepts:
