@@ -1,9 +1,11 @@
 """What all components of a node share: configuration, log, clocks and background tasks."""
 
 import asyncio
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
 
 from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.lost_votes import LostVotes
 from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.lifecycle.exits import Exit
@@ -17,6 +19,10 @@ from paxoskv.wire.vitals import Vitals
 
 TASK_FAILED: Final = "a task of the node failed"
 """The message passed to the loop's exception handler when a background task raises."""
+
+
+def _raise_lost_votes(evidence: str) -> NoReturn:
+    raise LostVotes(evidence)
 
 
 class NodeContext:
@@ -46,6 +52,8 @@ class NodeContext:
         self.loop = asyncio.get_running_loop()
         self.machine = current_machine()
         self.exit: asyncio.Future[Exit] = self.loop.create_future()
+        self.on_lost_votes: Callable[[str], NoReturn] = _raise_lost_votes
+        """Marks the data directory with this evidence, and ends the process at once. `lifecycle.run` sets it."""
         self.stopped = False
         """Storage is about to close, so no more input may be processed."""
         self.clock_offset = 0.0

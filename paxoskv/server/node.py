@@ -271,7 +271,7 @@ class Node:
             "protocol_version": link.version or None,
             "sent_frames": link.sent_frames,
             "dropped_frames": link.dropped_frames,
-            "kept": registry.commits.get(link.target.id, 0),
+            "kept": registry.reported_commits(link.target.id),
             "votes": link.target.id in registry.voters,
             "reason": link.reason,
             "clock_offset_s": self.context.clocks.offset_s(link.target.id),

@@ -17,6 +17,10 @@ RESTORE_OR_REPLACE = (
 )
 
 
+class NeedsNewerRelease(StorageError):
+    """A later release has written the directory. That is not damage, so no tool may skip it or read around it."""
+
+
 def refusal(path: Path, what: str, remedy: str = RESTORE_OR_REPLACE) -> StorageError:
     """Return the error for an unusable file. `what` continues a sentence that starts with the path."""
     return StorageError(f"{path} {what}. {remedy}")

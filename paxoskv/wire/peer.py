@@ -1,9 +1,9 @@
 """The peer protocol, common to both engines.
 
 A connection carries messages in one direction. The dialing node sends ``[PEER_HELLO, newest_version, oldest_version,
-*PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``. Every later frame is a `Frame`, a
-`Heartbeat`, `Padding`, `Notes`, or a message of `lock_queue` or `scan_cursor`. Only a `Receipt` or GOODBYE travels the
-other way. Versions before 10 had no negotiation and are refused.
+*PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``, which `pack_goodbye` may extend. Every later
+frame is a `Frame`, a `Heartbeat`, `Padding`, `Notes`, or a message of `lock_queue` or `scan_cursor`. Only a `Receipt`
+or GOODBYE travels the other way. Versions before 10 had no negotiation and are refused.
 """
 
 from collections.abc import Callable
@@ -41,6 +41,9 @@ RECEIPT: Final = 25
 PADDING: Final = 26
 GOODBYE: Final = 5
 
+STARTS_MAX: Final = 32
+"""How many of its latest starts a disk remembers."""
+
 _HEADER_BYTES: Final = 128
 _REASON_CHARACTERS_MAX: Final = 500
 _UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.md)"
@@ -52,9 +55,16 @@ _NodeId = Annotated[int, Meta(gt=0, lt=256)]
 class Refused(ProtocolError):
     """The peer closed the connection with GOODBYE. The message is the peer's reason."""
 
+    witness: "PeerHello | None" = None
+    """The peer's handshake, if it has refused this node's disk. Releases up to 0.3.0 do not send it."""
 
-class IdTaken(Refused):
-    """A node's id belongs to another data directory. Sent as ``[GOODBYE, reason, true]``."""
+
+class WrongDisk(Refused):
+    """A node's data directory is not the one that its peer knows, or not its latest state."""
+
+
+class IdTaken(WrongDisk):
+    """A node's id belongs to another data directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +95,38 @@ class _VersionOffer(Extensible, frozen=True):
     newest: Version
     oldest: Version | str = ""
     """Versions without negotiation have the mode in this position."""
+
+
+class Start(Extensible, frozen=True):
+    """One process that has run on a disk."""
+
+    incarnation: Number
+    nonce: int
+    commits: int
+    """The number of commits on the disk at startup."""
+
+
+class Sighting(Extensible, frozen=True):
+    """The last process of a peer that a node has accepted. See `server.peers.evidence`."""
+
+    disk: _Name
+    incarnation: Number
+    """0 if an earlier release stored the sighting."""
+    nonce: int
+    start_commits: int
+    commits: int
+    """The most commits that the process has reported."""
+    is_doubled: bool = False
+    """A process on another copy of the disk has run at the same time."""
+    has_displaced: bool = False
+    """The previously accepted process was still running after this one had taken its place."""
+    copy_incarnation: Number = 0
+    """The first incarnation of an outdated copy that was refused since, or 0."""
+    is_running: bool = False
+    """The process is still connected. This and the following fields are not stored."""
+    term: Number = 0
+    match: Number = 0
+    """If the sender is the Raft leader of `term`: the last index that the peer has acknowledged to it."""
 
 
 class PeerHello(Extensible, frozen=True):
@@ -126,6 +168,17 @@ class PeerHello(Extensible, frozen=True):
     """The disk name under which `serve --join` admitted the node. The next move replaces it with the storage UUID."""
     client_address: Annotated[str, Meta(max_length=300)] = ""
     """The node's client address, which may be newer than the one in the map."""
+    earlier_starts: Annotated[tuple[Start, ...], Meta(max_length=STARTS_MAX)] = ()
+    """The previous processes on the node's disk, oldest first."""
+    sighting: Sighting | None = None
+    """What the node knows of the recipient's disk."""
+    quarantined: bool = False
+    """The node has just started, and other peers may yet refuse it (`server.peers.quarantine`)."""
+
+    @property
+    def starts(self) -> tuple[Start, ...]:
+        """The latest processes on the node's disk, ending with the sender."""
+        return (*self.earlier_starts, Start(self.incarnation, self.process_nonce, self.commits))
 
     def header_for(self, recipient_incarnation: int) -> Header:
         """Return the header of this node's frames."""
@@ -185,14 +238,27 @@ def pack_hello(hello: PeerHello) -> bytes:
     return framing.pack((PEER_HELLO, VERSIONS.newest, VERSIONS.oldest, *msgspec.structs.astuple(hello)))
 
 
+def pack_goodbye(error: ProtocolError, witness: PeerHello | None = None) -> bytes:
+    """Encode ``[GOODBYE, reason]``, or for the refusal of a disk ``[GOODBYE, reason, is_id_taken, PeerHello]``."""
+    if witness is None:
+        return framing.pack((GOODBYE, str(error)))
+    return framing.pack((GOODBYE, str(error), isinstance(error, IdTaken), witness))
+
+
+def _parse_goodbye(body: tuple[Any, ...]) -> Refused:
+    reason = body[1][:_REASON_CHARACTERS_MAX]
+    if reason.startswith("the peer speaks version"):
+        reason = f"{reason}; {_UPGRADE}"  # Nodes without negotiation name no remedy.
+    refused = IdTaken(reason) if body[2:3] == (True,) else Refused(reason)
+    if len(body) > 3:
+        refused.witness = validate(body[3], PeerHello, "peer GOODBYE")
+    return refused
+
+
 def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
     """Return the negotiated version and the peer's handshake. Raises ProtocolError, or Refused for a GOODBYE."""
     if body[0] == GOODBYE and len(body) >= 2 and type(body[1]) is str:
-        reason = body[1][:_REASON_CHARACTERS_MAX]
-        if body[2:3] == (True,):
-            raise IdTaken(reason)
-        # Nodes without negotiation name no remedy.
-        raise Refused(f"{reason}; {_UPGRADE}" if reason.startswith("the peer speaks version") else reason)
+        raise _parse_goodbye(body)
     if body[0] != PEER_HELLO:
         raise ProtocolError("expected a peer's HELLO")
     offer = validate(body[1:3], _VersionOffer, "peer HELLO")

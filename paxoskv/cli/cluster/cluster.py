@@ -19,6 +19,7 @@ from paxoskv.cli.streams import discard_blocked_output, warn
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
 from paxoskv.server import config
+from paxoskv.storage.directory import lost_votes
 from paxoskv.tools.local import launcher, roster
 
 _POLL_S = 0.1
@@ -300,9 +301,12 @@ def _report_exit(
     from_file = ["--config", str(local.config.path.absolute()), "--node", str(number)]
     identity = from_file if number in local.config.nodes else ["--data", str(node.data.absolute())]
     again = format_command("serve", *identity, *local.options_for(number, node))
+    advice = f"To start it again, in another shell:\n  {again}"
+    if (evidence := lost_votes.read(node.data)) is not None:
+        how, advice = launcher.describe_exit(code), str(lost_votes.explain(node.data, evidence))
     _report(
         as_json,
-        f"node {number} {how}; {rest}. To start it again, in another shell:\n  {again}",
+        f"node {number} {how}; {rest}. {advice}",
         event="ended",
         node=number,
         code=code,

@@ -284,7 +284,8 @@ def serve(
     Every option has an environment variable: --cache-bytes 1g is PAXOSKV_CACHE_BYTES=1g.
 
     On SIGTERM the node finishes pending operations and exits with 0. After a failed disk commit it exits with 70 and
-    can safely be restarted.
+    can safely be restarted. It exits with 3 if its data directory is unusable, for example because a peer has shown
+    that it was restored from an image; do not restart it then.
     """
     # Until the node installs its own handlers, there is nothing to clean up.
     for each in shutdown_signals():

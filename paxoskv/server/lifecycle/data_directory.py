@@ -13,7 +13,7 @@ from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.server.lifecycle import node_files
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.database import schema
-from paxoskv.storage.directory import datafile, integrity, locking
+from paxoskv.storage.directory import datafile, locking, lost_votes
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -46,6 +46,14 @@ class DataDirectory:
         except OSError as error:
             raise refusal_of_error(self.path, error) from error
 
+    def mark_lost_votes(self, evidence: str) -> None:
+        """Record durably that no node may run on this directory again."""
+        lost_votes.mark(self.path, evidence)
+
+    def read_lost_votes(self) -> str | None:
+        """Return the evidence with which the directory was marked, or None."""
+        return lost_votes.read(self.path)
+
     def sync_parent(self) -> None:
         """Make the existence of the directory itself durable."""
         with contextlib.suppress(OSError):  # The parent may be unreadable.
@@ -66,11 +74,9 @@ class DataDirectory:
         Being `joining` is not enough: such a node accepts writes while it copies, and a founder's peers know its disk.
         """
         path = self.path / datafile.FILE
-        if not os.path.isfile(path) or not (size := path.stat().st_size):
+        if not os.path.isfile(path) or not path.stat().st_size:
             return False
-        datafile.check_sqlite_version()
-        integrity.read_header_format(path)
-        metadata = integrity.check_content(path, size, None)
+        metadata = datafile.read_offline(path)
         return Membership.from_metadata(metadata).joining and not schema.section(metadata, schema.PEER_PREFIX)
 
     def set_aside_database(self) -> None:

@@ -7,6 +7,7 @@ from typing import Any, Final, NoReturn, Protocol
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import LostVotes
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.lifecycle import node_files
@@ -22,6 +23,7 @@ from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.tracing import TracedNode
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
+from paxoskv.storage.directory import lost_votes
 from paxoskv.wire.net.machine import current_machine
 
 DRAIN_S_MAX: Final = 10.0
@@ -29,6 +31,8 @@ _CLOSE_S_MAX: Final = 5.0
 # A blocked log must not delay a fatal exit.
 _EXIT_LOG_TIMEOUT_S: Final = 0.5
 EXIT_FAILED_COMMIT: Final = 70
+EXIT_LOST_VOTES: Final = 3
+"""As for any directory that cannot be used. Supervisors do not restart the node after it."""
 
 
 class Process(Protocol):
@@ -50,6 +54,8 @@ class Process(Protocol):
 async def serve(startup: Startup, options: Options, ask: join.Ask, process: Process) -> None:
     """Run one node until it is stopped or removed. Raises PaxosKVError."""
     while not process.stop_wanted.is_set():
+        if (evidence := startup.directory.read_lost_votes()) is not None:
+            raise lost_votes.explain(startup.data, evidence)
         if startup.must_join():
             await _join(startup, ask, process)
             continue
@@ -113,7 +119,7 @@ async def _serve_with(
     try:
         saved = SettingsFile(directory, settings, log)
         await saved.save()
-        left, cause = await _serve_from(storage, config, number, options, log, process, started, saved)
+        left, cause = await _serve_from(directory, storage, config, number, options, log, process, started, saved)
         await _record_exit(cause, storage, directory, log)
     finally:
         try:
@@ -149,7 +155,19 @@ def _die(process: Process, log: Log, event: str, **fields: Any) -> NoReturn:
     process.exit(EXIT_FAILED_COMMIT)
 
 
+def _exit_with_lost_votes(process: Process, log: Log, directory: DataDirectory, evidence: str) -> NoReturn:
+    """Mark the directory and exit (V3). This blocks the event loop, so that the node sends nothing in between."""
+    try:
+        directory.mark_lost_votes(evidence)
+    except StorageError as error:
+        log.error("directory not marked", error=str(error), effect="nothing but its peers keeps this node from voting")
+    log.error("lost votes, the process ends", error=str(lost_votes.explain(directory.path, evidence)))
+    log.flush(_EXIT_LOG_TIMEOUT_S)
+    process.exit(EXIT_LOST_VOTES)
+
+
 async def _serve_from(
+    directory: DataDirectory,
     storage: Storage,
     config: ClusterConfig,
     number: int,
@@ -166,6 +184,7 @@ async def _serve_from(
     engine = mode.build(config, number, options, storage)
     make = Node if options.trace is None else TracedNode
     node = make(config, number, options, storage, engine, mode.codec, log)
+    node.context.on_lost_votes = partial(_exit_with_lost_votes, process, log, directory)
     recovering = asyncio.ensure_future(node.recover())
     if not await _finishes_before_stop(process, recovering):
         recovering.cancel()
@@ -179,6 +198,8 @@ async def _serve_from(
             # A transient error, such as running out of file descriptors.
             log.warning("network trouble", message=context.get("message"), error=str(context["exception"]))
             return
+        if isinstance(context.get("exception"), LostVotes):
+            node.context.on_lost_votes(str(context["exception"]))
         if isinstance(context.get("exception"), StorageError):
             # A corrupt page in a file that was too large to check at startup.
             _die(process, log, "storage failed, the process ends", error=str(context["exception"]), path=own.data)

@@ -14,6 +14,9 @@ class PeerHost(Protocol):
     def hello(self) -> peer.PeerHello:
         """Return this node's current handshake."""
 
+    def hello_for(self, node: int) -> peer.PeerHello:
+        """Return the handshake to send to a peer."""
+
     def check_hello(self, hello: peer.PeerHello, expected: int | None = None) -> None:
         """Raise ProtocolError unless the handshake is from a compatible member of this cluster."""
 
@@ -28,6 +31,9 @@ class PeerHost(Protocol):
 
     def on_accepted(self, hello: peer.PeerHello) -> None:
         """An incoming connection completed its handshake."""
+
+    def on_refused(self, node: int, refusal: peer.Refused) -> None:
+        """A peer with a valid certificate answered a handshake with GOODBYE."""
 
     def on_id_taken(self) -> None:
         """A peer knows this node's id with another data directory."""

@@ -371,7 +371,7 @@ class PeerLink:
             self._connection.transport.close()
 
     def _new_connection(self) -> Outgoing:
-        return Outgoing(self._context, self._host.hello())
+        return Outgoing(self._context, self._host, self.target.id)
 
     async def _dial(self) -> Outgoing:
         """Connect, starting over if the peer restarts meanwhile."""

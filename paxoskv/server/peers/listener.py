@@ -65,6 +65,11 @@ class PeerListener:
             self._logged_refusals[sender] = reason
             self._context.log.warning("peer refused", peer=sender, reason=reason)
 
+    def is_connected(self, node: int) -> bool:
+        """Whether a connection from the peer's latest incarnation is open."""
+        incarnation = self._host.incarnation_of(node)
+        return any([connection.is_from(node, incarnation) for connection in self._connections])
+
     def disconnect(self, node: int) -> None:
         """Close the connections of a node that is no longer a peer."""
         for connection in list(self._connections):
@@ -87,6 +92,8 @@ class PeerConnection(asyncio.Protocol):
         self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
         self._transport: asyncio.Transport | None = None
         self._hello: peer.PeerHello | None = None
+        self._claimed_node = 0
+        """The sender of a handshake that has a valid certificate, even if it is refused."""
         self._valid_header: peer.Header | None = None
         self._partial_since = 0.0
         """When the incomplete frame began or was last reported; 0 if there is none."""
@@ -96,14 +103,14 @@ class PeerConnection(asyncio.Protocol):
         self._wants_receipts = False
         self._received_bytes = self._reported_bytes = 0
 
-    def is_from(self, node: int) -> bool:
-        """Whether this node has completed the handshake."""
-        return self._hello is not None and self._hello.node == node
+    def is_from(self, node: int, incarnation: int | None = None) -> bool:
+        """Whether this node, in any or the given incarnation, has completed the handshake."""
+        return self._hello is not None and self._hello.node == node and incarnation in (None, self._hello.incarnation)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
-        self._timer = self._context.loop.call_later(_HANDSHAKE_S_MAX, self._refuse, _NO_HANDSHAKE)
+        self._timer = self._context.loop.call_later(_HANDSHAKE_S_MAX, self._refuse, ProtocolError(_NO_HANDSHAKE))
         if peername := transport.get_extra_info("peername"):
             self._remote_host = peername[0]
         self._listener.add(self)
@@ -132,7 +139,7 @@ class PeerConnection(asyncio.Protocol):
                 else:
                     self._receive(self._hello, body)
         except ProtocolError as error:
-            self._refuse(str(error), isinstance(error, peer.IdTaken))
+            self._refuse(error)
         if self._timer is None and self._wants_receipts:
             self._send_receipt()
 
@@ -158,6 +165,7 @@ class PeerConnection(asyncio.Protocol):
         _, hello = peer.parse_hello(framing.unpack(body))
         assert self._transport is not None
         self._context.check_certificate(self._transport, hello.node)
+        self._claimed_node = hello.node
         self._host.check_hello(hello)
         self._hello, self._wants_receipts = hello, peer.RECEIPTS in hello.capabilities
         self._listener.clear_pending(self)
@@ -165,7 +173,7 @@ class PeerConnection(asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
         if not self._transport.is_closing():
-            self._transport.write(peer.pack_hello(self._host.hello()))
+            self._transport.write(peer.pack_hello(self._host.hello_for(hello.node)))
         self._host.on_accepted(hello)
 
     def _receive(self, hello: peer.PeerHello, body: bytes) -> None:
@@ -198,11 +206,13 @@ class PeerConnection(asyncio.Protocol):
         sender = self._hello.node if self._hello else "unknown"
         self._listener.log_refusal(f"{sender}@{self._remote_host}", reason)
 
-    def _refuse(self, reason: str, is_id_taken: bool = False) -> None:
-        self._log_refusal(reason)
+    def _refuse(self, error: ProtocolError) -> None:
+        self._log_refusal(str(error))
         self._frames.clear()
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(framing.pack((peer.GOODBYE, reason, True) if is_id_taken else (peer.GOODBYE, reason)))
+            is_about_disk = self._claimed_node and isinstance(error, peer.WrongDisk)
+            witness = self._host.hello_for(self._claimed_node) if is_about_disk else None
+            self._transport.write(peer.pack_goodbye(error, witness))
             self._transport.close()
 
     def close(self) -> None:

@@ -5,12 +5,14 @@ come from a stuck proxy and from the kernel of a paused process.
 """
 
 import asyncio
+import contextlib
 import copy
 import math
 from typing import Final, cast
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
+from paxoskv.server.peers.host import PeerHost
 from paxoskv.wire import framing, peer
 from paxoskv.wire.net.sockets import discard_unsent, keep_alive, limit_unsent, set_user_timeout
 
@@ -29,9 +31,10 @@ _UNACKNOWLEDGED: Final = "the peer has acknowledged no data for several seconds"
 class Outgoing(asyncio.Protocol):
     """An outgoing connection. It receives only the handshake reply, receipts and GOODBYE."""
 
-    def __init__(self, context: NodeContext, hello: peer.PeerHello) -> None:
+    def __init__(self, context: NodeContext, host: PeerHost, node: int) -> None:
         self._context = context
-        self._hello = hello
+        self._host = host
+        self._node = node
         loop = asyncio.get_running_loop()
         self.handshake: asyncio.Future[tuple[int, peer.PeerHello]] = loop.create_future()
         self.handshake_s = 0.0
@@ -62,7 +65,7 @@ class Outgoing(asyncio.Protocol):
         set_user_timeout(transport)
         limit_unsent(transport)
         self.transport.set_write_buffer_limits(high=_BLOCKED_BYTES)
-        self.write(peer.pack_hello(self._hello))
+        self.write(peer.pack_hello(self._host.hello_for(self._node)))
 
     def write(self, frame: bytes) -> None:
         """Send a frame. The transport must not be closing."""
@@ -112,6 +115,11 @@ class Outgoing(asyncio.Protocol):
                     self.handshake.set_result((version, hello))
         except ProtocolError as error:
             self._error = copy.copy(error)  # Without the traceback, which refers to this connection.
+            if isinstance(error, peer.Refused):
+                # The certificate is readable only while the connection is open.
+                with contextlib.suppress(ProtocolError):
+                    self._context.check_certificate(self.transport, self._node)
+                    self._host.on_refused(self._node, error)
             self.transport.abort()
 
     def _record_receipt(self, received_bytes: int) -> None:

@@ -5,6 +5,8 @@ the others open (`listener`). One connection per direction needs no rule about w
 """
 
 import asyncio
+import contextlib
+import math
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -18,6 +20,7 @@ from paxoskv.server.lifecycle.exits import Superseded
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.first_map import layout_digest
 from paxoskv.server.membership.map_exchange import MapExchange
+from paxoskv.server.peers import evidence, quarantine
 from paxoskv.server.peers.cursor_exchange import CursorExchange
 from paxoskv.server.peers.link import PeerLink
 from paxoskv.server.peers.links import PeerLinks
@@ -29,8 +32,9 @@ from paxoskv.wire import framing, peer
 from paxoskv.wire.lock_queue import LOCK_QUEUES, Ask, Place
 from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery
 
-_COMMITS: Final = "peer_commits"
-_STORE_COMMITS_S: Final = 10.0
+_STORE_SIGHTINGS_S: Final = 1.0
+# A connected process that has sent no heartbeat for this long is no longer presumed to run.
+_RUNNING_S: Final = 2.0
 _SWEEP_S: Final = 1.0
 
 
@@ -64,16 +68,24 @@ class Peers:
         """Handshakes with removed nodes, which may still commit transactions that no backup hears of (X18)."""
         self._have_links_changed = False
         """Whether a link or the map has changed since the members' capabilities were compared."""
+        self._heard_at: dict[int, float] = {}
+        """When each peer's accepted process last sent a handshake or heartbeat."""
+        self._accepted_by: set[int] = set()
+        """The peers that have accepted this process."""
+        self._sightings_due = asyncio.Event()
+        self._quarantine = quarantine.Quarantine(driver, is_over=storage.membership.joining)
+        start = peer.Start(storage.incarnation, context.machine.rng.getrandbits(63), storage.boundary())
+        self._starts = evidence.load_starts(storage.metadata, start)
         self._hello = peer.PeerHello(
             mode=config.mode,
             cluster=config.cluster,
             epoch=config.epoch,
             node=context.id,
             incarnation=storage.incarnation,
-            process_nonce=context.machine.rng.getrandbits(63),
+            process_nonce=start.nonce,
             storage_uuid=storage.uuid,
             ticket=storage.membership.disk,
-            commits=storage.boundary(),
+            commits=start.commits,
             founding=storage.membership.founding,
             nodes=storage.membership.nodes,
             key_bytes_max=config.limits.key_bytes_max,
@@ -82,9 +94,10 @@ class Peers:
             address=str(config.node(context.id).peer),
             layout=layout_digest(context.cluster_map),
             client_address=str(config.node(context.id).client),
+            earlier_starts=self._starts[:-1],
         )
-        self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters)
-        self.registry.restore_commits(storage.metadata.get(_COMMITS, "[]"))
+        sightings = evidence.load_sightings(storage.metadata, storage.peers)
+        self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters, sightings)
         self.listener = PeerListener(context, self)
         self._links = PeerLinks(context, self)
         self.cursor_exchange = CursorExchange(context, self._links, self._hello)
@@ -123,15 +136,26 @@ class Peers:
         """Start connecting to all peers."""
         self._links.start()
         self._context.spawn(self._forget_departed())
-        self._context.spawn(self._store_commits())
+        self._context.spawn(self._store_sightings())
+        self._context.spawn(self._end_quarantine())
         self._enable_features()
 
-    async def _store_commits(self) -> None:
+    async def _store_sightings(self) -> None:
         while True:
-            await asyncio.sleep(_STORE_COMMITS_S)
-            encoded = self.registry.encode_commits()
-            if encoded != self._storage.metadata.get(_COMMITS, "[]"):
-                await self._storage.save_metadata({_COMMITS: encoded})
+            self._sightings_due.clear()
+            values = evidence.to_metadata(self._starts, self.registry.sightings)
+            if any([self._storage.metadata.get(name) != value for name, value in values.items()]):
+                await self._storage.save_metadata(values)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_STORE_SIGHTINGS_S):
+                    await self._sightings_due.wait()
+
+    async def _end_quarantine(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(quarantine.HOLD_S_MAX):
+                for link in self.member_links().values():
+                    await link.attempted.wait()
+        self._quarantine.end()
 
     async def _forget_departed(self) -> None:
         while True:
@@ -243,6 +267,52 @@ class Peers:
         self.send_heartbeats()
         self._context.log.info("joined", seconds=self._context.uptime_s())
 
+    # Lost votes.
+
+    def _is_running(self, node: int) -> bool:
+        """Whether the peer's last accepted process still seems to run. A wrong answer only delays a verdict."""
+        is_recent = self._context.now() < self._heard_at.get(node, -math.inf) + _RUNNING_S
+        return is_recent and self.listener.is_connected(node)
+
+    def _check_identity(self, hello: peer.PeerHello) -> None:
+        """Raise ProtocolError unless the peer belongs to this cluster and has its latest disk."""
+        self._cluster.check_peer(hello, hello.cluster_id, hello.features)
+        self.registry.check_cluster(hello)
+        try:
+            self.registry.check_disk(hello, self._is_running(hello.node))
+        except peer.WrongDisk:
+            self._sightings_due.set()
+            raise
+
+    def _examine_own_disk(self, witness: peer.PeerHello) -> None:
+        """End the process if a peer that has passed `_check_identity` proves that this disk has lost votes (V3)."""
+        if (seen := witness.sighting) is not None and (loss := self._find_own_loss(witness, seen)):
+            self._context.on_lost_votes(f"according to node {witness.node}, {loss}")
+
+    def _find_own_loss(self, witness: peer.PeerHello, seen: peer.Sighting) -> str:
+        storage = self._storage
+        if seen.disk != storage.uuid:
+            is_same_cluster = bool(self._cluster.id) and witness.cluster_id == self._cluster.id
+            may_rejoin = self._context.options.rejoin and storage.membership.joining
+            has_voted = bool(seen.disk) and seen.commits > 0
+            return "its id has voted with another disk" if is_same_cluster and has_voted and not may_rejoin else ""
+        if loss := evidence.find_loss(self._starts, storage.boundary(), seen):
+            return loss
+        if seen.match and not evidence.find_rival(self._starts, seen):
+            raft = self._driver.engine.status()["raft"]
+            return evidence.find_loss_in_log(raft["term"], raft["last_index"], seen)
+        return ""
+
+    def _sighting_of(self, node: int) -> peer.Sighting | None:
+        if (seen := self.registry.sightings.get(node)) is None:
+            return None
+        seen = replace(seen, is_running=self._is_running(node))
+        if self._context.config.mode == "raft":
+            raft = self._driver.engine.status()["raft"]
+            if follower := raft["followers"].get(str(node)):
+                return replace(seen, term=raft["term"], match=follower["match"])
+        return seen
+
     # PeerHost.
 
     def hello(self) -> peer.PeerHello:
@@ -254,15 +324,19 @@ class Peers:
             features=self._cluster.features,
             joining=membership.joining,
             pinned=membership.pinned,
+            quarantined=not self._quarantine.is_over,
         )
+
+    def hello_for(self, node: int) -> peer.PeerHello:
+        """Return the handshake to send to a peer."""
+        return replace(self.hello(), sighting=self._sighting_of(node))
 
     def check_hello(self, hello: peer.PeerHello, expected: int | None = None) -> None:
         """Learn a peer's map and address, and check its cluster, configuration and disk. Raises ProtocolError."""
-        self._cluster.check_peer(hello, hello.cluster_id, hello.features)
-        self.registry.check_cluster(hello)
         # Check the disk before adopting the peer's map or node list: copies of a majority's disks can choose maps too.
-        self.registry.check_disk(hello)
+        self._check_identity(hello)
         if not self._context.stopped:
+            self._examine_own_disk(hello)
             self.maps.record_hello(hello)
             self.follow_map()
         self.registry.own = self.hello()
@@ -283,6 +357,21 @@ class Peers:
         others = [number for number, link in self.links.items() if number != node and link.is_writable]
         return context.config.mode == "paxos" and context.cluster_map.tolerated_failures([context.id, *others]) >= 0
 
+    def on_refused(self, node: int, refusal: peer.Refused) -> None:
+        """End the process if a peer's refusal proves that this disk has lost votes."""
+        if self._context.stopped:
+            return
+        if (witness := refusal.witness) is not None:
+            if witness.node == node:
+                with contextlib.suppress(ProtocolError):
+                    self._check_identity(witness)
+                    self._examine_own_disk(witness)
+        # A peer that once accepted this process refuses it only because another one has displaced it.
+        elif node not in self._accepted_by and (
+            loss := evidence.find_loss_in_text(self._context.id, self._starts[-1], str(refusal))
+        ):
+            self._context.on_lost_votes(f"according to node {node}, {loss}")
+
     def on_id_taken(self) -> None:
         """Give up the id if that is allowed and loses no votes."""
         if self._context.options.rejoin and self.is_waiting_to_join:
@@ -292,7 +381,10 @@ class Peers:
     def on_connected(self, hello: peer.PeerHello) -> None:
         """Record that a peer has accepted this node."""
         self.registry.record_connection(hello)
+        self._accepted_by.add(hello.node)
         self._record_hello(hello)
+        if not hello.quarantined:
+            self._quarantine.end()
         if self.links[hello.node].up:
             self.on_reachable(hello.node)
         self.send_heartbeats()
@@ -307,6 +399,7 @@ class Peers:
     def _record_hello(self, hello: peer.PeerHello) -> None:
         self.maps.pin()
         is_new_disk, is_new_incarnation = self.registry.record_hello(hello)
+        self._heard_at[hello.node] = self._context.now()
         self.newest_file_epoch = max(self.newest_file_epoch, hello.epoch)
         if self._context.client_addresses.record(self._context.cluster_map, hello.node, hello.client_address):
             self.address_listener()
@@ -315,6 +408,8 @@ class Peers:
         link = self.links[hello.node]
         if is_new_incarnation:
             link.record_restart(hello.incarnation)
+            self._sightings_due.set()
+            self._quarantine.discard_messages(hello.node)
             self._driver.discard_messages(hello.node)
             self.on_reachable(hello.node)
             if not link.up:
@@ -356,6 +451,7 @@ class Peers:
         node = hello.node
         self._cluster.record_heartbeat(hello, heartbeat)
         self.heartbeats[node] = heartbeat
+        self._heard_at[node] = self._context.now()
         self.maps.record_heartbeat(heartbeat)
         if self._have_links_changed:
             self._enable_features()
@@ -378,4 +474,7 @@ class Peers:
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Queue a peer's messages for the engine."""
-        self._driver.receive(node, messages)
+        if self._quarantine.is_over:
+            self._driver.receive(node, messages)
+        else:
+            self._quarantine.hold(node, messages)

@@ -1,14 +1,17 @@
 """Checks the identity of peers and their disks, and decides when a new disk may vote (protocol.md section 7).
 
-A node cannot tell that its own disk was replaced or restored from a copy, and has therefore lost votes. Its peers can.
+A node cannot tell that its own disk was replaced or restored from a copy, and has therefore lost votes. Its peers can:
+`evidence` has the rules, and this module the state to which they apply.
 """
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import ProtocolError
+from paxoskv.server.peers import evidence
 from paxoskv.wire import framing, peer
 
 _NODES_SHOWN_MAX: Final = 16
@@ -26,12 +29,18 @@ def format_nodes(nodes: Sequence[int]) -> str:
 class PeerRegistry:
     """What one node knows about its peers."""
 
-    def __init__(self, own: peer.PeerHello, uuids: Mapping[int, str], voters: Iterable[int]) -> None:
-        """`own` is this node's handshake. `uuids` and `voters` come from its disk."""
+    def __init__(
+        self,
+        own: peer.PeerHello,
+        uuids: Mapping[int, str],
+        voters: Iterable[int],
+        sightings: Mapping[int, peer.Sighting] | None = None,
+    ) -> None:
+        """`own` is this node's handshake. The other arguments come from its disk."""
         self.incarnations: dict[int, int] = {}
         """Each peer's latest known incarnation."""
-        self.commits: dict[int, int] = {}
-        """Each peer's last reported commit count."""
+        self.sightings = dict(sightings or {})
+        """Each peer's last accepted process. Only a process that descends from it may take its place (V2)."""
         self.voters = set(voters)
         self.own = own
         self._members = own.nodes
@@ -40,7 +49,6 @@ class PeerRegistry:
         self._others = frozenset(own.nodes) - {own.node}
         self._uuids = dict(uuids)
         self._listed_disks: dict[int, str] = {}
-        self._nonces: dict[int, int] = {}
         self._previous_nonces: dict[int, int] = {}
         """The nonce of each peer's previous process."""
         self._founding: dict[int, bool] = {}
@@ -54,15 +62,6 @@ class PeerRegistry:
         """Take the members and their disks from a chosen map."""
         self._members, self._last_id = cluster_map.ids, cluster_map.last_id if cluster_map.epoch else 0
         self._listed_disks.update({member.id: member.disk for member in cluster_map.members if member.disk})
-
-    def encode_commits(self) -> str:
-        """Return the peers' commit counts for storage, each with the process that reported it."""
-        return json.dumps([[node, self._nonces[node], count] for node, count in sorted(self.commits.items()) if count])
-
-    def restore_commits(self, encoded: str) -> None:
-        """Load the result of `encode_commits`, so that an old copy of a disk is still refused after a restart."""
-        for node, nonce, count in json.loads(encoded):
-            self._nonces[node], self.commits[node] = nonce, count
 
     def check_cluster(self, hello: peer.PeerHello) -> None:
         """Raise ProtocolError unless the peer has this cluster's name, mode and limits."""
@@ -112,8 +111,11 @@ class PeerRegistry:
                 f"{format_nodes(own.nodes)}; give both the same"
             )
 
-    def check_disk(self, hello: peer.PeerHello) -> None:
-        """Raise ProtocolError if the peer's disk is not the known one, or is an older copy of it."""
+    def check_disk(self, hello: peer.PeerHello, is_known_running: bool = False) -> None:
+        """Raise WrongDisk if the peer's disk is not the known one, or is another copy of it.
+
+        `is_known_running` means that the peer's last accepted process is still connected.
+        """
         number = hello.node
         listed = self._listed_disks.get(number)
         known = self._uuids.get(number) if listed in (None, hello.storage_uuid, hello.ticket) else listed
@@ -123,25 +125,42 @@ class PeerRegistry:
                 f"not {known}). A node that lost its disk would break its promises: restore the old disk, or replace "
                 "it with a node that has a new id (docs/guides/scale.md)"
             )
+        seen = self.sightings.get(number)
+        if seen is None or hello.process_nonce == seen.nonce:
+            return
+        rival = evidence.find_rival(hello.starts, seen)
+        if rival and is_known_running:
+            seen = self.sightings[number] = replace(seen, is_doubled=True)
         if hello.process_nonce == self._previous_nonces.get(number):
-            raise ProtocolError(
-                f"node {number} is started twice: another process connected as incarnation {self.incarnations[number]} "
+            self.sightings[number] = replace(seen, has_displaced=True)
+            raise peer.WrongDisk(
+                f"node {number} is started twice: another process connected as incarnation {seen.incarnation} "
                 f"while the one of incarnation {hello.incarnation} still runs. See docs/guides/troubleshoot.md"
             )
-        commits = self.commits.get(number, 0)
-        is_another = hello.process_nonce != self._nonces.get(number)
-        if is_another and hello.commits < commits:
-            raise ProtocolError(
-                f"node {number} has lost votes: its disk had {commits} commits and was started with "
-                f"{hello.commits}. It was restored from a copy or has lost durable writes. Replace it with a "
-                "node that has a new id (docs/guides/scale.md)"
+        if loss := self._find_loss(hello, replace(seen, is_running=is_known_running)):
+            raise peer.WrongDisk(
+                f"node {number} has lost votes: {loss}. It was restored from a copy or has lost durable writes. "
+                "Replace it with a node that has a new id (docs/guides/scale.md), or if a majority has lost votes, "
+                "see docs/guides/recover.md"
             )
-        if hello.incarnation < self.incarnations.get(number, 0) + is_another:
-            raise ProtocolError(
-                f"node {number} has already connected as incarnation {self.incarnations[number]}, and claims "
+        if rival and (hello.incarnation <= seen.incarnation or seen.commits > seen.start_commits):
+            raise peer.WrongDisk(
+                f"node {number} has already connected as incarnation {seen.incarnation}, and claims "
                 f"{hello.incarnation} now: either it is started twice, or its disk was restored from a copy. See "
                 "docs/guides/troubleshoot.md"
             )
+
+    def _find_loss(self, hello: peer.PeerHello, seen: peer.Sighting) -> str:
+        """Like `evidence.find_loss`, but also for a copy that lists no starts because it runs an earlier release."""
+        if loss := evidence.find_loss(hello.starts, hello.commits, seen):
+            # A lower incarnation may be a delayed handshake.
+            if hello.incarnation >= seen.incarnation and not (seen.copy_incarnation or seen.is_running):
+                self.sightings[hello.node] = replace(seen, copy_incarnation=hello.incarnation)
+            return loss
+        is_descendant = any([start.nonce == seen.nonce for start in hello.earlier_starts])
+        if 0 < seen.copy_incarnation < hello.incarnation and not is_descendant:
+            return f"its disk was outdated at incarnation {seen.copy_incarnation}"
+        return ""
 
     def record_hello(self, hello: peer.PeerHello) -> tuple[bool, bool]:
         """Record a checked handshake. Return whether the peer's disk is new, and whether its incarnation is."""
@@ -149,11 +168,24 @@ class PeerRegistry:
         is_new_disk = number not in self._uuids
         is_new = self.incarnations.get(number) != hello.incarnation
         self._uuids[number] = hello.storage_uuid
-        if self._nonces.get(number, hello.process_nonce) != hello.process_nonce:
-            self._previous_nonces[number] = self._nonces[number]
-        self._nonces[number] = hello.process_nonce
+        seen = self.sightings.get(number)
+        if seen is not None and seen.nonce == hello.process_nonce:
+            # This completes a sighting that an earlier release has stored.
+            self.sightings[number] = replace(
+                seen, disk=hello.storage_uuid, incarnation=hello.incarnation, start_commits=hello.commits
+            )
+        else:
+            if seen is not None:
+                self._previous_nonces[number] = seen.nonce
+            self.sightings[number] = peer.Sighting(
+                hello.storage_uuid, hello.incarnation, hello.process_nonce, hello.commits, hello.commits
+            )
         self.incarnations[number] = hello.incarnation
         return is_new_disk, is_new
+
+    def reported_commits(self, number: int) -> int:
+        """Return the most commits that a peer has reported, or 0."""
+        return self.sightings[number].commits if number in self.sightings else 0
 
     def record_connection(self, hello: peer.PeerHello) -> None:
         """Record that a peer has accepted this node and its disk."""
@@ -162,7 +194,9 @@ class PeerRegistry:
 
     def record_heartbeat(self, number: int, commits: int, votes: bool, founder: bool) -> bool:
         """Record a peer's heartbeat. Return True if the peer was not known to vote before."""
-        self.commits[number] = commits
+        # A heartbeat on a replaced connection may arrive after a later one.
+        if (seen := self.sightings.get(number)) is not None and commits > seen.commits:
+            self.sightings[number] = replace(seen, commits=commits)
         if founder:
             self._founders.add(number)
         is_new_voter = votes and number not in self.voters

@@ -6,13 +6,14 @@ As in the real storage, the journal, database writes and reads make progress ind
 
 import asyncio
 import contextlib
+import copy
 import errno
 import os
 import random
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from msgspec import Struct
 
@@ -22,7 +23,7 @@ from paxoskv.sim.key_filter import SimulatedFilter
 from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
 from paxoskv.sim.system.loop import DeviceDelay, ProcessLoop, Scheduler
 from paxoskv.storage.contract import Saved, Storage
-from paxoskv.storage.directory import datafile
+from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.errors import refusal_of_error
 
 JOURNAL: Final = "journal"
@@ -31,6 +32,19 @@ READS: Final = "reads"
 CHANNELS: Final = (JOURNAL, WRITES, READS)
 _OUTLIER_SHARE: Final = 0.02
 _OUTLIER_FACTOR: Final = 30
+
+
+class Image(NamedTuple):
+    """A copy of a drive."""
+
+    files: dict[str, Struct]
+    database: MemoryDisk
+
+
+class Mark(Struct, frozen=True):
+    """The contents of the file `lost_votes.FILE`."""
+
+    evidence: str
 
 
 class Drive:
@@ -44,7 +58,26 @@ class Drive:
         self.database = self._new_database()
         self.hung_until = dict.fromkeys(CHANNELS, 0.0)
         self.is_full = False
+        self.is_restored = False
+        """Whether the contents have come from an image. No other drive may ever be marked."""
         self._latencies_s = {channel: latency_s * rng.choice((0.3, 1, 1, 4)) for channel in CHANNELS}
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether a node has found that the drive has lost votes."""
+        return lost_votes.FILE in self.files
+
+    def take_image(self) -> Image:
+        """Copy what is durable now, as a volume snapshot does."""
+        user = self.database.user
+        return copy.deepcopy(Image(self.files, self.database), {id(user): None})
+
+    def restore(self, image: Image) -> None:
+        """Replace the contents of a drive that no process uses."""
+        assert self.database.user is None
+        self.files, self.database = copy.deepcopy(image)
+        self.key_filter = cast(SimulatedFilter, self.database.key_filter)
+        self.is_restored = True
 
     def _new_database(self) -> MemoryDisk:
         database = MemoryDisk(str(uuid.UUID(bytes=self.rng.randbytes(16), version=4)))
@@ -103,6 +136,14 @@ class SimulatedDirectory(DataDirectory):
         if self._loop.is_alive:
             self._before_change()
             self._drive.files.pop(name, None)
+
+    def mark_lost_votes(self, evidence: str) -> None:
+        if self._loop.is_alive:
+            self._drive.files[lost_votes.FILE] = Mark(evidence)
+
+    def read_lost_votes(self) -> str | None:
+        mark = self.read(lost_votes.FILE, Mark)
+        return mark.evidence if mark else None
 
     def sync_parent(self) -> None:
         """Do nothing: a drive always has its directory."""

@@ -48,6 +48,8 @@ class Server:
         """Whether the data directory has been destroyed."""
         self.exit_reason = ""
         """The reason, if the last process exited by itself."""
+        self.exit_code: int | None = None
+        """The code, if the last process ended itself without a shutdown."""
         self._cluster = cluster
 
     @property
@@ -65,7 +67,7 @@ class Server:
         if self.is_running or self.is_lost or self._cluster.world.is_over:
             return
         self.host.power_on()
-        self.exit_reason = ""
+        self.exit_reason, self.exit_code = "", None
         self._cluster.world.network.retransmit()
         self.process = NodeProcess(self._cluster, self)
 
@@ -123,7 +125,7 @@ class NodeProcess:
         cluster, server = self._cluster, self._server
         server.exit_reason = reason
         cluster.world.log(server.host.name, f"exits: {reason}")
-        is_excused = server.drive.is_full and node_files.TICKET in server.drive.files
+        is_excused = server.drive.is_marked or (server.drive.is_full and node_files.TICKET in server.drive.files)
         if server in cluster.surviving() and not is_excused:
             cluster.world.fail("exit", f"{server.host.name} is a member, but has exited: {reason}")
 
@@ -144,6 +146,10 @@ class NodeProcess:
         return _NodeLog(self._cluster, self._server, self.loop)
 
     def exit(self, code: int) -> NoReturn:
+        server = self._server
+        server.exit_code = code
+        if server.drive.is_marked and not server.drive.is_restored:
+            self._cluster.world.fail("assertion", f"(V3) {server.host.name} has marked a disk that lost nothing")
         self._has_failed = True
         self.loop.exit()
 

@@ -20,7 +20,7 @@ from paxoskv.core.errors import ConfigurationError
 from paxoskv.storage import fsync
 from paxoskv.storage.database import schema
 from paxoskv.storage.database.schema import PAGE_BYTES, uri
-from paxoskv.storage.directory import formats, integrity
+from paxoskv.storage.directory import formats, integrity, lost_votes
 from paxoskv.storage.errors import refusal as refusal
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.journal import journal
@@ -99,13 +99,25 @@ def _check_permissions(path: Path) -> None:
             continue  # Later checks report missing files and other errors.
 
 
-def check(path: Path, identity: Identity) -> Membership:
-    """Verify the stopped node `identity` without changing its data, and return its membership. Raises StorageError."""
+def read_offline(path: Path, identity: Identity | None = None) -> dict[str, Any]:
+    """Verify that this release understands a stopped node's database, and return its `meta` rows.
+
+    Raises StorageError, or its subclass NeedsNewerRelease.
+    """
     check_sqlite_version()
-    if not path.exists():
-        raise refusal(path, "is missing")
     integrity.read_header_format(path)
     meta = integrity.check_content(path, path.stat().st_size, identity)
+    integrity.check_features(path, meta)
+    return meta
+
+
+def check(path: Path, identity: Identity) -> Membership:
+    """Verify the stopped node `identity` without changing its data, and return its membership. Raises StorageError."""
+    if not path.exists():
+        raise refusal(path, "is missing")
+    if (evidence := lost_votes.read(path.parent)) is not None:
+        raise lost_votes.explain(path.parent, evidence)
+    meta = read_offline(path, identity)
     if meta["incarnation"]:
         read_journal(path, meta)
     return Membership.from_metadata(meta)
@@ -113,9 +125,7 @@ def check(path: Path, identity: Identity) -> Membership:
 
 def read_identity(path: Path) -> Identity:
     """Verify a stopped node's database and return whose it is. Raises StorageError."""
-    check_sqlite_version()
-    integrity.read_header_format(path)
-    meta = integrity.check_content(path, path.stat().st_size, None)
+    meta = read_offline(path)
     membership = Membership.from_metadata(meta)
     return Identity(meta["cluster"], meta["node"], meta["mode"], membership.nodes, membership.file_epoch)
 

@@ -6,14 +6,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from paxoskv.core import features
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.storage import fsync
 from paxoskv.storage.database import checksum, schema
 from paxoskv.storage.database.schema import APPLICATION_ID, uri
 from paxoskv.storage.directory import formats, walfile
-from paxoskv.storage.errors import damaged_row, describe_key, refusal, refusal_of_error
+from paxoskv.storage.errors import NeedsNewerRelease, damaged_row, describe_key, refusal, refusal_of_error
 
 _MAGIC = b"SQLite format 3\x00"
+_UPGRADE = "Run the version of paxoskv that wrote it, or a newer one."
 CHECKED_BYTES_MAX = 64 << 20
 """A database up to this size is verified in full at startup, in about half a second. In a larger one, corruption is
 found when a request or the background sweep reads the row."""
@@ -44,16 +46,24 @@ def read_header_format(path: Path) -> int:
 
 def _check_format(path: Path, version: int) -> None:
     if version > formats.current():
-        raise refusal(
-            path,
-            f"has format {version}, newer than format {formats.current()} that this version writes",
-            "Run the version of paxoskv that wrote it, or a newer one.",
+        raise NeedsNewerRelease(
+            f"{path} has format {version}, newer than format {formats.current()} that this version writes. {_UPGRADE}"
         )
     if version < formats.OLDEST:
         raise refusal(
             path,
             f"has format {version}, and the oldest supported format is {formats.OLDEST}",
             "Run the version of paxoskv that wrote it, or create a new cluster in another data directory.",
+        )
+
+
+def check_features(path: Path, meta: Mapping[str, Any]) -> None:
+    """Raise NeedsNewerRelease if the records may be in a form that this release would misread."""
+    enabled = meta.get(schema.METADATA_PREFIX + "features", "").split()
+    if unknown := sorted(set(enabled).difference(features.ALL, features.ON_DEMAND, [features.LOGIN])):
+        raise NeedsNewerRelease(
+            f"{path} belongs to a cluster that uses features which this release does not support "
+            f"({', '.join(unknown)}). {_UPGRADE}"
         )
 
 

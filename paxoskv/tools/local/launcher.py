@@ -26,6 +26,7 @@ from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
 from paxoskv.storage.directory import datafile
+from paxoskv.storage.errors import NeedsNewerRelease
 from paxoskv.tools.local.child import Child
 from paxoskv.tools.local.child import describe_exit as describe_exit
 from paxoskv.tools.local.child import last_line as last_line
@@ -197,10 +198,14 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
     nodes = tuple(sorted([new.get(number, number) for number in found.nodes]))
     for number in lost:
         data = found.nodes[number].data
-        with contextlib.suppress(StorageError):
-            identity = Identity(found.cluster, number, found.mode, tuple(sorted(found.nodes)), found.epoch)
+        identity = Identity(found.cluster, number, found.mode, tuple(sorted(found.nodes)), found.epoch)
+        try:
             datafile.check(data / datafile.FILE, identity)
-            raise ConfigurationError(f"the data of node {number} is intact; to replace it anyway, remove {data}")
+        except NeedsNewerRelease as error:
+            raise ConfigurationError(str(error)) from error
+        except StorageError:
+            continue
+        raise ConfigurationError(f"the data of node {number} is intact; to replace it anyway, remove {data}")
     named = _named(lost)
     if not _majority_remains(found, lost):
         raise ConfigurationError(

@@ -1,4 +1,4 @@
-"""Nodes that have lost durable state must not vote. tests/sim/system/test_amnesia.py has more cases."""
+"""An empty disk must not vote. tests/sim/system/test_amnesia.py has more cases."""
 
 import shutil
 import subprocess
@@ -6,42 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness.members import until_logged
 from harness.processes import running_cluster
-from harness.waiting import eventually, eventually_async
-
-import paxoskv
-
-
-@pytest.mark.slow
-async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path) -> None:
-    with running_cluster(tmp_path / "data") as cluster:
-        async with paxoskv.connect(cluster.endpoints) as kv:
-            for number in range(20):
-                await kv.put(f"old {number}", "1")
-            cluster.kill(1)
-            data = cluster.config.node(1).data
-            shutil.copytree(data, tmp_path / "copy")
-            cluster.start(1)
-            cluster.wait_ready(1)
-            for number in range(200):
-                await kv.put(f"old {number}", "2")
-            async with paxoskv.connect(cluster.endpoints[1], discover=False) as other:
-
-                async def peer_knows_how_far_the_disk_has_advanced():
-                    await kv.put("last", "2")
-                    return (await other.status())[0]["peers"]["1"]["kept"] >= 100
-
-                await eventually_async(peer_knows_how_far_the_disk_has_advanced)
-            cluster.kill(1)
-            shutil.rmtree(data)
-            shutil.move(tmp_path / "copy", data)
-            cluster.start(1)
-            cluster.wait_ready(1)
-            for number in range(200):
-                assert (await kv.swap(f"old {number}", "3")).old == b"2"
-            assert all(process.process.poll() is None for process in cluster.nodes.values())
-        await until_logged(cluster, 2, "node 1 has lost votes")
+from harness.waiting import eventually
 
 
 @pytest.mark.slow

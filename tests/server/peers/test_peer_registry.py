@@ -5,8 +5,9 @@ from msgspec.structs import replace
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import ProtocolError
+from paxoskv.server.peers import evidence
 from paxoskv.server.peers.registry import PeerRegistry
-from paxoskv.wire.peer import IdTaken, PeerHello
+from paxoskv.wire.peer import IdTaken, PeerHello, Start
 
 OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 1 << 20)
 
@@ -64,13 +65,13 @@ def test_a_founder_vouches_for_a_disk_when_a_peer_is_unreachable(known: PeerRegi
             {"incarnation": 2, "process_nonce": 7, "commits": 4},
             "lost votes: its disk had 5",
         ),
-        ({"incarnation": 1, "process_nonce": 7, "commits": 5}, "already connected as incarnation 1"),
+        ({"incarnation": 1, "process_nonce": 7, "commits": 5}, "incarnation 1 made commits on another copy"),
         (
             {"incarnation": 2, "process_nonce": 7, "commits": 9, "storage_uuid": "disk 2b"},
             "different disk",
         ),
     ],
-    ids=["restored", "started twice", "new"],
+    ids=["restored", "same incarnation", "new"],
 )
 def test_another_disk_or_an_older_copy_is_refused(known: PeerRegistry, later: dict[str, object], message: str) -> None:
     meet(known, hello(2))
@@ -120,11 +121,37 @@ def test_a_ticket_admits_only_one_database(known):
         known.check(hello(4, ticket="ticket", storage_uuid="recreated"))
 
 
-def test_an_old_copy_is_still_refused_after_a_restart(known):
+@pytest.mark.parametrize("names", [("peer_sightings", "peer_commits"), ("peer_commits",)], ids=["current", "0.3.0"])
+def test_an_old_copy_is_still_refused_after_a_restart(known, names):
     meet(known, hello(2))
     known.record_heartbeat(2, 5, votes=True, founder=True)
-    restarted = PeerRegistry(OWN, {}, ())
-    restarted.restore_commits(known.encode_commits())
+    stored = evidence.to_metadata(OWN.starts, known.sightings)
+    restarted = PeerRegistry(OWN, {}, (), evidence.load_sightings({name: stored[name] for name in names}, {}))
     restarted.check(hello(2))
     with pytest.raises(ProtocolError, match="has lost votes"):
         restarted.check(hello(2, incarnation=2, process_nonce=7, commits=4))
+
+
+def test_a_late_heartbeat_does_not_lower_the_known_commits(known):
+    meet(known, hello(2))
+    for commits in (5, 3):
+        known.record_heartbeat(2, commits, votes=True, founder=True)
+    assert known.reported_commits(2) == 5
+
+
+@pytest.mark.parametrize(
+    ("refusal", "is_evidence"),
+    [
+        ("node 2 has lost votes: its disk had 9 commits and was started with 4. It was restored from a copy", True),
+        ("node 3 has lost votes: its disk had 9 commits and was started with 4. It was restored from a copy", False),
+        ("node 2 has lost votes: its disk had 9 commits and was started with 3. It was restored from a copy", False),
+        ("node 2 has already connected as incarnation 6, and claims 5 now: either it is started twice, or", True),
+        ("node 2 has already connected as incarnation 6, and claims 4 now: either it is started twice, or", False),
+        ("node 2 has already connected as incarnation 5, and claims 5 now: either it is started twice, or", False),
+        ("node 2 is started twice: another process connected as incarnation 6 while the one of incarnation 5", False),
+        ("node 2 has a different disk from the one this cluster knows (storage a, not b).", False),
+        ("node 2 belongs to cluster 'node 2 has lost votes: its disk had 9 commits and was started with 4.'", False),
+    ],
+)
+def test_the_text_of_an_earlier_release_counts_only_if_it_is_about_this_process(refusal, is_evidence):
+    assert bool(evidence.find_loss_in_text(2, Start(5, 77, 4), refusal)) == is_evidence

@@ -1,7 +1,6 @@
-"""Nodes that have lost durable state must not vote, and clients must not take a rebuilt cluster for the old one."""
+"""Empty disks must not vote, and clients must not take a rebuilt cluster for the old one. See also test_lost_votes."""
 
 import asyncio
-import copy
 
 import pytest
 
@@ -10,16 +9,6 @@ from paxoskv.server.monitoring.survey import assess
 from sim.system.scripted import run
 
 pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
-
-
-def copy_disk(stage, node):
-    drive = stage.server(node).drive
-    return copy.deepcopy((drive.files, drive.database, drive.key_filter))
-
-
-def restore_disk(stage, node, contents):
-    drive = stage.server(node).drive
-    drive.files, drive.database, drive.key_filter = contents
 
 
 def erase_disks(stage, *nodes):
@@ -31,28 +20,6 @@ def erase_disks(stage, *nodes):
 async def refused_nodes(stage):
     async with stage.connect() as kv:
         return [each.node for each in assess(await kv.status()).findings if each.kind == "node-refused"]
-
-
-@pytest.mark.extended
-def test_a_disk_that_was_restored_from_a_copy_is_refused(mode):
-    async def script(stage, kv):
-        keys = [f"k{number}" for number in range(20)]
-        await kv.put_many(dict.fromkeys(keys, "1"))
-        stage.server(1).kill()
-        old_copy = copy_disk(stage, 1)
-        await stage.start(1)
-        for key in keys:
-            await kv.put(key, "2")
-        await asyncio.sleep(1)  # A heartbeat tells the peers how far node 1's disk has advanced.
-        stage.server(1).kill()
-        restore_disk(stage, 1, old_copy)
-        await stage.start(1)
-        assert [(await kv.swap(key, "3")).old for key in keys] == [b"2"] * len(keys)
-        await stage.until_logged(2, "node 1 has lost votes")
-        assert await refused_nodes(stage) == [1]
-        assert all(server.is_running for server in stage.cluster.servers)
-
-    run(script, mode)
 
 
 @pytest.mark.extended
@@ -76,7 +43,7 @@ def test_two_empty_disks_of_three_do_not_form_a_new_cluster(mode):
 def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(mode):
     async def script(stage, kv):
         await stage.stop(3)
-        disk, earlier = copy_disk(stage, 3), stage.log(3)
+        disk, earlier = stage.server(3).drive.take_image(), stage.log(3)
         erase_disks(stage, 3)
         await stage.start(3)
         assert await refused_nodes(stage) == [3]
@@ -86,7 +53,7 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(mode):
         assert "scale.md" in log
         assert "event=ready" not in log
 
-        restore_disk(stage, 3, disk)
+        stage.server(3).drive.restore(disk)
         await stage.start(3)
         assert "event=ready" in stage.log(3).removeprefix(earlier)
         await asyncio.sleep(1)

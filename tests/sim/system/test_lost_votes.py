@@ -1,0 +1,586 @@
+"""A node that is shown that its disk has lost votes marks it and exits, and nothing else makes a node do so (V1 to V4).
+
+The simulator fails any run in which a drive is marked that was not restored from an image.
+"""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+import pytest
+from harness.mutants import MethodMutant, Mutant, planted
+from msgspec import structs
+
+from paxoskv.core.address import Address
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.paxos.propose.batch import lost_writes
+from paxoskv.server.peers.peers import Peers
+from paxoskv.server.peers.quarantine import HOLD_S_MAX
+from paxoskv.sim.system.nodes import CLIENT_PORT, PEER_PORT
+from paxoskv.wire import framing, peer
+from sim.system.scripted import run
+
+pytestmark = pytest.mark.extended
+both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
+KEYS = [f"k{number}" for number in range(10)]
+STORED_S = 2
+"""Time for a heartbeat to report a node's commits, and for its peers to store them."""
+
+
+async def write(stage, value, through=1, rounds=1):
+    async with stage.through(through, timeout=20) as kv:
+        for key in KEYS * rounds:
+            await kv.put(key, value)
+    await asyncio.sleep(STORED_S)
+
+
+async def read(stage, through=1):
+    async with stage.through(through, timeout=20) as kv:
+        return {(await kv.get(key)).value for key in KEYS}
+
+
+def take_images(stage, *nodes):
+    return {node: stage.server(node).drive.take_image() for node in nodes}
+
+
+def restore(stage, images):
+    for node, image in images.items():
+        stage.server(node).kill()
+        stage.server(node).drive.restore(image)
+    for node in images:
+        stage.server(node).start()
+
+
+def marked(stage):
+    return [number for number, server in enumerate(stage.cluster.servers, 1) if server.drive.is_marked]
+
+
+async def until_only_marked(stage, *nodes):
+    assert await stage.world.wait_until(lambda: len(marked(stage)) >= len(nodes), 10), "a restored node still runs"
+    await asyncio.sleep(5)
+    assert marked(stage) == list(nodes)
+    assert [(stage.server(node).is_running, stage.server(node).exit_code) for node in nodes] == [(False, 3)] * len(
+        nodes
+    )
+
+
+async def assert_healthy(stage, value):
+    await asyncio.sleep(5)
+    assert marked(stage) == []
+    for node in (1, 2, 3):
+        assert sorted(stage.server(node).node.peers.reachable()) == [1, 2, 3]
+        assert await read(stage, node) == {value}
+
+
+# Evidence.
+
+
+async def restored_majority(stage, _):
+    await write(stage, "old")
+    images = take_images(stage, 2, 3)
+    await write(stage, "new")
+    restore(stage, images)
+    await until_only_marked(stage, 2, 3)
+    assert stage.server(1).is_running
+    for text in ("has lost votes: according to node 1", "--replace", "paxoskv salvage"):
+        assert text in stage.log(2)
+
+    stage.server(1).kill()  # The mark needs no witness.
+    for node in (2, 3):
+        stage.server(node).start()
+    await asyncio.sleep(1)
+    assert not any(stage.server(node).is_running for node in (2, 3))
+    assert "has lost votes: according to node 1" in stage.server(2).exit_reason
+
+
+@both_modes
+def test_a_restored_majority_marks_its_disks_and_never_starts_again(mode):
+    run(restored_majority, mode)
+
+
+@both_modes
+def test_one_restored_node_exits_and_the_others_serve_until_its_latest_disk_is_back(mode):
+    async def script(stage, _):
+        images = take_images(stage, 3)
+        await write(stage, "new")
+        stage.server(3).kill()
+        latest = take_images(stage, 3)
+        restore(stage, images)
+        await until_only_marked(stage, 3)
+        assert await read(stage) == {b"new"}
+        restore(stage, latest)
+        await assert_healthy(stage, b"new")
+
+    run(script, mode)
+
+
+@both_modes
+@pytest.mark.parametrize("dialer", ["witness", "restored node"])
+def test_the_evidence_arrives_whichever_side_dials(mode, dialer):
+    async def script(stage, _):
+        images = take_images(stage, 2)
+        await write(stage, "new")
+        for node in (1, 2, 3):
+            stage.server(node).kill()
+        stage.server(1).start()
+        restore(stage, images)
+        await until_only_marked(stage, 2)
+
+    deaf = 2 if dialer == "witness" else 1
+    no_dialing = Mutant(
+        "one node never dials",
+        "",
+        "paxoskv.server.peers.link:PeerLink._connect",
+        "name, port = self.target.peer",
+        f"name, port = self.target.peer\n    if self._context.id == {deaf} and self._host.hello().incarnation > 1:\n"
+        "        raise OSError('no route')",
+    )
+    with planted(no_dialing):
+        run(script, mode)
+
+
+async def outgrown_loss(stage, _, stops_for_image=False):
+    """The restored nodes run without the witness until they have more commits and starts than it knows."""
+    await write(stage, "old")
+    if stops_for_image:
+        await stage.stop(2, 3)
+    images = take_images(stage, 2, 3)
+    if stops_for_image:
+        await stage.start(2, 3)
+    await write(stage, "new")
+    known = stage.server(1).node.peers.registry.reported_commits(2)
+    stage.server(1).kill(cuts_power=True)
+    restore(stage, images)
+    await asyncio.sleep(3)
+    await write(stage, "forked", through=2, rounds=5)
+    for _ in range(2):
+        await stage.restart(2, 3)
+    assert stage.server(2).node.peers.hello().commits > known
+    stage.server(1).start()
+    await until_only_marked(stage, 2, 3)
+    assert stage.server(1).is_running
+
+
+async def outgrown_incarnation(stage, kv):
+    await outgrown_loss(stage, kv, stops_for_image=True)
+
+
+@both_modes
+@pytest.mark.parametrize("script", [outgrown_loss, outgrown_incarnation])
+def test_later_writes_and_restarts_do_not_hide_the_loss(mode, script):
+    run(script, mode)
+
+
+async def reused_incarnation(stage, _):
+    stage.server(3).kill()
+    images = take_images(stage, 3)
+    await stage.start(3)
+    await asyncio.sleep(0.1)
+    restore(stage, images)
+    await until_only_marked(stage, 3)
+    assert "incarnation 2" in stage.log(3)
+
+
+def test_an_incarnation_that_was_used_before_is_evidence_without_any_commit():
+    run(reused_incarnation)
+
+
+async def short_log(stage, kv):
+    leader = (await kv.status())[0]["raft"]["leader"]
+    follower = leader % 3 + 1
+    await write(stage, "old")
+    images = take_images(stage, follower)
+    registry = stage.server(leader).node.peers.registry
+    known = registry.reported_commits(follower)
+    stage.server(follower).node.peers.send_heartbeats = lambda: None
+    async with stage.through(leader) as direct:
+        await direct.put("last", "v")
+    await asyncio.sleep(0.1)
+    assert registry.reported_commits(follower) == known
+    restore(stage, images)
+    await until_only_marked(stage, follower)
+    assert "it acknowledged entry" in stage.log(follower)
+
+
+def test_a_raft_log_that_lacks_acknowledged_entries_is_evidence_before_any_heartbeat():
+    run(short_log, "raft")
+
+
+async def engine_evidence(stage, _):
+    def find_own_forgotten_write(*_):
+        raise lost_writes(b"k")
+
+    server = stage.server(2)
+    server.drive.is_restored = True
+    server.node.driver.runner.feed = find_own_forgotten_write
+    server.process.loop.call_soon(server.node.driver.wake)
+    await until_only_marked(stage, 2)
+    assert "has lost writes to key b'k'" in stage.log(2)
+
+
+def test_the_engine_can_supply_the_evidence():
+    run(engine_evidence)
+
+
+@both_modes
+def test_a_process_that_resumes_from_a_memory_snapshot_is_exposed_by_its_own_heartbeats(mode):
+    async def script(stage, _):
+        await write(stage, "old")
+        stage.server(2).drive.is_restored = True
+        # Node 1 has had a heartbeat that node 2 does not remember sending.
+        registry = stage.server(1).node.peers.registry
+        registry.record_heartbeat(2, registry.reported_commits(2) + 100, votes=True, founder=True)
+        await asyncio.sleep(STORED_S)
+        await stage.restart(1)
+        await until_only_marked(stage, 2)
+
+    run(script, mode)
+
+
+@both_modes
+def test_a_voter_whose_id_has_voted_with_another_disk_is_marked(mode):
+    async def script(stage, _):
+        await write(stage, "v")
+        images = take_images(stage, 3)
+        images[3].database.uuid = "another disk of the same cluster"
+        restore(stage, images)
+        await until_only_marked(stage, 3)
+
+    run(script, mode)
+
+
+@contextlib.contextmanager
+def as_earlier_release(*nodes):
+    """These nodes send neither starts nor sightings, and draw no conclusions from those of others."""
+    hello_for, examine, on_refused, pack_goodbye = (
+        Peers.hello_for,
+        Peers._examine_own_disk,
+        Peers.on_refused,
+        peer.pack_goodbye,
+    )
+
+    def old_hello(self, node):
+        hello = hello_for(self, node)
+        return structs.replace(hello, earlier_starts=(), sighting=None) if hello.node in nodes else hello
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Peers, "hello_for", old_hello)
+        patch.setattr(Peers, "_examine_own_disk", lambda self, *a: self._context.id in nodes or examine(self, *a))
+        patch.setattr(Peers, "on_refused", lambda self, *a: self._context.id in nodes or on_refused(self, *a))
+        patch.setattr(peer, "pack_goodbye", lambda e, w: pack_goodbye(e, None if w and w.node in nodes else w))
+        yield
+
+
+@both_modes
+def test_the_refusal_of_an_earlier_release_is_evidence(mode):
+    with as_earlier_release(1):
+        run(restored_majority, mode)
+
+
+async def refusal_stays(stage, _):
+    images = take_images(stage, 2, 3)
+    await write(stage, "new")
+    restore(stage, images)
+    await asyncio.sleep(3)
+    await write(stage, "forked", through=2, rounds=5)
+    await stage.restart(1, 2, 3)
+    await asyncio.sleep(5)
+    assert stage.server(1).node.peers.reachable() == [1]
+
+
+@both_modes
+def test_a_witness_keeps_refusing_restored_nodes_of_an_earlier_release(mode):
+    with as_earlier_release(2, 3):
+        run(refusal_stays, mode)
+
+
+# The window before the witness is heard.
+
+
+async def distant_witness(stage, _):
+    await write(stage, "old")
+    images = take_images(stage, 2, 3)
+    await write(stage, "new")
+    values = set()
+
+    async def keep_reading():
+        async with stage.through(2, timeout=0.2) as kv:
+            while True:
+                with contextlib.suppress(PaxosKVError):
+                    values.add((await kv.get(KEYS[0])).value)
+                await asyncio.sleep(0.01)
+
+    with stage.paused(1):
+        restore(stage, images)
+        reading = asyncio.ensure_future(keep_reading())
+        await asyncio.sleep(0.9 * HOLD_S_MAX)
+    await until_only_marked(stage, 2, 3)
+    reading.cancel()
+    assert values == set()
+
+
+@both_modes
+def test_restored_nodes_serve_nothing_while_the_witness_is_slow_to_answer(mode):
+    run(distant_witness, mode)
+
+
+@pytest.mark.parametrize(
+    ("cuts_power", "restarted", "delay_s"), [(False, (2, 3), 0), (True, (2,), 0), (True, (2, 3), HOLD_S_MAX)]
+)
+def test_an_honest_restart_waits_only_if_a_majority_restarts_beside_a_silent_machine(cuts_power, restarted, delay_s):
+    async def script(stage, _):
+        await write(stage, "v")
+        stage.server(1).kill(cuts_power)
+        await asyncio.sleep(5)
+        await stage.stop(*restarted)
+        began = stage.now
+        for node in restarted:
+            stage.server(node).start()
+        await stage.until(lambda: stage.server(2).node and stage.server(2).node.peers.has_quorum())
+        async with stage.through(2) as kv:
+            assert (await kv.get(KEYS[0])).value == b"v"
+        assert stage.now - began < delay_s + 0.3
+
+    run(script)
+
+
+# What is not evidence.
+
+
+async def honest_restarts(stage, kv):
+    async def keep_writing():
+        while True:
+            with contextlib.suppress(PaxosKVError):
+                await kv.incr("counter")
+            await asyncio.sleep(0.02)
+
+    await write(stage, "v")
+    writing = asyncio.ensure_future(keep_writing())
+    for nodes in ((1,), (2,), (1, 2), (2, 3), (1, 2, 3)):
+        for cuts_power, uptime_s in ((False, 0.004), (True, 0.02), (False, 0.7), (True, 1.6)):
+            for node in nodes:
+                stage.server(node).kill(cuts_power)
+                stage.server(node).start()
+            await asyncio.sleep(uptime_s)
+    writing.cancel()
+    await assert_healthy(stage, b"v")
+
+
+@both_modes
+def test_kills_and_power_cuts_of_nodes_and_witnesses_are_not_evidence(mode):
+    run(honest_restarts, mode)
+
+
+async def send_hello(stage, node, hello):
+    """Return the first frame of a node's reply."""
+    reader, writer = await asyncio.open_connection(*Address.parse(stage.server(node).peer_address))
+    with contextlib.closing(writer):
+        writer.write(peer.pack_hello(hello))
+        return framing.unpack(framing.FrameBuffer(1 << 20).feed(await reader.read(1 << 20))[0])
+
+
+async def delayed_handshakes(stage, _):
+    def hellos():
+        pairs = [(node, other) for node in (1, 2, 3) for other in (1, 2, 3) if node != other]
+        return [(other, stage.server(node).node.peers.hello_for(other)) for node, other in pairs]
+
+    delayed = []
+    for node in (1, 2, 2, 3):
+        await write(stage, "v")
+        delayed += hellos()
+        await stage.restart(node)
+    await write(stage, "v")
+    replies = [(await send_hello(stage, node, hello))[0] for node, hello in delayed]
+    assert set(replies) == {peer.PEER_HELLO, peer.GOODBYE}
+    await assert_healthy(stage, b"v")
+    await stage.restart(1, 2, 3)
+    await assert_healthy(stage, b"v")
+
+
+@both_modes
+def test_handshakes_of_earlier_incarnations_are_not_evidence(mode):
+    run(delayed_handshakes, mode)
+
+
+async def refounded_cluster(stage, _):
+    """Node 3 of the old cluster keeps running while the others are erased, and later returns to the new one."""
+    await write(stage, "old")
+    old_hello = stage.server(3).node.peers.hello_for(1)
+    old_disk = take_images(stage, 3)
+    for nodes in ((1, 2), (1, 2, 3)):
+        await stage.stop(*nodes)
+        for node in nodes:
+            stage.server(node).drive.files.clear()
+            stage.server(node).drive.discard_database()
+        await stage.start(*nodes)
+        await asyncio.sleep(5)
+    await write(stage, "new")
+    assert (await send_hello(stage, 1, old_hello))[0] == peer.GOODBYE
+    await assert_healthy(stage, b"new")
+    restore(stage, old_disk)
+    await asyncio.sleep(5)
+    assert marked(stage) == []
+    assert "different clusters" in stage.log(3)
+
+
+@both_modes
+def test_a_cluster_with_the_same_name_ids_and_addresses_is_not_evidence(mode):
+    run(refounded_cluster, mode)
+
+
+def start_copy(stage, node, image):
+    """Run a second process as `node`, on a machine that its peers do not dial."""
+    twin = stage.cluster.add_server()
+    address = twin.host.address
+    listen = {"listen_client": f"{address}:{CLIENT_PORT}", "listen_peer": f"{address}:{PEER_PORT}"}
+    twin.startup = replace(stage.server(node).startup, overrides=listen)
+    twin.drive.restore(image)
+    twin.start()
+    return twin
+
+
+async def started_twice(stage, _):
+    await write(stage, "v")
+    twin = start_copy(stage, 3, stage.server(3).drive.take_image())
+    await stage.until_logged(1, "node 3 is started twice")
+    await asyncio.sleep(15)
+    twin.kill()
+    await asyncio.sleep(5)
+    for _ in range(2):  # The copy has used the next incarnation.
+        await stage.restart(3)
+        await asyncio.sleep(3)
+    await assert_healthy(stage, b"v")
+
+
+@both_modes
+def test_a_copy_that_displaces_the_original_does_not_get_it_marked(mode):
+    run(started_twice, mode)
+
+
+async def displaced_by_a_writer(stage, _):
+    await write(stage, "v")
+    twin = start_copy(stage, 3, stage.server(3).drive.take_image())
+    await stage.until_logged(1, "node 3 is started twice")
+    registry = stage.server(1).node.peers.registry
+    registry.record_heartbeat(3, registry.reported_commits(3) + 1, votes=True, founder=True)
+    await asyncio.sleep(STORED_S)
+    twin.kill()
+    await asyncio.sleep(5)
+    assert marked(stage) == []
+    assert 3 not in stage.server(1).node.peers.reachable()
+
+
+def test_an_original_is_refused_but_not_marked_if_its_copy_has_made_commits():
+    run(displaced_by_a_writer)
+
+
+async def started_together(stage, _):
+    await write(stage, "v")
+    await stage.stop(3)
+    twin = start_copy(stage, 3, stage.server(3).drive.take_image())
+    await asyncio.sleep(0.1)
+    await stage.start(3)
+    await asyncio.sleep(3)
+    twin.kill()
+    await asyncio.sleep(5)
+    await stage.restart(3)
+    await assert_healthy(stage, b"v")
+
+
+@both_modes
+def test_a_copy_that_takes_the_next_incarnation_first_does_not_get_the_original_marked(mode):
+    run(started_together, mode)
+
+
+@both_modes
+@pytest.mark.parametrize("is_current", [False, True])
+def test_an_older_copy_beside_the_original_does_not_disturb_it(mode, is_current):
+    async def script(stage, _):
+        await write(stage, "old")
+        await stage.stop(3)
+        image = stage.server(3).drive.take_image()
+        await stage.start(3)
+        if not is_current:
+            await write(stage, "old")
+            await stage.restart(3)
+        await write(stage, "v")
+        twin = start_copy(stage, 3, image)
+        await asyncio.sleep(5)
+        # Of two processes with one incarnation, the peers cannot tell which is the original.
+        assert twin.drive.is_marked != is_current
+        twin.kill()
+        twin.drive.files.clear()
+        await stage.restart(3)
+        await assert_healthy(stage, b"v")
+
+    run(script, mode)
+
+
+async def restored_witness(stage, _):
+    """Copies of nodes 1 and 2 have run together, so that of node 2 knows a later incarnation of node 1."""
+    await write(stage, "old")
+    images = take_images(stage, 1, 2)
+    await write(stage, "new")
+    for node in (1, 2, 3):
+        stage.server(node).kill()
+    intact = take_images(stage, 1)
+    restore(stage, images)
+    await asyncio.sleep(3)
+    await write(stage, "forked", rounds=5)
+    await stage.restart(1)
+    await write(stage, "forked")
+    restore(stage, intact)
+    await asyncio.sleep(5)
+    assert marked(stage) == [], "each refuses the other, so neither is believed"
+    stage.server(3).start()
+    await until_only_marked(stage, 2)
+    assert await read(stage) == {b"new"}
+
+
+@both_modes
+def test_a_restored_node_cannot_get_an_intact_one_marked(mode):
+    run(restored_witness, mode)
+
+
+_EVIDENCE = "paxoskv.server.peers.evidence:"
+_PEERS = "paxoskv.server.peers.peers:Peers."
+_REGISTRY = "paxoskv.server.peers.registry:PeerRegistry."
+_RUN = "paxoskv.server.lifecycle.run:"
+MUTANTS = [
+    (Mutant("a marked disk serves", "V3", _RUN + "serve", "is not None:", "is not None and False:"), restored_majority),
+    (Mutant("the engine's evidence is a crash", "V3", _RUN + "_serve_from", "LostVotes):", "()):"), engine_evidence),
+    (MethodMutant("only the last start counts", "V1", _EVIDENCE + "load_starts", lambda _, now: (now,)), outgrown_loss),
+    (MethodMutant("nonces are ignored", "V1", _EVIDENCE + "find_rival", lambda *_: None), outgrown_incarnation),
+    (MethodMutant("a witness forgets", "V2", _EVIDENCE + "load_sightings", lambda *_: {}), outgrown_loss),
+    (MethodMutant("a short log is ignored", "V1", _EVIDENCE + "find_loss_in_log", lambda *_: ""), short_log),
+    (
+        Mutant("earlier starts count too", "V1", _EVIDENCE + "find_loss", " > seen.incarnation]", "]"),
+        honest_restarts,
+    ),
+    (
+        Mutant("a second process is evidence", "V3", _EVIDENCE + "_find_loss_to_rival", "seen.is_doubled or", ""),
+        started_together,
+    ),
+    (
+        Mutant("a displaced node is marked", "V3", _EVIDENCE + "_find_loss_to_rival", " or seen.has_displaced", ""),
+        displaced_by_a_writer,
+    ),
+    (
+        Mutant("an empty disk is marked", "V3", _PEERS + "_find_own_loss", "if is_same_cluster and", "if"),
+        refounded_cluster,
+    ),
+    (
+        Mutant("any witness is believed", "V3", _PEERS + "on_refused", "self._check_identity(witness)", "pass"),
+        restored_witness,
+    ),
+    (Mutant("votes are not held", "V4", _PEERS + "on_messages", "self._quarantine.is_over", "True"), distant_witness),
+    (Mutant("a refusal wears off", "V2", _REGISTRY + "_find_loss", "if 0 < seen", "if 0 > seen"), refusal_stays),
+]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("mutant", "script"), MUTANTS, ids=[mutant.name for mutant, _ in MUTANTS])
+def test_the_scripts_catch_a_mutant(mutant, script):
+    earlier = (2, 3) if script is refusal_stays else ()
+    with planted(mutant), as_earlier_release(*earlier), pytest.raises(AssertionError):
+        run(script, "raft" if script is short_log else "paxos")
