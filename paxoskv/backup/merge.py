@@ -6,6 +6,10 @@ key whose tombstone they have collected. Otherwise the best remaining copy is sa
 
 In Raft mode, one witness is enough if its log is *complete*: at least as up to date as the logs of nodes that intersect
 every majority. Those nodes may be damaged, provided that it is known where their logs ended.
+
+A survivor that has lost votes may have formed a quorum with others like it, and voted at higher ballots or terms on top
+of an old state. Its records would then outrank acknowledged writes, and they can bring back collected keys. It is
+therefore used only for the slots of which no other survivor is a complete replica, and is never a witness.
 """
 
 import heapq
@@ -38,7 +42,7 @@ class Merge:
 
     def __init__(self, survivors: Sequence[Survivor], has_unreadable: bool) -> None:
         """`has_unreadable` means that a further directory was given, but could not be used at all."""
-        self.newest = max(survivors, key=lambda survivor: survivor.recency)
+        self.newest = max(survivors, key=lambda survivor: (_is_sound_voter(survivor), survivor.recency))
         self.damaged_keys: list[DamagedKey] = []
         """Complete once `records` is exhausted."""
         self.decisions = Decisions()
@@ -48,12 +52,23 @@ class Merge:
         self._named = {key for each in survivors for key in each.damage.keys if not is_system_key(key)}
         needs_spares = self._has_unnamed or any(each.damage.keys for each in survivors)
         self._usable = {each: each.usable_slots(self.newest, needs_spares) for each in survivors}
+        sound = {slot for each in survivors if not each.lost_votes for slot in self._synced_slots(each)}
+        for survivor in survivors:
+            if survivor.lost_votes:
+                self._usable[survivor] -= sound
         by_recency = sorted(survivors, key=lambda each: each.recency, reverse=True)
         self._complete = [each for each in by_recency if self._has_unnamed and self._is_complete(each)]
 
     def covered_slots(self) -> set[int]:
         """Return the slots of which some survivor was a complete replica."""
-        return {slot for survivor, slots in self._usable.items() for slot in slots if survivor.has_synced(slot)}
+        return {slot for survivor in self._survivors for slot in self._synced_slots(survivor)}
+
+    def slots_of(self, survivor: Survivor) -> set[int]:
+        """Return the slots for which a survivor's records are considered."""
+        return self._usable[survivor]
+
+    def _synced_slots(self, survivor: Survivor) -> list[int]:
+        return [slot for slot in self._usable[survivor] if survivor.has_synced(slot)]
 
     def uncertain_slots(self) -> set[int]:
         """Return the slots in which any key may have been affected by damage that names no keys."""
@@ -116,7 +131,8 @@ class Merge:
         """Whether a Raft survivor's records reflect every committed entry, except for its named damage."""
         behind = [each for each in self._survivors if each.recency_max and each.recency_max <= survivor.recency]
         # In Raft mode, all slots have the same replicas.
-        return not survivor.damage.has_unnamed_records and self._meet_every_quorum(behind, 0)
+        is_whole = not (survivor.damage.has_unnamed_records or survivor.lost_votes)
+        return is_whole and self._meet_every_quorum(behind, 0)
 
     def _is_certain(self, holders: list[Survivor], witnesses: list[Survivor], slot: int) -> bool:
         """Whether the witnesses give a result that is as good as that of a salvage without the damage."""
@@ -129,7 +145,7 @@ class Merge:
         return self._meet_every_quorum(witnesses, slot)
 
     def _meet_every_quorum(self, witnesses: Collection[Survivor], slot: int) -> bool:
-        nodes = {each.node for each in witnesses if each.has_synced(slot)}
+        nodes = {each.node for each in witnesses if each.has_synced(slot) and not each.lost_votes}
         replicas = self.newest.cluster_map.range_of(slot)
         return all(len(nodes.intersection(group)) >= blocking_size(group) for group in (replicas.old, replicas.new))
 
@@ -140,6 +156,10 @@ class Merge:
             if candidates and not any(each.damage.has_unnamed for each in candidates):
                 candidates = [max(candidates, key=lambda each: each.recency)]
         return max([each for each in candidates if each in copies], key=lambda each: copies[each].rank, default=None)
+
+
+def _is_sound_voter(survivor: Survivor) -> bool:
+    return not survivor.lost_votes and not survivor.storage.membership.joining and survivor.recency > (0, 0)
 
 
 async def _group(

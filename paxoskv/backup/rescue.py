@@ -64,6 +64,8 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
     for size in (integrity.CHECKED_BYTES_MAX + 1, 0):
         try:
             integrity.check_content(path, size, None)
+        except errors.NeedsNewerRelease:
+            raise
         except StorageError as error:
             damage.problems.append(errors.without_remedy(error))
             damage.has_unnamed_records |= size > 0
@@ -103,8 +105,11 @@ def _open_damaged(path: Path) -> sqlite3.Connection:
 
 def _read_meta(path: Path, source: sqlite3.Connection) -> dict[str, Any]:
     try:
+        meta = integrity.read_meta(path, source)
+        # A later feature may have changed the tables, which is not damage.
+        integrity.check_features(path, meta)
         integrity.check_tables(path, source)
-        return integrity.read_meta(path, source)
+        return meta
     except _READ_ERRORS as error:
         raise errors.refusal_of_error(path, error) from error
 

@@ -6,7 +6,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from itertools import combinations, groupby
+from itertools import combinations, groupby, permutations
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -36,6 +36,15 @@ class DamagedDirectory(NamedTuple):
     """Whether the damage may extend to keys that cannot be named."""
 
 
+class OutdatedDirectory(NamedTuple):
+    """A directory that has lost votes."""
+
+    directory: Path
+    evidence: str
+    used_slots: tuple[tuple[int, int], ...]
+    """Inclusive ranges of the slots for which it was used, because no other directory has them."""
+
+
 class JoinedLog(NamedTuple):
     """How far the Raft log reaches after gaps in journals were filled."""
 
@@ -63,6 +72,7 @@ class Salvaged(NamedTuple):
     """Inclusive ranges of slots in which unnamed keys may be missing, stale or resurrected."""
     joined_log: JoinedLog | None
     """None unless a Raft journal is damaged."""
+    outdated_directories: list[OutdatedDirectory]
 
 
 async def salvage(
@@ -86,7 +96,7 @@ async def _salvage(
         try:
             yield
         except kinds as error:
-            if not skips_damage:
+            if not skips_damage or isinstance(error, errors.NeedsNewerRelease):
                 raise
             problem = errors.without_remedy(error) if isinstance(error, StorageError) else f"{directory}: {error!r}"
             skipped.append(DamagedDirectory(directory, [problem], is_skipped=True, has_unnamed=True))
@@ -105,10 +115,13 @@ async def _salvage(
                 opened.append(await stack.enter_async_context(copy))
         for first, second in combinations(opened, 2):
             _check_same_cluster(first, second)
+        _find_lost_votes(opened)
+        # An outdated log may have other entries under the same term and index.
+        sharing = [each for each in opened if not each.lost_votes] or opened
         pieces = None
-        if any(isinstance(each, RaftSurvivor) and each.damage.has_lost_changes for each in opened):
-            pieces, unread, opened = LogPieces(), opened, []
-            for survivor in unread:
+        if any(isinstance(each, RaftSurvivor) and each.damage.has_lost_changes for each in sharing):
+            pieces, opened = LogPieces(), [each for each in opened if each not in sharing]
+            for survivor in sharing:
                 assert isinstance(survivor, RaftSurvivor)
                 report(f"reading the log of {survivor.directory}")
                 with skipping(survivor.directory, StorageError):
@@ -158,6 +171,13 @@ def _check_same_cluster(first: Survivor, second: Survivor) -> None:
         raise ConfigurationError(
             f"{first.directory} and {second.directory} are both node {first.node}; give only the newer one"
         )
+
+
+def _find_lost_votes(survivors: Sequence[Survivor]) -> None:
+    """Judge the unmarked directories as their nodes would have, had they met (V3)."""
+    for witness, other in permutations([each for each in survivors if not each.lost_votes], 2):
+        if (loss := witness.find_loss(other)) and not other.find_loss(witness):
+            other.lost_votes = f"according to node {witness.node}, {loss}"
 
 
 def _cluster_facts(survivor: Survivor) -> dict[str, str]:
@@ -215,8 +235,23 @@ async def _write_backup(
     is_known = merge.is_unaffected(RESTORE_KEY)
     end = Position(*merge.newest.recency)
     log = JoinedLog(end.number, end >= pieces.highest, *pieces.count_after(end)) if pieces else None
+    outdated = [
+        OutdatedDirectory(each.directory, each.lost_votes, _ranges(merge.slots_of(each)))
+        for each in survivors
+        if each.lost_votes
+    ]
     return Salvaged(
-        header, writer.keys, nodes, missing_nodes, last_restore, is_known, damaged, merge.damaged_keys, uncertain, log
+        header,
+        writer.keys,
+        nodes,
+        missing_nodes,
+        last_restore,
+        is_known,
+        damaged,
+        merge.damaged_keys,
+        uncertain,
+        log,
+        outdated,
     )
 
 

@@ -33,9 +33,11 @@ from paxoskv.raft.messages import Message
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
+from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
-from paxoskv.storage.directory import datafile
+from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire.peer import Start
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
 _SLICE_RECORDS: Final = 1024
@@ -74,10 +76,22 @@ class Survivor(ABC):
         self.cluster_map = (
             ClusterMap.decode(membership.first_map) if membership.pinned else ClusterMap.of(membership.nodes)
         )
+        self.lost_votes = lost_votes.read(directory) or ""
+        """The evidence, if the directory is outdated. It may then hold votes of a history that others never shared."""
         self.recency = (0, 0)
         """Higher for a node that knows a later state of the cluster."""
         self.recency_max: tuple[int, int] | None = None
         """In Raft mode, a bound on the `recency` that the node had without damage, if one is known."""
+
+    def find_loss(self, other: "Survivor") -> str:
+        """Return this node's proof that the other directory has lost votes, or "". The two may never have met."""
+        seen = evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)
+        if seen is None:
+            return ""
+        # Opening the copy was a start. Damage is judged separately, so its count of commits is not held against it.
+        commits = sys.maxsize if other.damage.problems else other.storage.boundary()
+        starts = evidence.load_starts(other.storage.metadata, Start(other.storage.incarnation, -1, commits))
+        return evidence.find_loss(starts, commits, seen)
 
     @abstractmethod
     async def recover(self) -> None:
@@ -277,4 +291,4 @@ async def open_copy(
         finally:
             await storage.close()
     except StorageError as error:
-        raise StorageError(name_original(str(error))) from error
+        raise type(error)(name_original(str(error))) from error

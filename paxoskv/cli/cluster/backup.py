@@ -16,7 +16,7 @@ from paxoskv.backup.file import Header, keep_previous, may_have_keys
 from paxoskv.backup.restore import Restore, Restored
 from paxoskv.backup.versions import EXACT_DOUBLE_MAX
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
-from paxoskv.cli.cluster.salvage_report import damage_fields, describe_slots, print_damage
+from paxoskv.cli.cluster.salvage_report import damage_fields, describe_slots, print_damage, print_outdated
 from paxoskv.cli.data.keys import endpoints_option, escaped, timeout_option
 from paxoskv.cli.data.progress import count_keys
 from paxoskv.cli.ending import interrupt_on_sigterm, run_until_sigterm
@@ -253,7 +253,8 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
 
     Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes,
     and so may hold part of a transaction. Load it into a new cluster with `paxoskv restore`. Exits with 3 if a
-    directory is damaged, unless you add --skip-damaged.
+    directory is damaged, unless you add --skip-damaged, and always if a later release wrote it. A directory that has
+    lost votes is used only for keys that no other one covers.
 
     \b
     Examples:
@@ -271,6 +272,7 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
         if not skip_damaged and Path(error.filename or "").parent in directories:
             error.strerror = f"{error.strerror} ({SKIP_DAMAGED})"
         raise
+    print_outdated(result)
     print_damage(result)
     if result.missing_nodes:
         warn(f"no usable data directory was given for these nodes: {', '.join(map(str, result.missing_nodes))}")

@@ -1,4 +1,4 @@
-"""Reports what `paxoskv salvage --skip-damaged` had to skip."""
+"""Reports what `paxoskv salvage` had to skip: damaged data, and directories that have lost votes."""
 
 import os
 from collections.abc import Sequence
@@ -50,7 +50,25 @@ def damage_fields(result: "Salvaged") -> dict[str, object]:
         ],
         "uncertain_slots": result.uncertain_slots,
         "joined_log": result.joined_log._asdict() if result.joined_log else None,
+        "outdated_directories": [
+            {"directory": str(each.directory), "evidence": each.evidence, "used_slots": each.used_slots}
+            for each in result.outdated_directories
+        ],
     }
+
+
+def print_outdated(result: "Salvaged") -> None:
+    """Say on standard error which directories have lost votes, and what became of their data."""
+    for each in result.outdated_directories:
+        use = "its keys were left out"
+        if each.used_slots:
+            use = (
+                f"it was used for {describe_slots(each.used_slots)}, which no intact directory has; acknowledged "
+                "writes are probably missing there"
+            )
+        warn(f"{_shown(each.directory)} has lost votes ({_shown(each.evidence)}); {use}")
+    if any(not each.used_slots for each in result.outdated_directories):
+        warn("to see writes that only such directories have, salvage them alone into another file")
 
 
 def print_damage(result: "Salvaged") -> None:
