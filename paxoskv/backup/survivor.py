@@ -37,7 +37,6 @@ from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
 from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
-from paxoskv.wire.peer import Start
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
 _SLICE_RECORDS: Final = 1024
@@ -90,8 +89,7 @@ class Survivor(ABC):
             return ""
         # Opening the copy was a start. Damage is judged separately, so its count of commits is not held against it.
         commits = sys.maxsize if other.damage.problems else other.storage.boundary()
-        starts = evidence.load_starts(other.storage.metadata, Start(other.storage.incarnation, -1, commits))
-        return evidence.find_loss(starts, commits, seen)
+        return evidence.find_loss_offline(other.storage.metadata, other.storage.incarnation, commits, seen)
 
     @abstractmethod
     async def recover(self) -> None:

@@ -41,7 +41,7 @@ async def later(request, tmp_path):
 def test_salvage_refuses_it_even_beside_a_readable_directory(tmp_path, later, options, is_damaged):
     if is_damaged:
         (tmp_path / "node-1" / datafile.JOURNAL).write_bytes(b"")
-    out = tmp_path / "backup"
+    out = tmp_path / "salvaged"
     error = run(None, "salvage", tmp_path / "node-2", tmp_path / "node-1", "--out", out, *options, code=3).stderr
     assert later[1] in error
     assert str(tmp_path / "node-1") in error

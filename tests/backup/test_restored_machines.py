@@ -116,8 +116,7 @@ def test_the_guide_leads_from_two_restored_machines_to_every_acknowledged_write(
 def test_salvage_prefers_the_intact_node_to_restored_ones_that_have_outvoted_it(tmp_path, mode):
     with running_cluster(tmp_path, mode=mode) as cluster:
         acknowledged = write_after_images(cluster, 2, 3)
-        eventually(lambda: b"peer_sightings" in (tmp_path / "node-1/paxoskv.db-wal").read_bytes())
-        cluster.kill(1)
+        assert cluster.stop(1) == 0
         restore_images(cluster, 2, 3)
         with connect(cluster, 2, 3) as kv:
             versions = [kv.put(key, b"forked") for key in [b"deleted", *KEYS * 4]]
@@ -161,4 +160,4 @@ def test_a_node_of_an_earlier_release_exposes_restored_ones(tmp_path, export_rel
         write_after_images(cluster, 2, 3)
         restore_images(cluster, 2, 3)
         assert [cluster.nodes[node].wait(EXIT_S) for node in (2, 3)] == [3, 3]
-        assert "according to node 1" in lost_votes.read(tmp_path / "node-2")
+        assert "according to node 1" in lost_votes.read(cluster.config.node(2).data)

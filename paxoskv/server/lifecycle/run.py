@@ -255,7 +255,9 @@ async def _serve_from(
     client_port.close()
     left = await node.drain(DRAIN_S_MAX)
     peer_port.close()
+    node.peers.send_heartbeats()  # The peers learn of the last commits (V2).
     await node.stop()
+    await node.peers.store_last_sightings()
     cause = node.context.exit.result() if node.context.exit.done() else None
     await saved.record_departures(node.context, is_removed=isinstance(cause, Removed))
     return left, cause

@@ -88,6 +88,11 @@ def _find_loss_to_rival(own: Start, commits: int, seen: Sighting) -> str:
     return f"incarnation {seen.incarnation} has already run on another copy of its disk"
 
 
+def find_loss_offline(metadata: Mapping[str, str], incarnation: int, commits: int, seen: Sighting) -> str:
+    """Return what `find_loss` would if a stopped node were started as this incarnation."""
+    return find_loss(load_starts(metadata, Start(incarnation, nonce=-1, commits=commits)), commits, seen)
+
+
 def find_loss_in_log(term: int, last_index: int, seen: Sighting) -> str:
     """Return the proof that a Raft log lacks entries which it has acknowledged, or "".
 

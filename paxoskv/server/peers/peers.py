@@ -136,16 +136,26 @@ class Peers:
         """Start connecting to all peers."""
         self._links.start()
         self._context.spawn(self._forget_departed())
-        self._context.spawn(self._store_sightings())
+        self._context.spawn(self._keep_storing_sightings())
         self._context.spawn(self._end_quarantine())
         self._enable_features()
 
     async def _store_sightings(self) -> None:
+        values = evidence.to_metadata(self._starts, self.registry.sightings)
+        if any([self._storage.metadata.get(name) != value for name, value in values.items()]):
+            await self._storage.save_metadata(values)
+
+    async def store_last_sightings(self) -> None:
+        """Store what a stopped node has heard since the last time, unless the disk would delay the shutdown."""
+        if not self._storage.disk_full:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_STORE_SIGHTINGS_S):
+                    await self._store_sightings()
+
+    async def _keep_storing_sightings(self) -> None:
         while True:
             self._sightings_due.clear()
-            values = evidence.to_metadata(self._starts, self.registry.sightings)
-            if any([self._storage.metadata.get(name) != value for name, value in values.items()]):
-                await self._storage.save_metadata(values)
+            await self._store_sightings()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_STORE_SIGHTINGS_S):
                     await self._sightings_due.wait()

@@ -171,6 +171,21 @@ def test_later_writes_and_restarts_do_not_hide_the_loss(mode, script):
     run(script, mode)
 
 
+@both_modes
+def test_a_shutdown_right_after_the_writes_keeps_the_evidence(mode):
+    async def script(stage, kv):
+        images = take_images(stage, 2, 3)
+        await kv.put_many(dict.fromkeys(KEYS, "new"))
+        await asyncio.sleep(0.02)
+        for node in (3, 2, 1):
+            await stage.stop(node)
+        stage.server(1).start()
+        restore(stage, images)
+        await until_only_marked(stage, 2, 3)
+
+    run(script, mode)
+
+
 async def reused_incarnation(stage, _):
     stage.server(3).kill()
     images = take_images(stage, 3)
