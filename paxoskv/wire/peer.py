@@ -124,6 +124,8 @@ class Sighting(Extensible, frozen=True):
     """The first incarnation of an outdated copy that was refused since, or 0."""
     is_running: bool = False
     """The process is still connected. This and the following fields are not stored."""
+    voter: Number = 0
+    """The peer's id if it is known to vote, or 0. The recipient may be another node that has taken over its address."""
     term: Number = 0
     match: Number = 0
     """If the sender is the Raft leader of `term`: the last index that the peer has acknowledged to it."""

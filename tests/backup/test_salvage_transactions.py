@@ -169,7 +169,8 @@ class Replica:
 
     def __init__(self, node, mode, records):
         self.node, self.recency, self._records = node, (1, node), records
-        self.storage = SimpleNamespace(identity=SimpleNamespace(mode=mode))
+        self.storage = SimpleNamespace(identity=SimpleNamespace(mode=mode), membership=SimpleNamespace(joining=False))
+        self.lost_votes = ""
         self.damage = SimpleNamespace(keys=(), has_unnamed=False)
         self.cluster_map = ClusterMap.initial([Member(number) for number in (1, 2, 3)])
 

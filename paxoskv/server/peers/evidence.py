@@ -21,6 +21,8 @@ A false mark would destroy a good replica. It cannot come from any of these:
 - **Another cluster.** A sighting names the disk by its random UUID. One of a different disk counts only between nodes
   that have the same random cluster id. An empty directory has no id, and cannot be told from a founder of a new cluster
   at the same address. It has no votes to lose, so it is only refused.
+- **A successor at the same address**, which gets the handshakes that were meant for its predecessor. A sighting of a
+  different disk must therefore name the recipient's id, and does not count against a disk that the cluster map lists.
 - **A restored witness.** Its sightings are old but true. It may also have met other restored disks, so a node ignores
   a witness that it refuses itself.
 - **A node that is started twice**, on a copy of its directory. The witness accepts one process and refuses the other,

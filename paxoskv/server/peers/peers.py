@@ -303,9 +303,8 @@ class Peers:
         storage = self._storage
         if seen.disk != storage.uuid:
             is_same_cluster = bool(self._cluster.id) and witness.cluster_id == self._cluster.id
-            may_rejoin = self._context.options.rejoin and storage.membership.joining
-            has_voted = bool(seen.disk) and seen.commits > 0
-            return "its id has voted with another disk" if is_same_cluster and has_voted and not may_rejoin else ""
+            has_lost_id = is_same_cluster and bool(seen.disk) and seen.voter == self._context.id
+            return "its id has voted with another disk" if has_lost_id and not self._may_keep_running() else ""
         if loss := evidence.find_loss(self._starts, storage.boundary(), seen):
             return loss
         if seen.match and not evidence.find_rival(self._starts, seen):
@@ -313,10 +312,17 @@ class Peers:
             return evidence.find_loss_in_log(raft["term"], raft["last_index"], seen)
         return ""
 
+    def _may_keep_running(self) -> bool:
+        """Whether a chosen map gives the id to this disk, or the node is about to ask for another id."""
+        membership, context = self._storage.membership, self._context
+        listed = {member.disk for member in context.cluster_map.members if member.id == context.id} - {""}
+        is_listed = not listed.isdisjoint((self._storage.uuid, membership.disk))
+        return is_listed or (context.options.rejoin and membership.joining)
+
     def _sighting_of(self, node: int) -> peer.Sighting | None:
         if (seen := self.registry.sightings.get(node)) is None:
             return None
-        seen = replace(seen, is_running=self._is_running(node))
+        seen = replace(seen, is_running=self._is_running(node), voter=node if node in self.registry.voters else 0)
         if self._context.config.mode == "raft":
             raft = self._driver.engine.status()["raft"]
             if follower := raft["followers"].get(str(node)):

@@ -443,6 +443,17 @@ def test_a_cluster_with_the_same_name_ids_and_addresses_is_not_evidence(mode):
     run(refounded_cluster, mode)
 
 
+async def meant_for_another_node(stage, _):
+    """A link to a replaced node reaches the successor at its address."""
+    await write(stage, "v")
+    assert (await send_hello(stage, 2, stage.server(1).node.peers.hello_for(3)))[0] == peer.PEER_HELLO
+    await assert_healthy(stage, b"v")
+
+
+def test_a_handshake_that_was_meant_for_another_node_is_not_evidence():
+    run(meant_for_another_node)
+
+
 def start_copy(stage, node, image):
     """Run a second process as `node`, on a machine that its peers do not dial."""
     twin = stage.cluster.add_server()
@@ -581,8 +592,12 @@ MUTANTS = [
         displaced_by_a_writer,
     ),
     (
-        Mutant("an empty disk is marked", "V3", _PEERS + "_find_own_loss", "if is_same_cluster and", "if"),
+        Mutant("an empty disk is marked", "V3", _PEERS + "_find_own_loss", "= is_same_cluster and", "="),
         refounded_cluster,
+    ),
+    (
+        Mutant("a successor is marked", "V3", _PEERS + "_find_own_loss", " and seen.voter == self._context.id", ""),
+        meant_for_another_node,
     ),
     (
         Mutant("any witness is believed", "V3", _PEERS + "on_refused", "self._check_identity(witness)", "pass"),
