@@ -345,6 +345,12 @@ class Rounds:
             return False
         return True
 
+    def count_unanswered(self, peer: int, age_s: float) -> int:
+        """Count the chosen writes of at least this age that may still be in transit to the peer."""
+        sent_by = self._context.now - age_s
+        old = [batch for batch in self.batches.values() if batch.sent_at <= sent_by and batch.acks.has_quorum()]
+        return sum([len(batch.keys_missed_by(peer)) for batch in old if peer in batch.group.nodes])
+
     def _is_arriving(self, batch: ProposalBatch, lagging: list[int]) -> bool:
         """Whether a large batch may still be in transit to every reachable replica that lacks it."""
         context = self._context

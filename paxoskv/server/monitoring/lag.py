@@ -19,6 +19,7 @@ from paxoskv.wire.vitals import Vitals
 # Samples are taken twice a second, so a replica may be up to two seconds behind.
 _LAG_SAMPLES: Final = 4
 _PAUSE_S: Final = 2.0
+_OVERDUE_S: Final = 2.0
 # Operations per second in the whole cluster. Catching up ignores the first rate, and yields fully to the second.
 _IDLE_RATE: Final = 50
 _BUSY_RATE: Final = 1000
@@ -106,6 +107,8 @@ class PaxosLag:
         self._heard: dict[int, _Heard] = {}
         """The peers that were reachable at the last update."""
         self._lost_old_peers: set[int] = set()
+        self._unheard: dict[int, int] = {}
+        """By peer that only other nodes reach: for how many samples that has been so."""
         self._updated_at: float | None = None
         self._was_disk_failing = False
         self._operations = 0
@@ -124,6 +127,7 @@ class PaxosLag:
         self._abandoned = {
             peer: left - (peer in reachable) for peer, left in self._abandoned.items() if left and peer in members
         }
+        self._follow_unheard()
         status, now = self._engine.status(), self._context.machine.monotonic()
         cached_keys = status["cached_keys"] - status["cached_system_keys"]
         vitals.keys = max(storage.record_count - storage.reserved_count, cached_keys)
@@ -153,6 +157,16 @@ class PaxosLag:
         context.vitals.abandoned = tuple(sorted(self._abandoned))
         context.vitals.lagging_followers = tuple(sorted({*estimates, *self._abandoned}))
         context.vitals.lag_keys = tuple([(node, keys) for node, keys in estimates.items() if keys])
+
+    def _follow_unheard(self) -> None:
+        """Catch up when a peer behind a broken link returns or goes. It may have died before it reported its debts."""
+        reachable, before = self._peers.reachable(), self._unheard
+        running = {node for each in current_vitals(self._context, self._peers).values() for node in each.reaches or ()}
+        self._unheard = {node: before.get(node, 0) + 1 for node in running.difference(reachable)}
+        # For a moment, the others also seem to reach a node that has just died or started.
+        if any([count >= _LAG_SAMPLES for node, count in before.items() if node not in self._unheard]):
+            self._engine.suspect_missed_writes()
+            self._driver.wake()
 
     def _follow_peers(self) -> bool:
         """Take over the debts of peers that have gone. Return whether any repairs for this node were abandoned."""
@@ -188,6 +202,9 @@ class PaxosLag:
             )
             if handoff.owed(peer) and (is_slow or not link.up):
                 overdue[peer] = handoff.owed(peer)
+            # Large writes do not reach the queue while they are in transit.
+            if in_transit := self._engine.proposer.rounds.count_unanswered(peer, _OVERDUE_S):
+                overdue[peer] = handoff.owed(peer) + in_transit
         return overdue
 
     def _estimate_own_lag(self) -> int:

@@ -241,6 +241,23 @@ def test_a_replica_lags_after_the_death_of_a_coordinator_that_it_did_not_hear(no
     lose_coordinator(nodes)
 
 
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_replica_lags_if_that_coordinator_dies_before_it_reports_its_debts(returns):
+    async def script(stage, kv):
+        await kv.put_many((key, "old") for key in KEYS)
+        with stage.cut_link(1, 3):
+            await asyncio.sleep(2 * DETECTION_S)
+            await write(stage, 1)
+            count_missing = note_writes(stage, 3)
+            stage.server(1).kill()
+        if returns:
+            await stage.start(1)
+        await asyncio.sleep(3.2)
+        await watch_return(stage, 3, count_missing)
+
+    run(script)
+
+
 def lose_all_witnesses():
     async def script(stage, kv):
         await kv.put_many((key, "old") for key in KEYS)
@@ -294,6 +311,19 @@ def test_lag_ends_under_steady_writes_and_they_do_not_raise_it(mode):
                 await asyncio.sleep(0.1)
 
     run(script, mode)
+
+
+def test_a_replica_lags_while_large_writes_are_in_transit():
+    async def script(stage, kv):
+        stage.limit_bandwidth(4_000_000, 3)
+        async with stage.through(1) as near:
+            for key in KEYS[:20]:
+                await near.put(key, b"x" * 200_000)
+        count_missing = note_writes(stage, 3)
+        await asyncio.sleep(3.2)
+        assert await watch_return(stage, 3, count_missing, within_s=60)
+
+    run(script)
 
 
 def test_the_death_of_one_node_makes_no_other_lag():
