@@ -42,7 +42,9 @@ class Merge:
 
     def __init__(self, survivors: Sequence[Survivor], has_unreadable: bool) -> None:
         """`has_unreadable` means that a further directory was given, but could not be used at all."""
-        self.newest = max(survivors, key=lambda survivor: (_is_sound_voter(survivor), survivor.recency))
+        has_sound_voter = any(map(_is_sound_voter, survivors))
+        trusted = [each for each in survivors if not (has_sound_voter and each.lost_votes)]
+        self.newest = max(trusted, key=lambda survivor: survivor.recency)
         self.damaged_keys: list[DamagedKey] = []
         """Complete once `records` is exhausted."""
         self.decisions = Decisions()

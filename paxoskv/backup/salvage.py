@@ -6,7 +6,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from itertools import combinations, groupby, permutations
+from itertools import combinations, groupby, permutations, product
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -178,6 +178,12 @@ def _find_lost_votes(survivors: Sequence[Survivor]) -> None:
     for witness, other in permutations([each for each in survivors if not each.lost_votes], 2):
         if (loss := witness.find_loss(other)) and not other.find_loss(witness):
             other.lost_votes = f"according to node {witness.node}, {loss}"
+    # A node that joined the restored ones, or returned to them without knowing better, has their history.
+    outdated = [each for each in survivors if each.lost_votes]
+    witnesses = [each for each in survivors if not each.lost_votes and any(map(each.find_loss, outdated))]
+    for each, restored, witness in product(survivors, outdated, witnesses):
+        if not each.lost_votes and each not in witnesses and each.has_followed(restored, witness):
+            each.lost_votes = f"it ran with node {restored.node} after that was restored"
 
 
 def _cluster_facts(survivor: Survivor) -> dict[str, str]:

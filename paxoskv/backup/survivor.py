@@ -37,6 +37,7 @@ from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
 from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire.peer import Sighting, Start
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
 _SLICE_RECORDS: Final = 1024
@@ -84,12 +85,26 @@ class Survivor(ABC):
 
     def find_loss(self, other: "Survivor") -> str:
         """Return this node's proof that the other directory has lost votes, or "". The two may never have met."""
-        seen = evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)
+        seen = self._sighting_of(other)
         if seen is None:
             return ""
         # Opening the copy was a start. Damage is judged separately, so its count of commits is not held against it.
         commits = sys.maxsize if other.damage.problems else other.storage.boundary()
         return evidence.find_loss_offline(other.storage.metadata, other.storage.incarnation, commits, seen)
+
+    def has_followed(self, other: "Survivor", witness: "Survivor") -> bool:
+        """Whether this node has accepted a process of `other` that the witness would have refused."""
+        met, seen = self._sighting_of(other), witness._sighting_of(other)
+        if met is None or seen is None or not met.incarnation:
+            return False
+        starts = evidence.load_starts(other.storage.metadata, Start(met.incarnation, met.nonce, met.start_commits))
+        earlier = [each for each in starts if each.incarnation < met.incarnation]
+        # An earlier incarnation is only the past of the sighted one.
+        is_later = met.incarnation >= seen.incarnation > 0 and met.nonce != seen.nonce
+        return is_later and bool(evidence.find_loss([*earlier, starts[-1]], met.commits, seen))
+
+    def _sighting_of(self, other: "Survivor") -> Sighting | None:
+        return evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)
 
     @abstractmethod
     async def recover(self) -> None:

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.extended
 FEATURE = schema.upsert_meta({schema.METADATA_PREFIX + "features": "cluster-map login later-feature"})
 CHANGES = {
     "feature": ([FEATURE], "later-feature"),
+    "feature beside damage": ([FEATURE, ("UPDATE meta SET crc = crc + 1 WHERE name = 'node'", ())], "later-feature"),
     "format": ([(f"PRAGMA user_version = {formats.current() + 1}", ())], "newer than format"),
 }
 

@@ -1,11 +1,13 @@
 """Real nodes that return from disk images, and the way back that docs/guides/recover.md describes."""
 
+import asyncio
 import json
 import re
 import shutil
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 from compat.clusters import new_cluster, wait_until_connected
@@ -22,7 +24,8 @@ from harness.waiting import eventually
 import paxoskv.sync
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.slots import key_slot
-from paxoskv.storage.directory import lost_votes
+from paxoskv.storage.directory import datafile, lost_votes
+from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local import launcher
 
 pytestmark = pytest.mark.extended
@@ -161,3 +164,34 @@ def test_a_node_of_an_earlier_release_exposes_restored_ones(tmp_path, export_rel
         restore_images(cluster, 2, 3)
         assert [cluster.nodes[node].wait(EXIT_S) for node in (2, 3)] == [3, 3]
         assert "according to node 1" in lost_votes.read(cluster.config.node(2).data)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_salvage_leaves_out_a_node_that_has_joined_the_restored_ones(tmp_path, mode):
+    with running_cluster(tmp_path, mode=mode, ports_for=4) as cluster:
+        acknowledged = write_after_images(cluster, 2, 3)
+        cluster.stop(1)
+        restore_images(cluster, 2, 3)
+        with connect(cluster, 2, 3) as kv:
+            kv.get(KEYS[0])
+            cluster.join(4, "--replace", "1")
+            cluster.wait_ready(4)
+            eventually(lambda: not any(each["membership"]["moving"] for each in kv.status() if each["up"]))
+    assert salvage(tmp_path, 1, 2, 3, 4)[0] == acknowledged
+
+
+def test_salvage_follows_the_newer_map_of_a_joining_node_if_no_disk_was_restored(tmp_path):
+    async def mark_as_joining(data):
+        storage = await SqliteStorage.open(data, datafile.read_identity(data / datafile.FILE))
+        await storage.remember(lambda membership: replace(membership, joining=True))
+        await storage.close()
+
+    with running_cluster(tmp_path, ports_for=4) as cluster, connect(cluster, 2, 3) as kv:
+        kv.put_many(dict.fromkeys(KEYS[:5], b"stale"))
+        cluster.stop(1)
+        kv.put_many(dict.fromkeys(KEYS, b"new"))
+        cluster.join(4, "--replace", "1")
+        cluster.wait_ready(4)
+        eventually(lambda: not any(each["membership"]["moving"] for each in kv.status() if each["up"]))
+    asyncio.run(mark_as_joining(tmp_path / "node-4"))
+    assert salvage(tmp_path, 1, 4)[0] == dict.fromkeys(KEYS, b"new")
