@@ -106,6 +106,8 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     """Decide whether it is safe to stop these members now."""
     after = replace(view, reports=[replace(each, state=DOWN) if each.node in nodes else each for each in view.reports])
     working = {each.node for each in after.reports if each.problem is None} - view.unreliable()
+    outdated = _find_outdated(view)
+    working -= outdated
     # A node that only its peers reach may be stopping, or out of every client's reach.
     indirect = working.intersection([each.node for each in view.reports if each.is_indirect])
     lagging = after.lagging()
@@ -119,6 +121,8 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
         spare, summary = -1, f"not safe to stop {stopped}: without a leader, it is unknown which nodes have caught up"
     elif spare >= 0:
         summary = f"safe to stop {stopped}: the cluster then {_describe_margin(after, working - indirect, spare)}"
+    elif outdated:
+        summary = f"not safe to stop {stopped}: votes were lost on {name_nodes(outdated)} (docs/guides/recover.md)"
     elif _spare_with_links(after, working) >= 0:
         summary = f"not safe to stop {stopped}: the cluster would need {name_nodes(indirect)}, which did not answer"
     elif lagging and _spare_with_links(_without_lag(after), working | lagging) >= 0:
@@ -130,6 +134,12 @@ def check_stop(view: View, nodes: Collection[int]) -> StopCheck:
     else:
         summary = f"not safe to stop {stopped}: too few working copies of some keys would remain"
     return StopCheck(sorted(nodes), spare >= 0, spare, summary)
+
+
+def _find_outdated(view: View) -> set[int]:
+    """Return the members that a peer refuses for lost votes. Not all of them can draw the conclusion and exit."""
+    reasons = [reason for each in view.reports for reason in each.unreachable.values()]
+    return {each.node for each in view.reports if any(f"node {each.node} has lost votes" in text for text in reasons)}
 
 
 def _without_lag(view: View) -> View:

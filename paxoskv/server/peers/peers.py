@@ -305,6 +305,9 @@ class Peers:
             is_same_cluster = bool(self._cluster.id) and witness.cluster_id == self._cluster.id
             has_lost_id = is_same_cluster and bool(seen.disk) and seen.voter == self._context.id
             return "its id has voted with another disk" if has_lost_id and not self._may_keep_running() else ""
+        if witness.node in self._accepted_by:
+            # Any other process that it has accepted since has displaced this one, though it may not know that yet.
+            seen = replace(seen, has_displaced=True)
         if loss := evidence.find_loss(self._starts, storage.boundary(), seen):
             return loss
         if seen.match and not evidence.find_rival(self._starts, seen):
@@ -353,6 +356,9 @@ class Peers:
         self._check_identity(hello)
         if not self._context.stopped:
             self._examine_own_disk(hello)
+        # A restored machine has its old cluster.toml too, which must not hide the evidence.
+        self.registry.check_limits(hello)
+        if not self._context.stopped:
             self.maps.record_hello(hello)
             self.follow_map()
         self.registry.own = self.hello()

@@ -64,7 +64,7 @@ class PeerRegistry:
         self._listed_disks.update({member.id: member.disk for member in cluster_map.members if member.disk})
 
     def check_cluster(self, hello: peer.PeerHello) -> None:
-        """Raise ProtocolError unless the peer has this cluster's name, mode and limits."""
+        """Raise ProtocolError unless the peer has this cluster's name and mode."""
         own = self.own
         if hello.cluster != own.cluster:
             raise ProtocolError(
@@ -73,6 +73,10 @@ class PeerRegistry:
             )
         if hello.mode != own.mode:
             raise ProtocolError(f"it runs in {hello.mode} mode, this cluster in {own.mode} mode")
+
+    def check_limits(self, hello: peer.PeerHello) -> None:
+        """Raise ProtocolError unless the peer has this node's limits."""
+        own = self.own
         for name in ("key_bytes_max", "value_bytes_max"):
             theirs, ours = getattr(hello, name), getattr(own, name)
             if theirs != ours:
@@ -153,8 +157,9 @@ class PeerRegistry:
     def _find_loss(self, hello: peer.PeerHello, seen: peer.Sighting) -> str:
         """Like `evidence.find_loss`, but also for a copy that lists no starts because it runs an earlier release."""
         if loss := evidence.find_loss(hello.starts, hello.commits, seen):
-            # A lower incarnation may be a delayed handshake.
-            if hello.incarnation >= seen.incarnation and not (seen.copy_incarnation or seen.is_running):
+            # A copy that runs this release keeps the evidence itself. A lower incarnation may be a delayed handshake.
+            may_forget = not (hello.earlier_starts or hello.sighting) and hello.incarnation >= seen.incarnation
+            if may_forget and not (seen.copy_incarnation or seen.is_running):
                 self.sightings[hello.node] = replace(seen, copy_incarnation=hello.incarnation)
             return loss
         is_descendant = any([start.nonce == seen.nonce for start in hello.earlier_starts])

@@ -14,11 +14,13 @@ from msgspec import structs
 from paxoskv.core.address import Address
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.paxos.propose.batch import lost_writes
+from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.quarantine import HOLD_S_MAX
 from paxoskv.sim.system.nodes import CLIENT_PORT, PEER_PORT
 from paxoskv.wire import framing, peer
 from sim.system.scripted import run
+from sim.system.test_lagging import ask
 
 pytestmark = pytest.mark.extended
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -96,6 +98,19 @@ async def restored_majority(stage, _):
 @both_modes
 def test_a_restored_majority_marks_its_disks_and_never_starts_again(mode):
     run(restored_majority, mode)
+
+
+@both_modes
+def test_the_old_limits_in_a_restored_cluster_file_do_not_hide_the_evidence(mode):
+    async def script(stage, _):
+        images = take_images(stage, 2, 3)
+        await write(stage, "new")
+        witness = stage.server(1).node.peers
+        witness.registry.own = witness._hello = structs.replace(witness._hello, value_bytes_max=2 << 20)
+        restore(stage, images)
+        await until_only_marked(stage, 2, 3)
+
+    run(script, mode)
 
 
 @both_modes
@@ -301,6 +316,7 @@ async def refusal_stays(stage, _):
     await stage.restart(1, 2, 3)
     await asyncio.sleep(5)
     assert stage.server(1).node.peers.reachable() == [1]
+    assert not check_stop(await ask(stage), [1]).safe
 
 
 @both_modes
@@ -391,7 +407,10 @@ async def send_hello(stage, node, hello):
     reader, writer = await asyncio.open_connection(*Address.parse(stage.server(node).peer_address))
     with contextlib.closing(writer):
         writer.write(peer.pack_hello(hello))
-        return framing.unpack(framing.FrameBuffer(1 << 20).feed(await reader.read(1 << 20))[0])
+        buffer = framing.FrameBuffer(1 << 20)
+        while not (frames := buffer.feed(await reader.readexactly(1))):
+            pass  # The reply may arrive in several segments.
+        return framing.unpack(frames[0])
 
 
 async def delayed_handshakes(stage, _):
@@ -498,6 +517,45 @@ async def displaced_by_a_writer(stage, _):
 
 def test_an_original_is_refused_but_not_marked_if_its_copy_has_made_commits():
     run(displaced_by_a_writer)
+
+
+@both_modes
+def test_a_copy_that_comes_and_goes_while_the_original_is_paused_does_not_get_it_marked(mode):
+    async def script(stage, _):
+        await write(stage, "v")
+        with stage.paused(3):
+            twin = start_copy(stage, 3, stage.server(3).drive.take_image())
+            await asyncio.sleep(1)
+            twin.kill()
+            await asyncio.sleep(6)
+        await asyncio.sleep(5)
+        for _ in range(2):
+            await stage.restart(3)
+            await asyncio.sleep(3)
+        await assert_healthy(stage, b"v")
+
+    run(script, mode)
+
+
+@both_modes
+def test_the_latest_disk_is_accepted_after_an_outdated_one_was_tried_during_an_upgrade(mode):
+    async def script(stage, _):
+        await write(stage, "old")
+        outdated = take_images(stage, 3)
+        await stage.restart(3)
+        await write(stage, "new")
+        await stage.stop(1, 2, 3)
+        for database in (outdated[3].database, *[server.drive.database for server in stage.cluster.servers]):
+            # Earlier releases store neither.
+            database.metadata = {k: v for k, v in database.metadata.items() if k not in ("starts", "peer_sightings")}
+        latest = take_images(stage, 3)
+        await stage.start(1, 2)
+        restore(stage, outdated)
+        await until_only_marked(stage, 3)
+        restore(stage, latest)
+        await assert_healthy(stage, b"new")
+
+    run(script, mode)
 
 
 async def started_together(stage, _):
