@@ -98,10 +98,14 @@ class Survivor(ABC):
         if met is None or seen is None or not met.incarnation:
             return False
         starts = evidence.load_starts(other.storage.metadata, Start(met.incarnation, met.nonce, met.start_commits))
-        earlier = [each for each in starts if each.incarnation < met.incarnation]
+        starts = (*[each for each in starts if each.incarnation < met.incarnation], starts[-1])
         # An earlier incarnation is only the past of the sighted one.
         is_later = met.incarnation >= seen.incarnation > 0 and met.nonce != seen.nonce
-        return is_later and bool(evidence.find_loss([*earlier, starts[-1]], met.commits, seen))
+        if not (is_later and evidence.find_loss(starts, met.commits, seen)):
+            return False
+        # A disk that has committed nothing since it was restored has not voted, so there is no history to follow.
+        since = [each.commits for each in starts if each.incarnation >= seen.incarnation and each.nonce != seen.nonce]
+        return bool(other.damage.problems) or max(met.commits, other.storage.boundary()) > since[0]
 
     def _sighting_of(self, other: "Survivor") -> Sighting | None:
         return evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)

@@ -24,9 +24,11 @@ from harness.waiting import eventually
 import paxoskv.sync
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.slots import key_slot
+from paxoskv.server.peers import evidence
 from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local import launcher
+from paxoskv.wire.peer import Sighting
 
 pytestmark = pytest.mark.extended
 RECOVER = "docs/guides/recover.md"
@@ -36,6 +38,10 @@ EXIT_S = 60
 
 def connect(cluster, *nodes):
     return paxoskv.sync.connect([cluster.endpoints[node - 1] for node in nodes], discover=False, timeout=60)
+
+
+async def open_storage(data):
+    return await SqliteStorage.open(data, datafile.read_identity(data / datafile.FILE))
 
 
 def take_images(cluster, *nodes):
@@ -182,7 +188,7 @@ def test_salvage_leaves_out_a_node_that_has_joined_the_restored_ones(tmp_path, m
 
 def test_salvage_follows_the_newer_map_of_a_joining_node_if_no_disk_was_restored(tmp_path):
     async def mark_as_joining(data):
-        storage = await SqliteStorage.open(data, datafile.read_identity(data / datafile.FILE))
+        storage = await open_storage(data)
         await storage.remember(lambda membership: replace(membership, joining=True))
         await storage.close()
 
@@ -195,3 +201,22 @@ def test_salvage_follows_the_newer_map_of_a_joining_node_if_no_disk_was_restored
         eventually(lambda: not any(each["membership"]["moving"] for each in kv.status() if each["up"]))
     asyncio.run(mark_as_joining(tmp_path / "node-4"))
     assert salvage(tmp_path, 1, 4)[0] == dict.fromkeys(KEYS, b"new")
+
+
+def test_salvage_keeps_a_node_that_has_only_accepted_the_handshake_of_a_restored_one(tmp_path):
+    async def record_handshake():
+        """Do what node 2 does if node 3 dials it first, and exits before it votes."""
+        restored, peer = [await open_storage(tmp_path / f"node-{node}") for node in (3, 2)]
+        seen = Sighting(restored.uuid, restored.incarnation, 1, restored.boundary(), restored.boundary())
+        await peer.save_metadata(evidence.to_metadata((), {3: seen}))
+        await restored.close()
+        await peer.close()
+
+    with running_cluster(tmp_path) as cluster:
+        cluster.stop(2)
+        write_after_images(cluster, 3)
+    shutil.rmtree(tmp_path / "node-3")
+    (tmp_path / "image-3").rename(tmp_path / "node-3")
+    asyncio.run(record_handshake())
+    [outdated] = salvage(tmp_path, 1, 2, 3)[2]["outdated_directories"]
+    assert outdated["directory"].endswith("node-3")
