@@ -19,6 +19,8 @@ class Condition(Struct):
     restore_unfinished: bool = False
     lacks_keys: bool = False
     """A move has finished without this node, which is still copying its slots."""
+    move_waits_for: tuple[int, ...] = ()
+    """The nodes that hold up a move, as far as this node can see."""
     lagging_followers: tuple[int, ...] = ()
     """The replicas that it knows to lag. A Raft leader names followers. A Paxos node names any replica, even itself."""
     lag_keys: tuple[tuple[int, int], ...] = ()

@@ -52,6 +52,7 @@ class MoveWatch:
         context, joint = self._context, self._context.cluster_map
         if joint.epoch != self._epoch:
             self._epoch, self._reports, self._wait = joint.epoch, {}, Wait()
+            context.vitals.move_waits_for = ()
         if joint.move is None:
             return
         now, handover = context.now(), self._driver.engine.handover
@@ -61,6 +62,7 @@ class MoveWatch:
             if node not in self._reports or self._reports[node][0] != report:
                 self._reports[node] = (report, now)
         previous, self._wait = self._wait, self._explain(joint, handover.live_nodes(now))
+        context.vitals.move_waits_for = self._wait.nodes
         if self._wait.nodes and self._wait != previous:
             context.log.warning("move waits", reason=self._wait.reason)
         elif previous.nodes and not self._wait.nodes:

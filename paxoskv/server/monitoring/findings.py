@@ -48,7 +48,8 @@ KINDS: Final = {
     "no-quorum": Kind(
         CRITICAL,
         "Some or all keys are unavailable",
-        "Start or reconnect the missing nodes. If their disks are lost, use `paxoskv salvage` or a backup.",
+        "Start or reconnect the missing nodes. If their disks are lost, or their logs say that they have lost votes, "
+        "keep all other data directories and use `paxoskv salvage` (docs/guides/recover.md) or a backup.",
     ),
     "no-leader": Kind(
         CRITICAL,
@@ -92,6 +93,11 @@ KINDS: Final = {
         "The node refuses writes with a TTL, and locks",
         "Synchronize the clocks, and start the missing nodes.",
     ),
+    "move-waiting": Kind(
+        WARNING,
+        "A move cannot finish without the node. Meanwhile other changes are refused, and no Paxos node can catch up",
+        "Restore the node, or cancel the move with `paxoskv member abort`. `paxoskv member list` has the details.",
+    ),
     "node-down": Kind(
         WARNING,
         "The node does not answer, so its keys have one copy fewer",
@@ -107,7 +113,7 @@ KINDS: Final = {
         WARNING,
         "The node has not caught up since an outage, or is more than about 2 s behind, so it adds no fault tolerance",
         "Wait before you stop another node. If the estimate does not fall, check the node's disk and links, start "
-        "the nodes that are down, and let any move finish.",
+        "the nodes that are down, and finish or abort any move.",
     ),
     "link-broken": Kind(
         WARNING,
@@ -168,8 +174,9 @@ KINDS: Final = {
     "replicas-share-host": Kind(
         WARNING,
         "One host has so many replicas of some keys that its failure would make them unavailable",
-        "Use at least three hosts, and move a node to a new one if necessary. Give all nodes of a host the same `zone` "
-        "in cluster.toml, increment its `epoch`, and run `paxoskv member apply`.",
+        "With fewer than three hosts, first move a node to a new one: `paxoskv serve --join ... --replace ID --zone "
+        "NEW`. Otherwise give each host's nodes a `zone` of their own in cluster.toml, increment its `epoch`, and run "
+        "`paxoskv member apply`.",
         is_notice=True,
     ),
     "replicas-share-zone": Kind(
@@ -243,6 +250,8 @@ def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> 
     conditions = {each.node: each.condition for each in view.reports if each.condition and each.is_running}
     if any(each.restore_unfinished for each in conditions.values()):
         yield finding("restore-unfinished", None, "a restore is unfinished, so keys are missing")
+    for node in sorted({node for each in conditions.values() for node in each.move_waits_for if view.is_moving}):
+        yield finding("move-waiting", node, f"a move waits for node {node}")
     copies = min(map(len, view.replica_sets), default=0)
     if copies < 3 <= len(view.reports) and not view.is_moving:
         yield finding("too-few-replicas", None, f"each key has only {'one copy' if copies == 1 else 'two copies'}")

@@ -9,9 +9,11 @@ from harness.mutants import MethodMutant, Mutant, planted
 from paxoskv.cli.cluster.member import _Progress, _show_members
 from paxoskv.client.admin import members
 from paxoskv.core.errors import Unavailable
+from paxoskv.server.monitoring.health import judge
 from paxoskv.sim.system.disk import CHANNELS
 from paxoskv.wire.members import Remove, Replace, SetReplicas
 from sim.system.scripted import run
+from sim.system.test_lagging import ask
 
 pytestmark = pytest.mark.extended
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -86,6 +88,23 @@ def test_a_replacement_waits_for_a_dead_successor_and_can_be_aborted(mode, cuts_
             await members.begin_change(kv, Remove((1,)), dry_run=True)
         await check_aborts(stage, kv, (1, 2, 3))
         assert stage.server(3).is_running
+
+    run(script, mode)
+
+
+@MODES
+def test_health_names_the_node_that_a_move_waits_for(mode):
+    async def awaited_nodes(stage):
+        return [each.node for each in judge(await ask(stage)).findings if each.kind == "move-waiting"]
+
+    async def script(stage, kv):
+        successor = await begin_replacement(stage, kv)
+        assert await awaited_nodes(stage) == []
+        successor.kill()
+        await check_waits(stage, (4,))
+        assert await awaited_nodes(stage) == [4]
+        await check_aborts(stage, kv, (1, 2, 3))
+        assert await awaited_nodes(stage) == []
 
     run(script, mode)
 
