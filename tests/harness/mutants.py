@@ -571,7 +571,7 @@ PAXOS_JOINING = (
 )
 
 # No simulation uses up a ballot's million steps. LEAP skips to the last few, which is harmless by itself.
-_HAS_STEPS = "if draft.step + wanted > ballots.STEP_MAX:"
+_HAS_STEPS = "if draft.step + wanted > ballots.STEP_MAX or"
 _LEAP = "if 0 < draft.step < 1000:\n        draft.step = ballots.STEP_MAX - 63\n    "
 LEAP = Mutant("steps are left out", "none", _PROPOSER + "_ensure_capacity", _HAS_STEPS, _LEAP + _HAS_STEPS)
 # Not run against transcripts, where skipping steps alone would change the output.
@@ -581,7 +581,7 @@ PAXOS_STEPS = (
         "A3",
         _PROPOSER + "_ensure_capacity",
         _HAS_STEPS,
-        _LEAP + "if draft.step + 1 > ballots.STEP_MAX:",
+        _LEAP + "if draft.step + 1 > ballots.STEP_MAX or",
     ),
 )
 

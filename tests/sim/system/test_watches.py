@@ -401,10 +401,11 @@ def test_a_key_whose_write_is_stuck_silences_no_other():
         for _ in range(2):
             await asyncio.sleep(0.5)
             await survivor.put(stuck, "old")
-        stage.cluster.servers[0].kill()
-        stage.cluster.servers[1].drive.hung_until[JOURNAL] = stage.world.scheduler.now + 20
+        for server in stage.cluster.servers[:2]:
+            server.drive.hung_until[JOURNAL] = stage.world.scheduler.now + 20
         with pytest.raises(paxoskv.OutcomeUnknown):
             await survivor.put(stuck, "new", timeout=0.5)
+        stage.cluster.servers[0].kill()  # Only now, since a node that loses a peer gives up its keys' ballots.
         await survivor.close()
         await follow(watch, state, 5)
         await kv.put_many(dict.fromkeys(reachable, "new"))

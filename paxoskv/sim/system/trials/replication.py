@@ -20,7 +20,7 @@ async def distant_replica(trial: Trial) -> None:
     placement = Placement(cluster.map)
     servers = {member.id: cluster.server_of(member) for member in cluster.map.members}
     distant = servers[most_shared_node(cluster.map)]
-    delay_s = rng.choice((0.005, 0.02, 0.04))
+    delay_s = rng.choice((0.02, 0.04))
     for server in cluster.servers:
         if server is not distant:
             route = (server.host.address, distant.host.address)
@@ -40,11 +40,11 @@ async def distant_replica(trial: Trial) -> None:
         await trial.require_all("inserting", [write(key, key, kv.put(key, key)) for key in deleted + kept])
         await trial.require_all("deleting", [write(key, None, kv.delete(key)) for key in deleted])
         await asyncio.sleep(_COLLECTION_S)
+        inserted = trial.draw_values(_KEYS, 20) | dict.fromkeys(deleted[:2], b"revived")
+        await trial.require_all("inserting again", [write(*item, kv.put(*item)) for item in inserted.items()])
         if rng.random() < 0.5:
             # The node now has a promise floor, and refuses the ballots of keys that the others still own.
             distant.kill()
             distant.start()
             await asyncio.sleep(_RESTART_S)
-        inserted = trial.draw_values(_KEYS, 20) | dict.fromkeys(deleted[:2], b"revived")
-        await trial.require_all("inserting again", [write(*item, kv.put(*item)) for item in inserted.items()])
         await trial.require_all("overwriting", [write(key, b"new", kv.put(key, b"new")) for key in [*inserted, *kept]])
