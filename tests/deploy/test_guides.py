@@ -266,7 +266,7 @@ def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
     restore=("backup", r"^paxoskv restore [\w.]+$"),
     start_over=("backup", r"^paxoskv (restore --abandon|delete )"),
     copy=("backup", r"^paxoskv (export|import) "),
-    salvage=("recover", r"^paxoskv salvage "),
+    salvage=("recover", r"^paxoskv salvage data/"),
 )
 def test_a_backup_and_salvaged_directories_restore_the_keys(steps, hosts):
     def start_cluster():

@@ -4,6 +4,7 @@ import asyncio
 import json
 
 import pytest
+from harness.manual import example
 from harness.mutants import MethodMutant, Mutant, planted
 
 from paxoskv.cli.cluster.member import _Progress, _show_members
@@ -82,7 +83,7 @@ def test_a_replacement_waits_for_a_dead_successor_and_can_be_aborted(mode, cuts_
     async def script(stage, kv):
         (await begin_replacement(stage, kv)).kill(cuts_power)
         reason = await check_waits(stage, (4,))
-        assert all(part in reason for part in ("node 4 is unreachable", "copies on node 3", "--replace 4"))
+        assert reason == example("docs/guides/scale.md", "the move waits because").strip()
         await kv.put("during", "the wait")
         with pytest.raises(Unavailable, match="node 4 is unreachable"):
             await members.begin_change(kv, Remove((1,)), dry_run=True)
