@@ -105,7 +105,9 @@ def _open_damaged(path: Path) -> sqlite3.Connection:
 
 def _read_meta(path: Path, source: sqlite3.Connection) -> dict[str, Any]:
     try:
-        meta = integrity.read_meta(path, source)  # First, because a later feature may have changed the tables.
+        meta = integrity.read_meta(path, source)
+        # A later feature may have changed the tables, which is not damage.
+        integrity.check_features(path, meta)
         integrity.check_tables(path, source)
         return meta
     except _READ_ERRORS as error:

@@ -37,7 +37,6 @@ from paxoskv.server.peers import evidence
 from paxoskv.storage.database import schema
 from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.sqlite import SqliteStorage
-from paxoskv.wire.peer import Sighting, Start
 
 _FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
 _SLICE_RECORDS: Final = 1024
@@ -85,30 +84,25 @@ class Survivor(ABC):
 
     def find_loss(self, other: "Survivor") -> str:
         """Return this node's proof that the other directory has lost votes, or "". The two may never have met."""
-        seen = self._sighting_of(other)
+        seen = evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)
         if seen is None:
             return ""
-        # Opening the copy was a start. Damage is judged separately, so its count of commits is not held against it.
-        commits = sys.maxsize if other.damage.problems else other.storage.boundary()
-        return evidence.find_loss_offline(other.storage.metadata, other.storage.incarnation, commits, seen)
+        # Opening the copy was a start.
+        return evidence.find_loss_offline(other.storage.metadata, other.storage.incarnation, other._commits(), seen)
 
     def has_followed(self, other: "Survivor", witness: "Survivor") -> bool:
-        """Whether this node has accepted a process of `other` that the witness would have refused."""
-        met, seen = self._sighting_of(other), witness._sighting_of(other)
-        if met is None or seen is None or not met.incarnation:
+        """Whether this node may have voted with a process of `other` that the witness would have refused."""
+        met, seen = [
+            evidence.load_sightings(each.storage.metadata, each.storage.peers).get(other.node)
+            for each in (self, witness)
+        ]
+        if met is None or seen is None:
             return False
-        starts = evidence.load_starts(other.storage.metadata, Start(met.incarnation, met.nonce, met.start_commits))
-        starts = (*[each for each in starts if each.incarnation < met.incarnation], starts[-1])
-        # An earlier incarnation is only the past of the sighted one.
-        is_later = met.incarnation >= seen.incarnation > 0 and met.nonce != seen.nonce
-        if not (is_later and evidence.find_loss(starts, met.commits, seen)):
-            return False
-        # A disk that has committed nothing since it was restored has not voted, so there is no history to follow.
-        since = [each.commits for each in starts if each.incarnation >= seen.incarnation and each.nonce != seen.nonce]
-        return bool(other.damage.problems) or max(met.commits, other.storage.boundary()) > since[0]
+        return evidence.has_voted_after_loss(other.storage.metadata, other._commits(), met, seen)
 
-    def _sighting_of(self, other: "Survivor") -> Sighting | None:
-        return evidence.load_sightings(self.storage.metadata, self.storage.peers).get(other.node)
+    def _commits(self) -> int:
+        """Return the most commits that the directory may have had. Damage is judged separately."""
+        return sys.maxsize if self.damage.problems else self.storage.boundary()
 
     @abstractmethod
     async def recover(self) -> None:

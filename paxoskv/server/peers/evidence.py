@@ -95,6 +95,17 @@ def find_loss_offline(metadata: Mapping[str, str], incarnation: int, commits: in
     return find_loss(load_starts(metadata, Start(incarnation, nonce=-1, commits=commits)), commits, seen)
 
 
+def has_voted_after_loss(metadata: Mapping[str, str], commits: int, met: Sighting, seen: Sighting) -> bool:
+    """Whether one peer has `met` a stopped node after it lost what another has `seen`, and it has committed since."""
+    # An earlier incarnation is only the past of the sighted one.
+    if not met.incarnation >= seen.incarnation > 0 or met.nonce == seen.nonce:
+        return False
+    *stored, current = load_starts(metadata, Start(met.incarnation, met.nonce, met.start_commits))
+    starts = [*[each for each in stored if each.incarnation < met.incarnation], current]
+    first = next(each for each in starts if each.incarnation >= seen.incarnation and each.nonce != seen.nonce)
+    return bool(find_loss(starts, met.commits, seen)) and max(met.commits, commits) > first.commits
+
+
 def find_loss_in_log(term: int, last_index: int, seen: Sighting) -> str:
     """Return the proof that a Raft log lacks entries which it has acknowledged, or "".
 

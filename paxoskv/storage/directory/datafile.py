@@ -106,7 +106,9 @@ def read_offline(path: Path, identity: Identity | None = None) -> dict[str, Any]
     """
     check_sqlite_version()
     integrity.read_header_format(path)
-    return integrity.check_content(path, path.stat().st_size, identity)
+    meta = integrity.check_content(path, path.stat().st_size, identity)
+    integrity.check_features(path, meta)
+    return meta
 
 
 def check(path: Path, identity: Identity) -> Membership:

@@ -57,7 +57,7 @@ def _check_format(path: Path, version: int) -> None:
         )
 
 
-def _check_features(path: Path, meta: Mapping[str, Any]) -> None:
+def check_features(path: Path, meta: Mapping[str, Any]) -> None:
     """Raise NeedsNewerRelease if the records may be in a form that this release would misread."""
     enabled = meta.get(schema.METADATA_PREFIX + "features", "").split()
     if unknown := sorted(set(enabled).difference(features.ALL, features.ON_DEMAND, [features.LOGIN])):
@@ -131,13 +131,13 @@ def check_tables(path: Path, connection: sqlite3.Connection) -> None:
 
 
 def read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
-    """Return the `meta` rows after verifying their checksums, types and features."""
+    """Return the `meta` rows after verifying their checksums and types."""
     meta: dict[str, Any] = {}
     rows = connection.execute("SELECT name, value, crc FROM meta").fetchall()
-    # Damage to another row must not hide a later release's feature, since damage may be skipped.
-    _check_features(path, {name: value for name, value, crc in rows if checksum.is_meta(name, value, crc)})
     for name, value, crc in rows:
         if not checksum.is_meta(name, value, crc):
+            # Damage may be skipped, so it must not hide a later release's feature.
+            check_features(path, {row[0]: row[1] for row in rows if checksum.is_meta(*row)})
             raise damaged_row(path, "meta", f"{name!r}")
         meta[name] = value
     for name, kind in schema.META_TYPES.items():
