@@ -59,6 +59,9 @@ class Recovery:
                 return
             if current.move is None:
                 world.marks["recovered by replacement"] += 1
+                if world.scenario.nodes == 1 == lost[0]:
+                    # The only founder's file lists no peer, so with an empty disk it has founded another cluster.
+                    cluster.server_of(next(each for each in current.members if each.id == 1)).kill()
                 cluster.add_joiner(replaces=lost[0])
                 remedy = f"`serve --join --replace {lost[0]}`"
             elif self._move_needs_lost_node() and not await self._map_changes(_STUCK_MOVE_S):

@@ -166,3 +166,10 @@ def test_a_node_whose_write_fails_as_the_faults_end_is_restarted(monkeypatch):
 
     monkeypatch.setattr(Nemesis, "heal", heal_too_late)
     assert simulate(replace(draw(0, "paxos", nodes=3), faults=(), ambush=0.0, duration_s=0.5)).failure is None
+
+
+@pytest.mark.extended
+def test_a_sole_founder_that_returns_empty_is_stopped_and_replaced():
+    report = SystemSimulations("raft").simulate(739)
+    assert report.failure is None
+    assert report.marks["recovered by replacement"]
