@@ -35,6 +35,7 @@ from paxoskv.paxos.messages import (
     TakeOver,
     Versions,
 )
+from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.register import highest_timestamp
 
 _SPLITS_PROMISES: Final = Probe("promises split", "paxos")
@@ -83,6 +84,7 @@ class AcceptorService:
         acceptor = self._acceptor
         answers: list[Message] = []
         wait = 0
+        is_large = sender != self._context.node and sum(map(len, message.accept_registers)) > LARGE_BYTES
         refusals: list[Refusal] = []
         if type(message) is TakeOver:
             self._result_cache.prepared(message.accept_keys)
@@ -121,7 +123,7 @@ class AcceptorService:
         if wait == acceptor.store.sequence:
             self._durability.journal(message)
         is_sent = self._durability.reply_when_durable(wait, sender, answers)
-        if not is_sent and refusals:
+        if not is_sent and (refusals or is_large):
             self._durability.reply_now(sender, [Refused(message.number, tuple(refusals))])
 
     def on_reads(self, sender: int, message: Reads) -> None:

@@ -18,7 +18,7 @@ _PENDING_MAX: Final = 32
 _LOGGED_REFUSALS_MAX: Final = 1000
 # A frame that takes this long to arrive delays the sender's replies enough for the engine to suspect it.
 _PARTIAL_FRAME_S: Final = 0.005
-# Minimum interval between receipts. It must be well below the time after which the sender suspects a stall.
+# Usual interval between receipts. It must be well below the time after which the sender suspects a stall.
 _RECEIPT_S: Final = 0.1
 
 
@@ -97,6 +97,8 @@ class PeerConnection(asyncio.Protocol):
         self._valid_header: peer.Header | None = None
         self._partial_since = 0.0
         """When the incomplete frame began or was last reported; 0 if there is none."""
+        self._is_frame_slow = False
+        """Whether the incomplete frame has been reported."""
         self._remote_host = "?"
         self._timer: asyncio.TimerHandle | None = None
         """The handshake's timeout, and later the end of the interval after a receipt."""
@@ -130,7 +132,7 @@ class PeerConnection(asyncio.Protocol):
         try:
             bodies = self._frames.feed(data)
             if bodies:
-                self._partial_since = 0.0
+                self._partial_since, self._is_frame_slow = 0.0, False
             else:
                 self._report_partial_frame()
             for body in bodies:
@@ -160,6 +162,11 @@ class PeerConnection(asyncio.Protocol):
         elif self._hello is not None and now - self._partial_since > _PARTIAL_FRAME_S:
             self._partial_since = now
             self._host.on_partial_frame(self._hello.node)
+            if not self._is_frame_slow and self._timer is not None:
+                # The sender's clients hedge unless it can report the transfer, so the first receipt must not wait.
+                self._timer.cancel()
+                self._timer = None
+            self._is_frame_slow = True
 
     def _handshake(self, body: bytes) -> None:
         _, hello = peer.parse_hello(framing.unpack(body))

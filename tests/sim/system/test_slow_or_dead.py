@@ -15,6 +15,7 @@ from paxoskv.client.requests.kinds import KeyRequest
 from paxoskv.client.transactions.execution import begin_hold
 from paxoskv.core import operations
 from paxoskv.core.errors import OutcomeUnknown
+from paxoskv.sim.system.seeds import SystemSimulations
 from paxoskv.sim.system.world import new_client
 from sim.system import scripted
 from sim.system.scripted import run
@@ -187,6 +188,65 @@ def test_a_value_that_needs_most_of_the_timeout_to_reach_the_peers_is_sent_once(
         assert stage.sent_bytes() - sent < 1.2 * 300_000
 
     run(script, mode)
+
+
+@both_modes
+def test_values_are_not_repeated_while_one_peer_has_a_thin_link_and_the_other_a_slow_commit(mode):
+    simulations = SystemSimulations(mode)
+    assert simulations.configuration(990).trial == "thin-peers"
+    assert simulations.simulate(990).failure is None
+
+
+@catches(
+    "progress",
+    "late first receipt",
+    "server.peers.listener:PeerConnection._report_partial_frame",
+    "not self._is_frame_slow",
+    "False",
+)
+def test_a_node_knows_of_a_slow_transfer_at_once_even_if_it_has_just_got_a_receipt():
+    async def script(stage, kv):
+        stage.limit_bandwidth(10 * THIN, 3)
+        async with stage.through(1) as first:
+            for number in range(5):
+                await first.put("small", "v")
+                await first.put(f"large/{number}", bytes(300_000))
+                await stage.until(lambda: stage.server(1).node.peers.links[3].is_transferring, within_s=0.03)
+                await asyncio.sleep(1)
+
+    run(script)
+
+
+@catches("progress", "arrival ignored", "paxos.propose.rounds:Rounds._may_answer", "since is not None", "False")
+def test_a_large_value_is_not_resent_to_replicas_that_wait_for_their_disks():
+    async def script(stage, kv):
+        async with stage.through(1) as first:
+            await warm_up(first)
+            for node in (2, 3):
+                stage.server(node).drive.hung_until["journal"] = stage.now + 0.8
+            sent = stage.sent_bytes(1)
+            await first.put("k", bytes(300_000))
+            await asyncio.sleep(2)
+            assert stage.sent_bytes(1) - sent < 2.2 * 300_000
+
+    run(script)
+
+
+def test_a_large_value_is_resent_if_the_votes_that_follow_its_arrival_are_lost():
+    async def script(stage, kv):
+        async with stage.through(1) as first:
+            await warm_up(first)
+            for node in (2, 3):
+                stage.server(node).drive.hung_until["journal"] = stage.now + 0.2
+            write = asyncio.ensure_future(first.put("k", bytes(300_000)))
+            await asyncio.sleep(0.1)
+            for node in (2, 3):
+                stage.server(node).node.driver.engine.durability.peer_restarted(1)  # Drops the replies.
+            await asyncio.sleep(0.5)
+            assert not write.done()
+            await asyncio.wait_for(write, 1)
+
+    run(script)
 
 
 @pytest.mark.extended
