@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from paxoskv.core.probes import Probe
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.admission.pending_loads import PendingLoads, changes_bytes
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.forward.recent_lookups import RecentLookups
@@ -84,7 +84,6 @@ class AcceptorService:
         acceptor = self._acceptor
         answers: list[Message] = []
         wait = 0
-        is_large = sender != self._context.node and sum(map(len, message.accept_registers)) > LARGE_BYTES
         refusals: list[Refusal] = []
         if type(message) is TakeOver:
             self._result_cache.prepared(message.accept_keys)
@@ -123,13 +122,16 @@ class AcceptorService:
         if wait == acceptor.store.sequence:
             self._durability.journal(message)
         is_sent = self._durability.reply_when_durable(wait, sender, answers)
-        if not is_sent and (refusals or is_large):
+        if not is_sent and refusals:
             self._durability.reply_now(sender, [Refused(message.number, tuple(refusals))])
+        if not is_sent and sender != self._context.node and changes_bytes(message) > LARGE_BYTES:
+            self._durability.track_large_batch(wait, sender, message.number)
 
     def on_reads(self, sender: int, message: Reads) -> None:
         """Reply with the durable version of each key."""
         if not message.keys:
             # An empty read is a ping. It is not load, so it does not slow a move down.
+            self._durability.report_large_batches(sender)
             self._context.send(sender, Versions(message.number, (), 0))
             return
         self._context.requests += 1

@@ -15,6 +15,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import (
     JournalEntry,
     Message,
+    Refused,
 )
 from paxoskv.paxos.vote_store import VoteStore
 
@@ -33,6 +34,8 @@ class Durability(Component):
         self._iteration_bytes = 0
         self._held: deque[tuple[int, int, list[Message]]] = deque()
         """Replies that wait for a commit: (sequence number, recipient, messages)."""
+        self._large_batches: dict[int, dict[int, int]] = {}
+        """By peer and batch number: the sequence number that the reply to a large batch waits for."""
         self._backlog: deque[tuple[int, int, float]] = deque()
         """Uncommitted journal rows, oldest first: (sequence number, size, time written)."""
         self._backlog_bytes = 0
@@ -76,6 +79,15 @@ class Durability(Component):
         self._held.append((sequence, peer, messages))
         return False
 
+    def track_large_batch(self, sequence: int, peer: int, number: int) -> None:
+        """Remember, until row `sequence` is committed, that a held reply belongs to a large batch."""
+        self._large_batches.setdefault(peer, {})[number] = sequence
+
+    def report_large_batches(self, peer: int) -> None:
+        """Name the peer's large batches that wait for a commit. The answer to its ping would suggest their loss."""
+        for number in self._large_batches.get(peer, {}):
+            self._context.send(peer, Refused(number, ()))
+
     def reply_now(self, peer: int, messages: list[Message]) -> None:
         """Send replies that depend on no uncommitted change."""
         for message in messages:
@@ -99,6 +111,9 @@ class Durability(Component):
         backlog = self._backlog
         while backlog and backlog[0][0] <= sequence:
             self._backlog_bytes -= backlog.popleft()[1]
+        for batches in self._large_batches.values():
+            for number in [number for number, awaited in batches.items() if awaited <= sequence]:
+                del batches[number]
         held = self._held
         while held and held[0][0] <= sequence:
             _, peer, messages = held.popleft()
@@ -107,3 +122,4 @@ class Durability(Component):
     def peer_restarted(self, peer: int) -> None:
         """Drop replies to the peer's previous incarnation (B9)."""
         self._held = deque(held for held in self._held if held[1] != peer)
+        self._large_batches.pop(peer, None)

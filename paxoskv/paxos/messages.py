@@ -109,7 +109,7 @@ class Promised(Fields, tag=2):
 class Refused(Fields, tag=3):
     """Refusals sent ahead of the full reply, since they need not wait for a commit (D1).
 
-    A large batch gets this reply even without refusals, so that it is not resent during a slow commit. It is no vote.
+    Without refusals, it precedes the answer to a ping, and says that a large batch waits for its commit. It is no vote.
     """
 
     number: Number

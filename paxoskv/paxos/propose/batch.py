@@ -177,7 +177,6 @@ class ProposalBatch:
         "acks",
         "attempt",
         "bytes",
-        "committing_since",
         "fast_accepts",
         "fast_prepares",
         "group",
@@ -211,8 +210,6 @@ class ProposalBatch:
         self.sent_at = now
         self.resent_at: dict[int, float] | None = None
         """Time of the last retransmission, by node."""
-        self.committing_since: dict[int, float] | None = None
-        """By node: when it reported that it has this large batch and waits for its disk."""
         self.is_take_over = outbox.kind == TAKE_OVER
         self.unconfirmed = message if type(message) is TakeOver else None
         """The take-over, until a peer has answered it."""
@@ -275,11 +272,6 @@ class ProposalBatch:
     def resent(self, node: int, now: float) -> None:
         """Record a retransmission to `node`."""
         self.resent_at = {**(self.resent_at or {}), node: now}
-
-    def record_arrival(self, node: int, now: float) -> None:
-        """Record that `node` has the batch, and will answer after its commit."""
-        if self.bytes > LARGE_BYTES:
-            self.committing_since = {**(self.committing_since or {}), node: now}
 
     def sent_to_at(self, node: int) -> float:
         """Return when the batch was last sent to `node`."""

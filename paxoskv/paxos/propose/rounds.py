@@ -215,10 +215,12 @@ class Rounds:
         return True
 
     def on_refused(self, sender: int, message: Refused) -> None:
-        """Handle refusals that were sent ahead of the full reply."""
+        """Handle refusals that were sent ahead of the full reply, or the report that the batch waits for a commit."""
         batch = self.batches.get(message.number)
         if batch is not None:
-            batch.record_arrival(sender, self._context.now)
+            if not message.exceptions and batch.bytes > LARGE_BYTES:
+                # The replica has the batch. As after a retransmission, only a later ping can show that it is lost.
+                batch.resent(sender, self._context.now)
             for refusal in message.exceptions:
                 self._refused(batch, refusal)
             if not batch.acks.has_quorum():
@@ -284,8 +286,6 @@ class Rounds:
         for batch in self.batches.values():
             if not batch.acks.has_vote(peer):
                 batch.wake = now
-                if batch.committing_since is not None:
-                    batch.committing_since.pop(peer, None)
                 if batch.fast_prepares is not None:
                     batch.fast_prepares.wake = now
 
@@ -311,7 +311,9 @@ class Rounds:
                 continue  # Retried at the next tick.
             is_large = batch.bytes > LARGE_BYTES
             awaited = [node for node in lagging if node in context.up]
-            lost = [node for node in awaited if not self._may_answer(batch, node)]
+            lost = [
+                node for node in awaited if not self._detector.is_in_transit(node, batch.sent_to_at(node), is_large)
+            ]
             if is_large and awaited and not lost and not votes_again:
                 batch.wake = now  # Look at the probes again at the next tick.
                 continue
@@ -329,15 +331,6 @@ class Rounds:
         for message in votes:
             # The local acceptor drops requests under backpressure, so it needs retransmissions too.
             self._vote(message)
-
-    def _may_answer(self, batch: ProposalBatch, node: int) -> bool:
-        """Whether the batch may be in transit to the replica or waiting for its disk, so that a copy would not help."""
-        context = self._context
-        since = (batch.committing_since or {}).get(node)
-        # The wait for a commit is bounded, because its reply can be lost.
-        if since is not None and context.now - since < context.timeout(context.timing.timeout_s_max):
-            return True
-        return self._detector.is_in_transit(node, batch.sent_to_at(node), batch.bytes > LARGE_BYTES)
 
     def _extend_wait(self, batch: ProposalBatch, lagging: list[int]) -> bool:
         """Reschedule a batch that has nothing to resend, if late replies are still useful. Returns whether they are."""
@@ -362,14 +355,14 @@ class Rounds:
         return sum([len(batch.keys_missed_by(peer)) for batch in old if peer in batch.group.nodes])
 
     def _is_arriving(self, batch: ProposalBatch, lagging: list[int]) -> bool:
-        """Whether a large batch may still be answered by every reachable replica that has not done so."""
+        """Whether a large batch may still be in transit to every reachable replica that lacks it."""
         context = self._context
         awaited = [node for node in lagging if node in context.up]
         return (
             batch.bytes > LARGE_BYTES
             and bool(awaited)
             and context.now - batch.sent_at < _ARRIVAL_S_MAX
-            and all([self._may_answer(batch, node) for node in awaited])
+            and all([self._detector.is_in_transit(node, batch.sent_to_at(node), True) for node in awaited])
         )
 
     def _hand_off(self, batch: ProposalBatch) -> None:

@@ -85,7 +85,7 @@ _IGNORED: Final[dict[type, str]] = {
     ProposalBatch: "_accepts_by_key _preparing_by_key bytes group resent_at",
     Bootstrap: "_acceptor _context _page_requests counters",
     Context: "_batch_number placement requests timing unreachable",
-    Durability: "_backlog _backlog_bytes _context _iteration_bytes _store",
+    Durability: "_backlog _backlog_bytes _context _iteration_bytes _large_batches _store",
     EngineContext: "interests rng scan_budget",
     ExpiredReads: "_context _propose_read",
     FailureDetector: "_cleared _context _probes busy_at",

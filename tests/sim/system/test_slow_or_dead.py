@@ -217,13 +217,16 @@ def test_a_node_knows_of_a_slow_transfer_at_once_even_if_it_has_just_got_a_recei
     run(script)
 
 
-@catches("progress", "arrival ignored", "paxos.propose.rounds:Rounds._may_answer", "since is not None", "False")
-def test_a_large_value_is_not_resent_to_replicas_that_wait_for_their_disks():
+@catches(
+    "progress", "arrival ignored", "paxos.propose.rounds:Rounds.on_refused", "not message.exceptions", "False", (2, 3)
+)
+@pytest.mark.parametrize("slow", [(2, 3), (3,)], ids=["unchosen", "chosen"])
+def test_a_large_value_is_not_resent_to_replicas_that_wait_for_their_disks(slow):
     async def script(stage, kv):
         async with stage.through(1) as first:
             await warm_up(first)
-            for node in (2, 3):
-                stage.server(node).drive.hung_until["journal"] = stage.now + 0.8
+            for node in slow:
+                stage.server(node).drive.hung_until["journal"] = stage.now + 1.5
             sent = stage.sent_bytes(1)
             await first.put("k", bytes(300_000))
             await asyncio.sleep(2)
@@ -232,19 +235,19 @@ def test_a_large_value_is_not_resent_to_replicas_that_wait_for_their_disks():
     run(script)
 
 
+@catches("progress", "reported for ever", "paxos.durability:Durability.committed", "awaited <= sequence", "False")
 def test_a_large_value_is_resent_if_the_votes_that_follow_its_arrival_are_lost():
     async def script(stage, kv):
         async with stage.through(1) as first:
             await warm_up(first)
             for node in (2, 3):
-                stage.server(node).drive.hung_until["journal"] = stage.now + 0.2
+                stage.server(node).drive.hung_until["journal"] = stage.now + 0.4
             write = asyncio.ensure_future(first.put("k", bytes(300_000)))
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.39)
             for node in (2, 3):
-                stage.server(node).node.driver.engine.durability.peer_restarted(1)  # Drops the replies.
-            await asyncio.sleep(0.5)
+                stage.server(node).node.driver.engine.durability._held.clear()
             assert not write.done()
-            await asyncio.wait_for(write, 1)
+            await asyncio.wait_for(write, 0.2)
 
     run(script)
 
