@@ -250,7 +250,15 @@ def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> 
     conditions = {each.node: each.condition for each in view.reports if each.condition and each.is_running}
     if any(each.restore_unfinished for each in conditions.values()):
         yield finding("restore-unfinished", None, "a restore is unfinished, so keys are missing")
-    for node in sorted({node for each in conditions.values() for node in each.move_waits_for if view.is_moving}):
+    # A node also waits for a peer that only it cannot reach. The others finish the move, so the link is the finding.
+    broken = {frozenset(link) for link in view.broken_links()}
+    awaited = {
+        node
+        for reporter, each in conditions.items()
+        for node in each.move_waits_for
+        if view.is_moving and not (node in working and {reporter, node} in broken)
+    }
+    for node in sorted(awaited):
         yield finding("move-waiting", node, f"a move waits for node {node}")
     copies = min(map(len, view.replica_sets), default=0)
     if copies < 3 <= len(view.reports) and not view.is_moving:

@@ -111,6 +111,20 @@ def test_health_names_the_node_that_a_move_waits_for(mode):
 
 
 @MODES
+@pytest.mark.parametrize(("isolated", "awaited"), [(3, []), (4, [4])])
+def test_health_blames_a_running_successor_only_if_it_is_the_node_that_is_cut_off(mode, isolated, awaited):
+    async def script(stage, kv):
+        await kv.put_many({f"large/{number}": bytes(100_000) for number in range(12)})
+        await begin_replacement(stage, kv)
+        with stage.cut_link(isolated, 1), stage.cut_link(isolated, 2), stage.cut_link(3, 4):
+            await asyncio.sleep(8)
+            assert stage.cluster.map.move
+            assert [each.node for each in judge(await ask(stage)).findings if each.kind == "move-waiting"] == awaited
+
+    run(script, mode)
+
+
+@MODES
 def test_a_waiting_move_finishes_when_the_successor_returns(mode):
     async def script(stage, kv):
         successor = await begin_replacement(stage, kv)
