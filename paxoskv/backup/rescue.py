@@ -105,7 +105,8 @@ def _open_damaged(path: Path) -> sqlite3.Connection:
 
 def _read_meta(path: Path, source: sqlite3.Connection) -> dict[str, Any]:
     try:
-        meta = integrity.read_meta(path, source)
+        with integrity.features_before_damage(path, source):
+            meta = integrity.read_meta(path, source)
         # A later feature may have changed the tables, which is not damage.
         integrity.check_features(path, meta)
         integrity.check_tables(path, source)

@@ -19,6 +19,9 @@ FEATURE = schema.upsert_meta({schema.METADATA_PREFIX + "features": "cluster-map 
 CHANGES = {
     "feature": ([FEATURE], "later-feature"),
     "feature beside damage": ([FEATURE, ("UPDATE meta SET crc = crc + 1 WHERE name = 'node'", ())], "later-feature"),
+    "feature beside a missing entry": ([FEATURE, ("DELETE FROM meta WHERE name = 'wal_bytes'", ())], "later-feature"),
+    "feature beside other records": ([FEATURE, ("UPDATE records SET crc = crc + 1", ())], "later-feature"),
+    "feature with a new table": ([FEATURE, ("CREATE TABLE later (x)", ())], "later-feature"),
     "format": ([(f"PRAGMA user_version = {formats.current() + 1}", ())], "newer than format"),
 }
 

@@ -2,12 +2,13 @@
 
 import contextlib
 import sqlite3
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from paxoskv.core import features
 from paxoskv.core.cluster.membership import Identity, Membership
+from paxoskv.core.errors import StorageError
 from paxoskv.storage import fsync
 from paxoskv.storage.database import checksum, schema
 from paxoskv.storage.database.schema import APPLICATION_ID, uri
@@ -67,6 +68,20 @@ def check_features(path: Path, meta: Mapping[str, Any]) -> None:
         )
 
 
+@contextlib.contextmanager
+def features_before_damage(path: Path, connection: sqlite3.Connection) -> Iterator[None]:
+    """If the block fails, report any unknown feature instead. It may explain the damage, which `salvage` can skip."""
+    try:
+        yield
+    except (StorageError, sqlite3.Error, UnicodeDecodeError):
+        connection.text_factory = lambda data: data.decode(errors="replace")  # The check of records discards text.
+        with contextlib.suppress(sqlite3.Error, UnicodeDecodeError):
+            for name, value, crc in connection.execute("SELECT name, value, crc FROM meta"):
+                if checksum.is_meta(name, value, crc):
+                    check_features(path, {name: value})
+        raise
+
+
 def check_content(path: Path, size: int, identity: Identity | None) -> dict[str, Any]:
     """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError."""
     wal = path.with_name(path.name + "-wal")
@@ -81,7 +96,10 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
         if pending:
             # A killed process may not have synced its last commit, which the rebuilt index will include.
             fsync.sync_path(wal)
-        with contextlib.closing(sqlite3.connect(f"{uri(path)}?{flags}", uri=True)) as connection:
+        with (
+            contextlib.closing(sqlite3.connect(f"{uri(path)}?{flags}", uri=True)) as connection,
+            features_before_damage(path, connection),
+        ):
             # Corrupt text may not be valid UTF-8.
             connection.text_factory = lambda data: data.decode(errors="replace")
             # The header is out of date if a migration was committed but not checkpointed.
@@ -136,8 +154,6 @@ def read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
     rows = connection.execute("SELECT name, value, crc FROM meta").fetchall()
     for name, value, crc in rows:
         if not checksum.is_meta(name, value, crc):
-            # Damage may be skipped, so it must not hide a later release's feature.
-            check_features(path, {row[0]: row[1] for row in rows if checksum.is_meta(*row)})
             raise damaged_row(path, "meta", f"{name!r}")
         meta[name] = value
     for name, kind in schema.META_TYPES.items():
