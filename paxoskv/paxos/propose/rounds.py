@@ -32,6 +32,8 @@ from paxoskv.paxos.records import Record, Records
 _PROMISES_S_MAX = 10.0
 # Maximum time to keep a chosen batch for a replica behind a slow link.
 _ARRIVAL_S_MAX = 30.0
+# Maximum time to keep a chosen batch for a replica's slow commit. Handoff to the other replicas waits as long.
+_COMMIT_S_MAX = 2.0
 
 _BATCH_FULL: Final = Probe("batch of proposals full", "paxos")
 
@@ -218,9 +220,11 @@ class Rounds:
         """Handle refusals that were sent ahead of the full reply, or the report that the batch waits for a commit."""
         batch = self.batches.get(message.number)
         if batch is not None:
-            if not message.exceptions and batch.bytes > LARGE_BYTES:
+            now = self._context.now
+            is_awaited = not batch.acks.has_quorum() or now - batch.sent_at < _COMMIT_S_MAX
+            if not message.exceptions and batch.bytes > LARGE_BYTES and is_awaited:
                 # The replica has the batch. As after a retransmission, only a later ping can show that it is lost.
-                batch.resent(sender, self._context.now)
+                batch.resent(sender, now)
             for refusal in message.exceptions:
                 self._refused(batch, refusal)
             if not batch.acks.has_quorum():

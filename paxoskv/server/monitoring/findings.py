@@ -250,7 +250,8 @@ def _check_cluster(view: View, working: Collection[int], lacks_quorum: bool) -> 
     conditions = {each.node: each.condition for each in view.reports if each.condition and each.is_running}
     if any(each.restore_unfinished for each in conditions.values()):
         yield finding("restore-unfinished", None, "a restore is unfinished, so keys are missing")
-    # A node also waits for a peer that only it cannot reach. The others finish the move, so the link is the finding.
+    # A node also waits for a working peer that it cannot reach, although the others may finish the move. If they
+    # cannot, they report that the peer makes no progress.
     broken = {frozenset(link) for link in view.broken_links()}
     awaited = {
         node

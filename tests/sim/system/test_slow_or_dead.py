@@ -42,7 +42,6 @@ def connections(kv):
     return [link.connection for link in kv._router.links]
 
 
-@pytest.mark.extended
 @catches(
     "progress", "no second dial", "client.nodes.link:Link._on_stalled", "self._needs_dial.set()", "pass", "paxos", 0
 )
@@ -125,7 +124,6 @@ def test_a_node_that_resumes_keeps_its_connection_and_the_write_on_it():
     run(script, retry_writes=False)
 
 
-@pytest.mark.extended
 def test_idle_time_does_not_delay_the_replacement_of_a_connection_with_a_write_that_cannot_be_resent():
     async def script(stage, kv):
         await asyncio.sleep(30)
@@ -138,7 +136,6 @@ def test_idle_time_does_not_delay_the_replacement_of_a_connection_with_a_write_t
     run(script, retry_writes=False)
 
 
-@pytest.mark.extended
 @catches(
     "progress",
     "no receipts",
@@ -167,7 +164,6 @@ def test_an_upload_over_a_thin_link_is_sent_about_once(mode, count, size, bits_p
     run(script, mode)
 
 
-@pytest.mark.extended
 @catches(
     "progress",
     "replication is no reason",
@@ -252,7 +248,19 @@ def test_a_large_value_is_resent_if_the_votes_that_follow_its_arrival_are_lost()
     run(script)
 
 
-@pytest.mark.extended
+@catches("progress", "hung disk awaited", "paxos.propose.rounds:Rounds.on_refused", " and is_awaited", "")
+def test_a_chosen_large_batch_is_not_kept_for_a_disk_that_hangs():
+    async def script(stage, kv):
+        async with stage.through(1) as first:
+            await warm_up(first)
+            stage.server(3).drive.hung_until["journal"] = stage.now + 60
+            await first.put("k", bytes(100_000))
+            await asyncio.sleep(3.5)
+            assert not stage.server(1).node.driver.engine.proposer.rounds.batches
+
+    run(script)
+
+
 @both_modes
 @pytest.mark.parametrize(("count", "size"), [(1, MB), (10, 100_000)])
 def test_a_download_over_a_thin_link_is_sent_about_once(mode, count, size):
@@ -277,7 +285,6 @@ def test_a_timeout_during_an_upload_names_the_remedy():
     run(script)
 
 
-@pytest.mark.extended
 def test_one_stall_does_not_delay_the_failover_of_later_large_values():
     async def script(stage, kv):
         await warm_up(kv)
@@ -294,7 +301,6 @@ def test_one_stall_does_not_delay_the_failover_of_later_large_values():
     run(script, prefer=0)
 
 
-@pytest.mark.extended
 def test_late_replies_do_not_keep_a_busy_client_on_a_slow_node():
     async def script(stage, kv):
         async def timed_get():
@@ -340,7 +346,6 @@ def test_a_large_value_finds_a_node_behind_forgotten_idle_connections():
     run(script, prefer=0)
 
 
-@pytest.mark.extended
 def test_small_calls_go_around_a_long_upload():
     async def script(stage, kv):
         await warm_up(kv)
@@ -369,7 +374,6 @@ def test_an_upload_moves_on_when_its_node_fails_halfway():
     run(script)
 
 
-@pytest.mark.extended
 @catches("progress", "the queue is not reported", "transactions.layer:TransactionLayer.idle_s", "task is None", "True")
 def test_queued_transactions_get_no_copies_while_the_queue_moves():
     async def script(stage, kv):
@@ -454,9 +458,8 @@ def test_queued_transactions_leave_a_node_that_loses_its_quorum():
     run(script)
 
 
-@pytest.mark.extended
 @both_modes
-@pytest.mark.parametrize(("buyers", "names_keys"), [(50, False), pytest.param(150, True, marks=pytest.mark.extended)])
+@pytest.mark.parametrize(("buyers", "names_keys"), [(50, False), (150, True)])
 def test_a_burst_of_transactions_on_one_key_succeeds(mode, buyers, names_keys, monkeypatch):
     monkeypatch.setitem(scripted.ROOMY, "latency_s", 0.002)
 
