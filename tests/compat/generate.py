@@ -9,7 +9,7 @@ from compat.release import DATA, FIRST, MODES, SCENARIOS, Release, command
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 # Certificates expire, so the tests issue their own.
-PACKED = ("expected.json", "cluster.toml", "backup", "node-?/*")
+PACKED = ("expected.json", "cluster.toml", "backup", "export", "node-?/*")
 
 
 def pack(directory: Path, target: Path) -> None:

@@ -34,7 +34,7 @@ SCENARIOS = {
     FIRST: [*itertools.product(MODES, ("clean", "killed"))],
     SECOND: [*itertools.product(MODES, ("killed", "secure", "moving", "replacing")), ("paxos", "sharded")],
     THIRD: [*itertools.product(MODES, ("locked", "moving"))],
-    FOURTH: [],
+    FOURTH: [*itertools.product(MODES, ("locked", "moving"))],
 }
 """By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 

@@ -18,7 +18,7 @@ from harness.storage_life import NeverSynced
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIRST, MODES, SCENARIOS, SECOND, THIRD, command, unpack_data
+from compat.release import FIRST, FOURTH, MODES, SCENARIOS, SECOND, THIRD, command, unpack_data
 from paxoskv.backup.file import MAGIC
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
@@ -105,12 +105,10 @@ def scenarios(commit, *names):
     return [(commit, mode, name) for mode, name in SCENARIOS[commit] if name in names]
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("commit", "mode", "scenario"),
     [
-        *[pytest.param(*each, marks=pytest.mark.slow) for each in scenarios(FIRST, "clean")],
-        *[pytest.param(*each, marks=pytest.mark.extended) for each in scenarios(FIRST, "killed")],
+        *scenarios(FIRST, "clean", "killed"),
         *scenarios(SECOND, "killed"),
     ],
 )
@@ -125,10 +123,10 @@ def test_released_data_keeps_its_values_versions_expiry_and_deletes(tmp_path, co
             assert_writes_continue(kv, expected)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
-def test_released_transactions_that_left_locks_end_wholly_or_not_at_all(tmp_path, mode):
-    expected = unpack_data(mode, "locked", tmp_path, THIRD)
+@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+def test_released_transactions_that_left_locks_end_wholly_or_not_at_all(tmp_path, commit, mode):
+    expected = unpack_data(mode, "locked", tmp_path, commit)
     cluster = cluster_on_free_ports(tmp_path)
     with nodes_1_and_3(cluster), paxoskv.sync.connect(cluster.endpoints[::2], timeout=60, discover=False) as kv:
         assert_contents(kv, expected)
@@ -137,7 +135,6 @@ def test_released_transactions_that_left_locks_end_wholly_or_not_at_all(tmp_path
         assert sum(node["transactions"]["recoveries"] for node in kv.status() if node["up"]) >= 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_released_users_keep_their_passwords_and_rights(tmp_path, mode):
     def connect(user, password=""):
@@ -161,9 +158,9 @@ def test_released_users_keep_their_passwords_and_rights(tmp_path, mode):
                 kv.get("checkpointed/counter")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("commit", "mode", "scenario"), [*scenarios(SECOND, "sharded", "moving", "replacing"), *scenarios(THIRD, "moving")]
+    ("commit", "mode", "scenario"),
+    [*scenarios(SECOND, "sharded", "moving", "replacing"), *scenarios(THIRD, "moving"), *scenarios(FOURTH, "moving")],
 )
 def test_a_released_change_of_members_completes_with_all_data(tmp_path, commit, mode, scenario):
     def is_settled():
@@ -187,11 +184,14 @@ def test_a_released_change_of_members_completes_with_all_data(tmp_path, commit, 
         cluster.stop_all()
 
 
-@pytest.mark.parametrize(("commit", "mode", "scenario"), [*scenarios(SECOND, "killed"), *scenarios(THIRD, "locked")])
+@pytest.mark.parametrize(
+    ("commit", "mode", "scenario"),
+    [*scenarios(SECOND, "killed"), *scenarios(THIRD, "locked"), *scenarios(FOURTH, "locked")],
+)
 def test_a_released_backup_restores_with_higher_versions(tmp_path, commit, mode, scenario):
     expected = unpack_data(mode, scenario, tmp_path, commit)
     entries = {key: entry for key, entry in entries_of(expected).items() if key not in expected.get("after_backup", ())}
-    assert (tmp_path / "backup").read_bytes()[len(MAGIC)] == (2 if commit == THIRD else 1)
+    assert (tmp_path / "backup").read_bytes()[len(MAGIC)] == (1 if commit == SECOND else 2)
     (tmp_path / "new").mkdir()
     with node_in_thread(tmp_path / "new") as (_, address):
         endpoint = str(Address(*address))
@@ -206,7 +206,20 @@ def test_a_released_backup_restores_with_higher_versions(tmp_path, commit, mode,
             assert_writes_continue(kv, expected)
 
 
-@pytest.mark.extended
+def test_a_released_export_imports_with_its_values_and_ttls(tmp_path):
+    expected = unpack_data("paxos", "locked", tmp_path, FOURTH)
+    values = {key: value for key, (value, _) in entries_of(expected).items() if key not in expected["after_backup"]}
+    (tmp_path / "new").mkdir()
+    with node_in_thread(tmp_path / "new") as (_, address):
+        endpoint = str(Address(*address))
+        run(None, "import", tmp_path / "export", "--endpoints", endpoint, "--timeout", 60)
+        with paxoskv.sync.connect(endpoint, timeout=60, discover=False) as kv:
+            # A key with a short TTL may have been exported just before it expired.
+            found = {each.key.decode(): each.value for each in kv.scan() if not each.key.endswith(b"/expired")}
+            assert found == values
+            assert {key for key in values if kv.ttl(key) < math.inf} == expected["expires_at"].keys()
+
+
 @pytest.mark.parametrize("commit", [FIRST])
 def test_the_release_refuses_a_migrated_directory_untouched(release, tmp_path):
     expected = unpack_data("paxos", "killed", tmp_path)
@@ -232,7 +245,6 @@ async def read_everything(directory, identity):
         await storage.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "ending"), [("paxos", "killed"), ("raft", "clean")])
 async def test_a_power_cut_after_any_file_operation_of_a_migration_loses_nothing(tmp_path, monkeypatch, mode, ending):
     identity = Identity(unpack_data(mode, ending, tmp_path)["cluster"], 1, mode, (1, 2, 3))

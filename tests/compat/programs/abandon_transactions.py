@@ -19,9 +19,9 @@ def commit(attempt, *arguments):
     return real_commit(attempt, *arguments)
 
 
-def finish(attempt, decision):
+def finish(attempt, *arguments):
     if b"unfinished/a" not in attempt.states:
-        yield from real_finish(attempt, decision)
+        yield from real_finish(attempt, *arguments)
 
 
 Attempt.commit, Attempt.finish = commit, finish

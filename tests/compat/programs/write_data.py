@@ -5,7 +5,8 @@ Each kind of key exists twice: checkpointed into SQLite, and only in the journal
 - clean, killed: node 3 is down during the deletes, so their tombstones cannot be collected and it still holds the
   deleted values.
 - locked: like killed, with committed transactions and a backup of format 2. Afterwards, one transaction has committed
-  but not released its keys, and another has locked its keys but not committed.
+  but not released its keys, and another has locked its keys but not committed. From 0.3.0 on, it also has
+  grouped transactions and an export.
 - secure: like killed, with TLS and users. Node 3 has missed the second user.
 - sharded: a fifth node has joined four with three replicas.
 - moving: a fourth node has been admitted, but has copied nothing.
@@ -14,6 +15,7 @@ Each kind of key exists twice: checkpointed into SQLite, and only in the journal
 All but the first end with SIGKILL.
 """
 
+import asyncio
 import json
 import os
 import shutil
@@ -36,6 +38,7 @@ except ImportError:
         from paxoskv.server import launcher
 
 IS_FIRST_RELEASE = launcher.__name__ == "paxoskv.server.launcher"
+HAS_GROUPS = Path(paxoskv.__file__).with_name("transactions").joinpath("group.py").exists()
 LONG_TTL_S = 50 * 365 * 86400
 PLACES = ("checkpointed", "journaled")
 OPTIONS = ["--journal-bytes", "1m"]
@@ -84,6 +87,16 @@ def write_transaction(kv, place, expected):
     return keys
 
 
+async def write_groups(endpoint, expected):
+    """Run transactions on the same keys at once, which the node commits in groups."""
+    keys = ["grouped/a", "grouped/b"]
+    async with paxoskv.connect(endpoint, timeout=30, discover=False) as kv:
+        await asyncio.gather(*[kv.atomic().incr(keys[0]).incr(keys[1]).commit() for _ in range(20)])
+        assert (await kv.status())[0]["transactions"]["groups"]
+        for key in keys:
+            expected["entries"][key] = (b"20".hex(), (await kv.get(key)).version)
+
+
 def leave_locks(cluster, expected):
     """See `abandon_transactions.py`. Node 2 cannot remove the locks alone."""
     with paxoskv.sync.connect(cluster.endpoints[0], timeout=5, discover=False) as kv:
@@ -124,6 +137,9 @@ def write_with_stale_node(directory, mode, scenario, expected):
         write_keys(kv, "journaled", expected)
         if scenario == "locked":
             write_transaction(kv, "journaled", expected)
+    if scenario == "locked" and HAS_GROUPS:
+        asyncio.run(write_groups(survivors[0], expected))
+        run(survivors, "export", "--out", directory / "export")
     if is_secure:
         run(survivors, "user", "add", "reader", "--read", "journaled/", stdin="reader-password")
     elif not IS_FIRST_RELEASE:
