@@ -14,7 +14,9 @@ COMPILED_VENV ?= .venv-compiled
 COMPILED := $(COMPILED_VENV)/.installed
 # Use the same Python as .venv, if it exists, so that the two builds are comparable.
 COMPILED_PYTHON = $(if $(wildcard $(BIN)/python),$(BIN)/python,$(PYTHON))
-WHEEL_IDENTITY = $(COMPILED_PYTHON) -c 'import os, sys; print(sys.base_prefix, sys.version, os.getenv("MYPYC_OPT_LEVEL", "2"))'
+SOURCES = find paxoskv -type f ! -name '*.pyc'
+WHEEL_IDENTITY = $(COMPILED_PYTHON) -c 'import os, sys; print(sys.base_prefix, sys.version, os.getenv("MYPYC_OPT_LEVEL", "2"), sys.argv[1])' \
+	"$$($(SOURCES) | LC_ALL=C sort | cksum)"
 # Takes a Python and a directory. Starts clean, because files from another Python version would otherwise remain.
 CREATE_VENV = $(1) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11")' \
 	&& { $(1) -m venv $(if $(wildcard $(2)/pyvenv.cfg),--clear) $(2) \
@@ -28,24 +30,30 @@ EDITABLE := --config-settings editable_mode=compat --editable
 PARALLEL = --numprocesses auto --maxprocesses 4 --dist loadgroup --no-loadscope-reorder --maxfail 10 \
 	--cpu-times=$(VENV)/cpu-times-$@.json
 
+# The last version in the package's metadata is the newest for which all dependencies have wheels.
+NEWEST_VERSION := $(lastword $(shell sed -n 's/.*Python :: \(3\.[0-9]*\).*/\1/p' pyproject.toml))
+NEWEST_PYTHON ?= python$(NEWEST_VERSION)
+
 STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
 DOCS_INSTALLED := $(VENV)/.docs-installed
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-extended test-slow test-long test-ci test-release test-lowest lint types lint-and-types pytest \
+	record-times test-newest has-newest-python has-release-tools \
 	fuzz sim verify agreement bench lint-js compare can-compile wheel compiled test-compiled test-compiled-short docs test-docs test-hosts test-machine soak clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
 	@echo "make demo          run three nodes under load, pause one, kill one, and check that nothing is lost"
 	@echo "make test          run lint, type checks and the quick tests in parallel"
-	@echo "make test-extended run the tests that start their own processes or take seconds each"
-	@echo "make test-slow     run the long searches and soaks"
-	@echo "make test-long     run test-extended and test-slow together"
+	@echo "make test-ci       run CI's longer tests: processes, engine mutants and stored data (also: test-extended)"
+	@echo "make test-slow     run the tests that CI leaves to a release, such as the long searches"
+	@echo "make test-long     run test-ci and test-slow together; TESTS=PATH narrows any of these targets"
 	@echo "make test-all      run test and test-long"
-	@echo "make test-ci       run the part of test-long that CI runs, with a fixed sample of the long searches"
-	@echo "make test-release  run test-docs, lint-js, test-lowest, test, test-long and test-compiled"
+	@echo "make record-times  measure the quick tests, or all in TESTS=PATH, and update the list of long cases"
+	@echo "make test-release  run each stage of a release that has not passed on these files; STAGES=NAME selects"
+	@echo "make test-newest   run test on Python $(NEWEST_VERSION), the newest that is supported"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make test-hosts    run the network fault tests on hosts in network namespaces; needs root, iproute2 and nftables"
@@ -70,12 +78,14 @@ $(RUNTIME): pyproject.toml
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) .
 	@touch $@
 
+# The tests import little of these packages, so Python compiles and caches them on demand.
+unexport PYTHONDONTWRITEBYTECODE
 $(INSTALLED): $(RUNTIME)
 	@echo "installing the development tools into $(VENV) ..."
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[dev]'
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile $(EDITABLE) '.[dev]'
 	@touch $@
 
-# Precompile bytecode. With PYTHONDONTWRITEBYTECODE, which many containers set, every node would compile at each start.
+# Precompile bytecode. Outside make, many containers set PYTHONDONTWRITEBYTECODE, so a node would compile at each start.
 bytecode: $(INSTALLED)
 	@$(BIN)/python -m compileall -q paxoskv bench comparison
 
@@ -106,35 +116,43 @@ $(ESLINT): tests/eslint/package-lock.json
 types: $(INSTALLED)
 	$(BIN)/mypy
 
+# tests/harness/tiers.py assigns the tiers. TESTS=PATH narrows each of these targets.
 pytest: bytecode
-	$(BIN)/python -m pytest $(PARALLEL) -m "not extended and not slow"
+	$(BIN)/python -m pytest $(PARALLEL) -m quick $(TESTS)
 
-test-extended: bytecode
-	$(BIN)/python -m pytest $(PARALLEL) -m "extended and not slow"
+test-ci: bytecode
+	$(BIN)/python -m pytest $(PARALLEL) -m extended $(TESTS)
+
+test-extended: test-ci
 
 test-slow: bytecode
-	$(BIN)/python -m pytest $(PARALLEL) -m slow
+	$(BIN)/python -m pytest $(PARALLEL) -m slow $(TESTS)
 
-# One run for both kinds saves a collection, and lets the workers finish together.
+# One run for both tiers saves a collection, and lets the workers finish together.
 test-long: bytecode
-	$(BIN)/python -m pytest $(PARALLEL) -m "extended or slow"
+	$(BIN)/python -m pytest $(PARALLEL) -m "not quick" $(TESTS)
 
 test-all: test test-long
 
-test-ci: bytecode
-	$(BIN)/python -m pytest $(PARALLEL) -m "(extended or slow) and not release"
+# New and renamed tests are quick, so by default only that tier is measured.
+record-times: bytecode
+	$(BIN)/python -m pytest $(PARALLEL) --record-times $(or $(TESTS),-m quick)
 
-# One at a time, even under --jobs, because each uses every core. As in CI, a test that needs a missing program or
-# commit fails instead of being skipped, since no other run would notice. The programs on the PATH are checked first,
-# because such a test may come an hour into the run.
+has-newest-python:
+	@$(NEWEST_PYTHON) -c 'import sys; sys.exit(not sys.version.startswith("$(NEWEST_VERSION)."))' \
+		|| { echo "this needs Python $(NEWEST_VERSION); put python$(NEWEST_VERSION) on the PATH, or set NEWEST_PYTHON"; exit 1; }
+
+test-newest: has-newest-python
+	PIP_ONLY_BINARY=:all: $(MAKE) --no-print-directory test PYTHON=$(NEWEST_PYTHON) VENV=.build/python$(NEWEST_VERSION)
+
+# These programs are checked first, because a test that needs one may come an hour into the run.
 RELEASE_PROGRAMS := curl haproxy jq node prometheus promtool redis-cli redis-server systemd-analyze
-test-release: export CI = 1
-test-release: can-compile
+test-release: $(INSTALLED) $(if $(STAGES),,has-release-tools)
+	@$(BIN)/python tests/release_stages.py $(STAGES)
+
+has-release-tools: can-compile has-newest-python
 	@missing=$$(for program in $(RELEASE_PROGRAMS); do command -v $$program >/dev/null || printf ' %s' $$program; done); \
 		[ -z "$$missing" ] || { echo "test-release needs these programs on the PATH:$$missing; .ci/run lists the packages"; exit 1; }
-	$(MAKE) --no-print-directory --jobs 1 test-docs lint-js test-lowest
-	$(MAKE) --no-print-directory test
-	$(MAKE) --no-print-directory --jobs 1 test-long test-compiled
 
 # These tests mostly wait for slow links and timeouts, so two run at a time. The one that bounds latency runs alone.
 test-hosts: bytecode
@@ -164,7 +182,7 @@ soak: bytecode
 
 $(DOCS_INSTALLED): $(INSTALLED)
 	@echo "installing Sphinx into $(VENV) ..."
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[docs]'
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile $(EDITABLE) '.[docs]'
 	@touch $@
 
 docs: $(DOCS_INSTALLED)
@@ -194,7 +212,7 @@ can-compile:
 	@command -v $${CC:-cc} >/dev/null && $(COMPILED_PYTHON) -c 'import os, sysconfig; raise SystemExit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' \
 		|| { echo "compiling needs a C compiler and Python's headers; on Debian: apt-get install gcc libc6-dev python3-dev"; exit 1; }
 
-# Also rebuilt when the Python version or the optimisation level changes.
+# Also rebuilt when the Python version, the optimisation level or the list of sources changes.
 wheel:
 	@[ -f $(DIST)/paxoskv-*.whl ] && [ "$$(cat $(WHEEL) 2>/dev/null)" = "$$($(WHEEL_IDENTITY))" ] || rm -f $(WHEEL)
 	@$(MAKE) --no-print-directory --silent $(WHEEL)
@@ -202,7 +220,7 @@ wheel:
 
 # The stamp is written first, so that a source edited during the build is newer. mypy needs the types of the packages
 # that compiled modules import, and its own cache, because `make types` may run concurrently.
-$(WHEEL): pyproject.toml setup.py $(shell find paxoskv -type f ! -name '*.pyc')
+$(WHEEL): pyproject.toml setup.py Makefile $(shell $(SOURCES))
 	@$(MAKE) --no-print-directory can-compile
 	@rm -rf build $@ $(DIST)/paxoskv-*.whl
 	@echo "installing mypyc into build/venv ..."
@@ -225,17 +243,17 @@ $(COMPILED): $(WHEEL)
 	@$(COMPILED_VENV)/bin/paxoskv --version
 
 # PYTHONSAFEPATH makes the tests import the installed build instead of the working directory.
-COMPILED_PYTEST = PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL)
+COMPILED_PYTEST = PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests --real-start $(PARALLEL)
 
 # tests/compiled compares the simulators' traces and injects faults into live clusters. The rest covers the server.
 test-compiled-short: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
 	$(COMPILED_PYTEST) tests/server/test_cluster.py tests/server/test_raft.py tests/server/redis/test_cluster.py \
-		tests/server/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted and not slow"
+		tests/server/redis/test_parser.py tests/storage/journal tests/wire -m "not interpreted"
 
 test-compiled: test-compiled-short
 	$(COMPILED_PYTEST) tests/server tests/storage tests/core/cluster/test_id_agreement.py tests/tools/local \
-		tests/cli/data/test_ttl_and_scan.py -m "not interpreted and not slow"
+		tests/cli/data/test_ttl_and_scan.py -m "not interpreted"
 
 clean:
-	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist site *.egg-info
+	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/python3.* build dist site *.egg-info

@@ -12,7 +12,8 @@ import hypothesis
 import pytest
 
 pytest_plugins = [
-    f"harness.{name}" for name in ("cpu_time", "process_guard", "shared", "steady_clock", "tiers", "scheduling")
+    f"harness.{name}"
+    for name in ("cpu_time", "failed_seed", "fork_server", "shared", "steady_clock", "tiers", "scheduling")
 ]
 # These need root, so they run only when they are named, as by `make test-hosts` and `make test-machine`.
 collect_ignore = ["hosts", "machine"]

@@ -31,7 +31,6 @@ def three_node_cluster(mode: str) -> Any:
 
 
 @pytest.mark.parametrize(("mode", "through"), [("paxos", 1), ("paxos", 3), ("raft", 1)])
-@pytest.mark.slow
 def test_a_full_node_stops_accepting_writes_and_votes_again_after_a_checkpoint(mode: str, through: int) -> None:
     cluster = three_node_cluster(mode)
     limit_memory(cluster, 3)

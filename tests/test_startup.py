@@ -28,7 +28,6 @@ def within(modules: set[str], *packages: str) -> set[str]:
     return {name for name in modules for package in packages if f"{name}.".startswith(f"{package}.")}
 
 
-@pytest.mark.extended
 def test_the_pytest_plugin_imports_neither_the_client_nor_the_checker() -> None:
     project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())["project"]
     plugins = project["entry-points"]["pytest11"].values()
@@ -37,7 +36,6 @@ def test_the_pytest_plugin_imports_neither_the_client_nor_the_checker() -> None:
     assert "pytest_asyncio" not in modules
 
 
-@pytest.mark.extended
 def test_the_top_level_help_imports_no_command() -> None:
     modules = modules_after("from paxoskv.cli import main; main(['--help'])")
     assert within(modules, "paxoskv") - within(modules, "paxoskv.core") == {
@@ -47,13 +45,11 @@ def test_the_top_level_help_imports_no_command() -> None:
     }
 
 
-@pytest.mark.extended
 def test_data_commands_do_not_import_the_server_or_heavy_libraries() -> None:
     modules = modules_after("import paxoskv.cli.data.keys")
     assert not within(modules, "paxoskv.server", "paxoskv.paxos", "paxoskv.raft", "rich", "sqlite3", "uvloop")
 
 
-@pytest.mark.extended
 def test_a_plain_node_does_not_import_the_client_or_optional_libraries() -> None:
     modules = modules_after("import paxoskv.cli.cluster.serve, paxoskv.server.lifecycle.process")
     assert not within(modules, "paxoskv.client.client", "paxoskv.check", "aiohttp", "cryptography", "lupa", "rich")
@@ -78,7 +74,6 @@ def test_an_unknown_name_is_an_attribute_error(name: str) -> None:
     assert not hasattr(importlib.import_module(name), "Unknown")
 
 
-@pytest.mark.extended
 def test_dir_star_imports_and_public_submodules_work_before_first_use() -> None:
     script = """
 import paxoskv.check
@@ -92,7 +87,6 @@ assert {*paxoskv.__all__, *paxoskv.check.__all__} <= set(globals())
     assert run(script) == "paxoskv.check.models paxoskv.check.formats paxoskv.sync\n"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", LAZY_PACKAGES)
 def test_threads_can_make_the_first_use_at_once(name: str) -> None:
     script = f"""
@@ -105,7 +99,6 @@ with ThreadPoolExecutor(len(package.__all__)) as pool:
     assert int(run(script)) == len(importlib.import_module(name).__all__)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "attribute", "dependency"),
     [
@@ -139,7 +132,6 @@ os.wait()
     assert run(script).removeprefix(f"{name}.") == f"{attribute}\n"
 
 
-@pytest.mark.extended
 def test_gevent_can_patch_between_the_import_and_the_first_use() -> None:
     script = """
 import gevent.monkey, paxoskv, warnings

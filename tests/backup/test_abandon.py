@@ -101,7 +101,6 @@ def test_a_mutant_that_lets_an_empty_id_match_is_caught(ids, condition):
         check_a_run_without_an_id_matches_no_other("paxos", *ids)
 
 
-@pytest.mark.extended
 @MODES
 def test_the_command_keeps_its_id_while_a_node_is_down(mode, tmp_path):
     async def script(stage, kv):

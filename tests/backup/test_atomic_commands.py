@@ -5,7 +5,6 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
 from harness.backups import read_backup, run, write_backup
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
@@ -33,7 +32,6 @@ def test_the_reason_in_a_file_is_shown_as_text(tmp_path):
     assert run(None, "restore", tmp_path / "backup", "--dry-run").stderr.endswith("a\\x0a\\x1b[2J\n")
 
 
-@pytest.mark.extended
 def test_a_backup_during_transfers_restores_the_total_and_one_without_a_node_is_marked(tmp_path, monkeypatch):
     path, stop = tmp_path / "backup", threading.Event()
 

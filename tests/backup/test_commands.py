@@ -54,7 +54,6 @@ def contents(cluster):
         return {key: value for key, value, _ in kv.scan()}
 
 
-@pytest.mark.extended
 def test_values_expiry_and_rising_versions_survive_restores_across_modes(sharded, raft, tmp_path):
     expected = {b"%04d" % number: (b"%d" % number, 0) for number in range(1100)}
     expected |= {b"empty": (b"", 0), b"large": (bytes(1 << 20), 0), b"\xff\xff\xff": (b"\0\xff", YEAR_9999_MS)}
@@ -72,7 +71,6 @@ def test_values_expiry_and_rising_versions_survive_restores_across_modes(sharded
         assert token > previous
 
 
-@pytest.mark.extended
 def test_a_refused_restore_writes_nothing(cluster, tmp_path):
     path = write_backup(tmp_path / "backup", [(b"a", b"", 1, 0), (b"b", bytes(2 << 20), 1, 0)])
     assert "raise value_bytes_max" in run(cluster, "restore", path, code=2).stderr
@@ -84,7 +82,6 @@ def test_a_refused_restore_writes_nothing(cluster, tmp_path):
     assert list(contents(cluster)) == [b"\xff\xff\xff"]
 
 
-@pytest.mark.extended
 def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(loader, "_WINDOW_BLOCKS", 1)
     value = bytes(200_000)  # One block for each key.
@@ -113,7 +110,6 @@ def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_p
     assert "already been restored" in run(cluster, "restore", path, code=2).stderr
 
 
-@pytest.mark.extended
 def test_an_abandoned_restore_stops_keeps_its_keys_and_leaves_a_way_to_restore_again(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(loader, "_WINDOW_BLOCKS", 1)
     path = write_backup(tmp_path / "backup", [(key, bytes(200_000), 2**55, 0) for key in (b"a", b"b", b"c")])
@@ -146,7 +142,6 @@ def test_restore_needs_either_a_file_or_abandon(tmp_path):
         assert "--abandon takes no" in run(None, "restore", "--abandon", *extra, code=2).stderr
 
 
-@pytest.mark.extended
 async def test_a_restore_resumes_at_the_oldest_incomplete_block(cluster, tmp_path, monkeypatch):
     keys = [b"%d" % number for number in range(5)]
     path = write_backup(tmp_path / "backup", [(key, bytes(200_000), 1, 0) for key in keys])  # One block for each key.
@@ -175,7 +170,6 @@ async def test_a_restore_resumes_at_the_oldest_incomplete_block(cluster, tmp_pat
         assert [found.key async for found in kv.scan(keys_only=True)] == keys
 
 
-@pytest.mark.extended
 def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with connect(clear(sharded)) as kv:
@@ -188,7 +182,6 @@ def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
         clear(sharded)
 
 
-@pytest.mark.extended
 def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(cluster, tmp_path):
     def database_bytes():
         return sum((node.data / "paxoskv.db").stat().st_size for node in cluster.config.nodes.values())
@@ -214,7 +207,6 @@ def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(c
     assert token <= highest < token + 2**40
 
 
-@pytest.mark.extended
 async def test_a_backup_covers_a_key_that_was_just_deleted_without_a_second_pass(cluster, tmp_path, monkeypatch):
     names = set()
 
@@ -233,7 +225,6 @@ async def test_a_backup_covers_a_key_that_was_just_deleted_without_a_second_pass
     assert names == {wire.SOURCE}
 
 
-@pytest.mark.extended
 def test_a_backup_goes_on_without_a_paused_node(sharded, tmp_path):
     with connect(clear(sharded)) as kv:
         expected = {b"%d" % number: (b"v", kv.put(b"%d" % number, "v"), 0) for number in range(20)}
@@ -246,7 +237,6 @@ def test_a_backup_goes_on_without_a_paused_node(sharded, tmp_path):
     assert read_backup(tmp_path / "backup")[0] == expected
 
 
-@pytest.mark.slow
 def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup_and_restore(sharded, tmp_path):
     with connect(clear(sharded)) as kv:
         expected = {b"%d" % number: (b"v", kv.put(b"%d" % number, "v"), 0) for number in range(20)}
@@ -264,7 +254,6 @@ def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup_and_restore(
     assert result.stdout.startswith("node 3: ")
 
 
-@pytest.mark.extended
 def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_path):
     path = tmp_path / "backup"
     root, reader, shop = ({"PAXOSKV_USER": name, "PAXOSKV_PASSWORD": "pw"} for name in ("root", "reader", "shop"))
@@ -284,7 +273,6 @@ def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_pat
         assert run(cluster, "get", "key", **reader).stdout.strip() == "value"
 
 
-@pytest.mark.extended
 async def test_a_backup_fails_unless_enough_nodes_report_their_deleted_versions(raft, tmp_path, monkeypatch):
     silent = {3}
 

@@ -14,7 +14,7 @@ from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 from paxoskv.cli.cluster import backup
 from paxoskv.client.admin import members
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster(private=True)]
+pytestmark = pytest.mark.cluster(private=True)
 CTRL_C, CTRL_D = b"\x03", b"\x04"
 
 

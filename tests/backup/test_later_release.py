@@ -14,7 +14,6 @@ from paxoskv.storage.directory import datafile, formats
 from paxoskv.storage.errors import NeedsNewerRelease
 from paxoskv.storage.sqlite import SqliteStorage
 
-pytestmark = pytest.mark.extended
 FEATURE = schema.upsert_meta({schema.METADATA_PREFIX + "features": "cluster-map login later-feature"})
 CHANGES = {
     "feature": ([FEATURE], "later-feature"),

@@ -16,7 +16,7 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.sim.system.world import new_client
 from paxoskv.wire import backup as wire
 
-pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 
 
 def connect_through_node_1(stage):

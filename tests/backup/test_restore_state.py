@@ -17,7 +17,6 @@ def known(stage):
     return [server.node.restore.unfinished for server in stage.cluster.servers if server.node]
 
 
-@pytest.mark.extended
 @SHAPES
 def test_every_node_learns_of_an_unfinished_restore_and_of_its_end(shape):
     async def script(stage, kv):
@@ -38,7 +37,6 @@ def test_every_node_learns_of_an_unfinished_restore_and_of_its_end(shape):
     run(script, **shape)
 
 
-@pytest.mark.extended
 @SHAPES
 def test_no_node_reports_a_restore_once_the_call_that_ends_it_returns(shape):
     async def script(stage, kv):
@@ -57,7 +55,6 @@ def test_no_node_reports_a_restore_once_the_call_that_ends_it_returns(shape):
     run(script, **shape)
 
 
-@pytest.mark.extended
 @SHAPES
 def test_polling_stores_nothing_with_or_without_a_quorum(shape):
     async def script(stage, kv):

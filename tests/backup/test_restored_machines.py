@@ -30,7 +30,6 @@ from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local import launcher
 from paxoskv.wire.peer import Sighting
 
-pytestmark = pytest.mark.extended
 RECOVER = "docs/guides/recover.md"
 KEYS = [b"order/%d" % number for number in range(40)]
 EXIT_S = 60

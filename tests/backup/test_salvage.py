@@ -28,7 +28,6 @@ def fingerprint(root):
     return {path: (hash(path.read_bytes()), path.stat().st_mtime_ns) for path in root.glob("node-*/*")}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 def test_released_directories_are_merged_and_left_unchanged(tmp_path, mode):
     expected = unpack_data(mode, "killed", tmp_path)
@@ -44,7 +43,6 @@ def test_released_directories_are_merged_and_left_unchanged(tmp_path, mode):
     assert fingerprint(tmp_path) == before
 
 
-@pytest.mark.extended
 def test_unusable_directories_are_refused_by_name(tmp_path):
     unpack_data("paxos", "killed", tmp_path / "ours")
     unpack_data("paxos", "clean", tmp_path / "theirs")
@@ -63,7 +61,6 @@ def test_unusable_directories_are_refused_by_name(tmp_path):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["ours", "theirs"]
 
 
-@pytest.mark.extended
 def test_either_raft_node_has_the_last_acknowledged_write(tmp_path):
     with running_cluster(tmp_path, 2, mode="raft") as cluster:
         assert "running node" in run(None, "salvage", tmp_path / "node-1", "-o", tmp_path / "backup", code=3).stderr
@@ -77,7 +74,6 @@ def test_either_raft_node_has_the_last_acknowledged_write(tmp_path):
         assert salvage(tmp_path, node)[0] == {b"counter": (b"2", version, 0)}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("mode", "end"), [("paxos", ""), ("raft", ""), ("paxos", "finished"), ("raft", "abandoned")])
 def test_salvage_warns_only_if_a_restore_was_unfinished_or_abandoned(tmp_path, mode, end):
     async def restore(endpoints):
@@ -97,7 +93,6 @@ def test_salvage_warns_only_if_a_restore_was_unfinished_or_abandoned(tmp_path, m
     assert summary["abandoned_restore"] == ("was abandoned" in result.stderr) == (end == "abandoned")
 
 
-@pytest.mark.slow
 def test_a_sharded_salvage_names_missing_slots_and_ignores_former_replicas(tmp_path):
     with running_cluster(tmp_path, 3, replicas=1) as cluster:
         with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:

@@ -19,7 +19,6 @@ from paxoskv.storage.database import checksum
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.journal import journal
 
-pytestmark = pytest.mark.extended
 KEY, DELETED = b"checkpointed/overwritten", b"checkpointed/deleted"
 ALL_SLOTS = [[0, 16383]]
 

@@ -23,8 +23,6 @@ from paxoskv.storage.directory import datafile
 from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
-pytestmark = pytest.mark.extended
-
 
 @pytest.fixture(autouse=True)
 def small_journal(monkeypatch):
@@ -220,7 +218,6 @@ def check_random_damage(root, seeds):
     return seen
 
 
-@pytest.mark.slow
 def test_a_salvage_without_uncertain_slots_equals_one_log_with_every_committed_entry(tmp_path):
     seen = check_random_damage(tmp_path, range(16))
     assert len(+seen) == 3, seen

@@ -83,7 +83,6 @@ def values_of(saved):
     return {key: value for key, (value, _, _) in saved.items()}
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_locked_keys_keep_their_values_and_versions_without_a_commit(salvage, mode):
@@ -91,7 +90,6 @@ def test_locked_keys_keep_their_values_and_versions_without_a_commit(salvage, mo
     assert saved == {key: (value, versions[key], 0) for key, value in OLD.items()}
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_decision_is_applied_to_keys_that_were_not_released(salvage, mode):
@@ -101,14 +99,12 @@ def test_a_decision_is_applied_to_keys_that_were_not_released(salvage, mode):
     assert [key for key in saved if saved[key][2]] == [b"changed"]
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 def test_a_decision_supplies_the_keys_of_lost_shards(salvage):
     saved, _, _ = salvage("paxos", "finish", replicas=1)
     assert values_of(saved) | {b"read": b"old"} == NEW
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 def test_a_salvage_that_ignores_decisions_saves_half_a_transaction(salvage):
     with planted(

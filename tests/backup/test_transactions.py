@@ -20,7 +20,7 @@ from paxoskv.transactions.attempt import Attempt
 from paxoskv.wire import backup as wire
 from paxoskv.wire.members import Remove
 
-pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 MODES = ("paxos", "raft")
 FIRST, LAST = b"a", b"z"
 FILLERS = [b"m%02d" % number for number in range(8)]

@@ -51,7 +51,6 @@ def run(*arguments: str) -> str:
 
 
 @pytest.mark.parametrize("name", list(ROWS))
-@pytest.mark.slow
 def test_a_quick_run_measures_every_row_at_every_batch_size(name: str, tmp_path: Path) -> None:
     """The engine benchmark also fails if an operation takes an unexpected code path."""
     path = tmp_path / "figures.json"
@@ -68,7 +67,6 @@ def test_a_quick_run_measures_every_row_at_every_batch_size(name: str, tmp_path:
         assert all(cell["bytes"] > 0 for cell in written[name]["a cached key"].values())
 
 
-@pytest.mark.extended
 def test_the_checker_is_measured_on_each_kind_of_history() -> None:
     printed = run("bench.run", "--only", "checker", "--quick")
     for row in ("with versions", "values alone", "values alone, 1 % without an answer"):
@@ -76,7 +74,6 @@ def test_the_checker_is_measured_on_each_kind_of_history() -> None:
     assert printed.count("CPU us per operation") == 3, "one table"
 
 
-@pytest.mark.extended
 def test_a_run_is_compared_with_a_saved_run(tmp_path: Path) -> None:
     """The saved result is divided by 1000, so the new run must look much slower."""
     path = tmp_path / "before.json"
@@ -93,7 +90,6 @@ def test_a_run_is_compared_with_a_saved_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not (REPOSITORY / ".git").exists(), reason="needs a git checkout")
-@pytest.mark.slow
 def test_an_earlier_commit_is_interleaved_with_this_one() -> None:
     printed = run("bench.run", "--only", "wire", "--quick", "--rounds", "2", "--against", "HEAD")
     [line] = [line for line in printed.splitlines() if "parse Accepted" in line]
@@ -102,7 +98,6 @@ def test_an_earlier_commit_is_interleaved_with_this_one() -> None:
     assert "/bench-" not in trees.stdout, "the worktree is removed"
 
 
-@pytest.mark.extended
 def test_an_unknown_baseline_is_refused() -> None:
     command = [sys.executable, "-m", "bench.run", "--against", "no-such-thing"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=60)
@@ -110,7 +105,6 @@ def test_an_unknown_baseline_is_refused() -> None:
     assert "nor a commit" in done.stderr
 
 
-@pytest.mark.extended
 def test_the_profile_names_the_functions_of_the_engine() -> None:
     assert "(accept)" in run("bench.engine_profile", "put, key held", "64")
 
@@ -119,7 +113,6 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
     not (shutil.which("redis-server") and shutil.which("redis-benchmark")),
     reason="redis-server or redis-benchmark is not installed; on Debian: apt-get install redis-server redis-tools",
 )
-@pytest.mark.slow
 def test_the_redis_api_is_compared_with_a_real_redis(tmp_path: Path) -> None:
     path = tmp_path / "figures.json"
     printed = run("bench.redis_door", "--quick", "--clients", "32", "--own-keys", "--json", str(path))
@@ -138,7 +131,6 @@ def test_the_redis_api_is_compared_with_a_real_redis(tmp_path: Path) -> None:
     assert "Requests a second" in printed
 
 
-@pytest.mark.extended
 def test_each_redis_run_is_compared_with_the_preceding_etcd_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -152,7 +144,6 @@ needs_wrk = pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not insta
 
 
 @needs_wrk
-@pytest.mark.slow
 def test_the_http_api_is_measured_with_wrk(tmp_path: Path) -> None:
     run("bench.http_api", "--quick", "--systems", "paxos", "--json", str(tmp_path / "figures.json"))
     written = json.loads((tmp_path / "figures.json").read_text())
@@ -163,7 +154,6 @@ def test_the_http_api_is_measured_with_wrk(tmp_path: Path) -> None:
 
 
 @needs_wrk
-@pytest.mark.extended
 def test_wrk_reaches_every_port_and_an_error_status_ends_the_benchmark() -> None:
     ports = set()
 
@@ -222,7 +212,6 @@ class _FakeRedis(socketserver.StreamRequestHandler):
 
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is not installed")
 @pytest.mark.parametrize(("failing", "figures"), [(0, 5), (2, 5), (1000, 1)])
-@pytest.mark.extended
 def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(failing: int, figures: int) -> None:
     _FakeRedis.failing, _FakeRedis.errors = failing, 0
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _FakeRedis) as server:
@@ -234,7 +223,6 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
     assert found["errors"] == _FakeRedis.errors >= min(failing, 5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "rows", "row", "cells"),
     [
@@ -283,7 +271,6 @@ def test_an_empty_sample_is_taken_again_for_longer_up_to_a_limit(call_s: int, er
     assert sample["duration_s"] == seconds
 
 
-@pytest.mark.slow
 def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
     run("bench.beyond_cache", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())
@@ -294,14 +281,12 @@ def test_disk_faults_beyond_the_cache_cause_no_error(tmp_path: Path) -> None:
         assert all(cell["per s"] >= 0 and cell["ms"] > 0 and cell["errors"] == 0 for cell in columns.values())
 
 
-@pytest.mark.slow
 def test_the_memory_benchmark_reports_the_peak_and_the_rule_for_each_mode(tmp_path: Path) -> None:
     run("bench.memory", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert [list(row) for row in figures.values()] == [["peak", "rule"]] * 2
 
 
-@pytest.mark.slow
 def test_transactions_are_measured_relative_to_puts(tmp_path: Path) -> None:
     parts = ("--part", "throughput", "--part", "latency")
     run("bench.multi_key", "--quick", "--mode", "raft", *parts, "--json", str(tmp_path / "figures.json"))
@@ -312,7 +297,6 @@ def test_transactions_are_measured_relative_to_puts(tmp_path: Path) -> None:
         assert all(row["over put"][part] > 0 for row in rows.values())
 
 
-@pytest.mark.slow
 def test_every_kind_of_call_is_measured_after_each_fault_of_the_coordinator(tmp_path: Path) -> None:
     run("bench.multi_key", "--quick", "--mode", "paxos", "--part", "faults", "--json", str(tmp_path / "figures.json"))
     rows = json.loads((tmp_path / "figures.json").read_text())["faults"]
@@ -338,7 +322,6 @@ def test_a_waiter_that_retakes_a_lock_overtakes_the_others_and_hands_nothing_ove
 HAS_ETCD = bool(shutil.which("etcd") and shutil.which("go") and Path("/usr/share/gocode/src/go.etcd.io").exists())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("systems", "ratios"),
     [
@@ -363,7 +346,6 @@ def test_lock_hand_overs_are_measured_on_each_system(systems: str, ratios: list[
     assert all(figures[ratio]["1"]["ratio"] > 0 for ratio in ratios)
 
 
-@pytest.mark.slow
 def test_the_catch_up_benchmark_measures_an_idle_and_a_busy_cluster(tmp_path: Path) -> None:
     run("bench.catch_up", "--quick", "--json", str(tmp_path / "figures.json"))
     figures = json.loads((tmp_path / "figures.json").read_text())

@@ -131,7 +131,6 @@ def finish(soak):
         soak.terminate()  # Unlike a kill, this resumes a paused node.
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="the soak reads /proc")
 def test_ctrl_c_heals_the_fault_checks_the_data_reports_and_stops_the_nodes(tmp_path):
     with start(tmp_path, "--minutes", "0.2") as soak:
@@ -153,7 +152,6 @@ def test_ctrl_c_heals_the_fault_checks_the_data_reports_and_stops_the_nodes(tmp_
         assert "event=stopped" in (tmp_path / f"node-{number}.log").read_text()
 
 
-@pytest.mark.extended
 async def test_a_crashed_node_ends_the_run_before_a_fault_can_restart_it(tmp_path):
     async with running(tmp_path, "raft", 1) as cluster:
         cluster.local.nodes[3].process.kill()
@@ -164,7 +162,6 @@ async def test_a_crashed_node_ends_the_run_before_a_fault_can_restart_it(tmp_pat
         assert [failure[:6] for failure in cluster.find_failures()] == ["node 3"]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the soak reads /proc")
 def test_a_short_run_in_raft_mode_passes(tmp_path):
     with start(tmp_path, "--mode", "raft", "--minutes", "0.2") as soak:

@@ -92,14 +92,12 @@ def write_store_example(tmp_path: Path, stale: bool) -> Path:
     return tmp_path
 
 
-@pytest.mark.extended
 def test_the_documented_example_passes_for_a_correct_store(tmp_path: Path) -> None:
     done = run_pytest(write_store_example(tmp_path, stale=False))
     assert done.returncode == 0, done.stdout
     assert "1 passed" in done.stdout
 
 
-@pytest.mark.extended
 def test_the_documented_example_fails_for_a_store_with_stale_reads(tmp_path: Path) -> None:
     done = run_pytest(write_store_example(tmp_path, stale=True))
     assert done.returncode == 1
@@ -113,7 +111,6 @@ def test_the_documented_example_fails_for_a_store_with_stale_reads(tmp_path: Pat
         assert check(read(file)).verdict is Verdict.ILLEGAL
 
 
-@pytest.mark.extended
 def test_tasks_record_with_async_with(tmp_path: Path) -> None:
     (tmp_path / "test_good.py").write_text(ASYNC_TEST.replace("LOST", '""'))
     (tmp_path / "test_bad.py").write_text(ASYNC_TEST.replace("LOST", '"3-4"'))
@@ -122,7 +119,6 @@ def test_tasks_record_with_async_with(tmp_path: Path) -> None:
     assert 'returned "3-3"' in done.stdout
 
 
-@pytest.mark.extended
 def test_each_test_gets_a_separate_report(tmp_path: Path) -> None:
     (tmp_path / "test_bad.py").write_text(
         "import pytest\n"
@@ -136,7 +132,6 @@ def test_each_test_gets_a_separate_report(tmp_path: Path) -> None:
     assert all(Path(path).exists() for path in reports)
 
 
-@pytest.mark.extended
 def test_an_exhausted_budget_fails_the_test(tmp_path: Path) -> None:
     (tmp_path / "test_budget.py").write_text(
         "def test_store(history, assert_linearizable):\n"
@@ -152,7 +147,6 @@ def test_an_exhausted_budget_fails_the_test(tmp_path: Path) -> None:
     assert "no verdict on the history" in done.stdout
 
 
-@pytest.mark.extended
 def test_an_empty_history_fails_the_test(tmp_path: Path) -> None:
     (tmp_path / "test_nothing.py").write_text(
         "def test_store(history, assert_linearizable):\n    assert_linearizable(history)\n"
@@ -162,7 +156,6 @@ def test_an_empty_history_fails_the_test(tmp_path: Path) -> None:
     assert "the history is empty" in done.stdout
 
 
-@pytest.mark.extended
 def test_the_fixtures_have_help_texts(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, "--fixtures")
     assert "for the calls of one test to a key-value store" in done.stdout

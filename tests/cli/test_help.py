@@ -80,7 +80,6 @@ def test_dash_h_or_no_arguments_prints_help() -> None:
     assert "Read and write keys:" in CliRunner().invoke(main, []).output
 
 
-@pytest.mark.extended
 def test_suggested_commands_can_be_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["/site-packages/paxoskv/__main__.py"])
     line = format_command("--version")

@@ -54,7 +54,6 @@ def test_flags_and_variables_accept_the_same_spellings(
     assert command.make_context("paxoskv", []).params[name] == expected
 
 
-@pytest.mark.extended
 def test_a_node_keeps_its_data_under_a_literal_tilde_and_warns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with running_cluster(tmp_path, 1) as local, paxoskv.sync.connect(local.endpoints, timeout=30) as kv:
         kv.put("k", "v")

@@ -425,7 +425,6 @@ async def test_out_of_order_replies_reach_the_right_calls(node: FakeNode) -> Non
     assert [entry.value for entry in entries] == [str(number).encode() for number in range(50)]
 
 
-@pytest.mark.extended
 async def test_ten_thousand_calls_at_once_share_one_connection_for_each_node(pair: Pair) -> None:
     async with paxoskv.connect([node.address for node in pair]) as kv:
         await ready(kv, 2)
@@ -732,7 +731,6 @@ def _set_fault(node: FakeNode, switch: str) -> None:
         node.release()
 
 
-@pytest.mark.extended
 @given(st.lists(st.tuples(st.sampled_from(SWITCHES), st.sampled_from(SWITCHES)), min_size=1, max_size=6))
 @settings(max_examples=25)
 def test_under_any_faults_a_write_applies_at_most_once_and_matches_its_reported_outcome(
@@ -1129,7 +1127,6 @@ async def test_a_call_cancelled_before_it_starts_does_not_affect_the_others(node
         assert sorted(call.result().value for call in calls[1:]) == list(range(1, 10))
 
 
-@pytest.mark.extended
 async def test_cancelling_a_queued_call_wakes_the_next_one(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
     async with paxoskv.connect(node.address) as kv:

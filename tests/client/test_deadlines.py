@@ -42,7 +42,6 @@ class Clock:
 CALLS = st.tuples(st.sampled_from((0, 0.001, 0.004, 1)), st.sampled_from((0.001, 1, 0.98, 5)), st.booleans())
 
 
-@pytest.mark.extended
 @given(st.lists(CALLS, max_size=20))
 def test_each_unanswered_call_times_out_at_its_deadline(calls: list[tuple[float, float, bool]]) -> None:
     clock, shared = Clock(), deadlines.Deadlines()

@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import signal
 
-import pytest
 from harness.coordination_guide import BLOCKS, EXERCISED, Application, check_promises_under_faults
 from harness.processes import running_cluster
 
@@ -51,7 +50,6 @@ class Processes:
             self._cluster.signal(node, signal.SIGCONT)
 
 
-@pytest.mark.slow
 async def test_the_blocking_examples_survive_a_kill_a_pause_and_an_outage(tmp_path):
     with running_cluster(tmp_path, nodes=4, replicas=3) as cluster:
         async with (

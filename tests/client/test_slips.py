@@ -69,7 +69,6 @@ def test_a_mistake_goes_to_standard_error_only_if_logging_is_not_configured(monk
     assert capsys.readouterr().err == "paxoskv: 100% unheard\n"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("tick", [False, True])
 @pytest.mark.parametrize("date", ["1999-01-01", "2090-01-01"])
 def test_the_blocking_client_ignores_freezegun(kv, endpoints, date, tick):
@@ -85,7 +84,6 @@ def test_the_blocking_client_ignores_freezegun(kv, endpoints, date, tick):
             assert [client.incr(key).value for client in [kv, inside] * 10] == list(range(21, 41))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("cluster", ["paxos", "raft"], indirect=True)
 @pytest.mark.parametrize("tick", [False, True])
 @pytest.mark.parametrize("date", ["1999-01-01", "2090-01-01"])
@@ -121,7 +119,6 @@ with paxoskv.sync.connect(sys.argv[1], timeout=60) as kv, kv.watch(sys.argv[2]) 
 """
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "patch",
     [

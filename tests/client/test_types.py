@@ -4,8 +4,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 SCANS = """
 from typing import assert_type
 import paxoskv.sync
@@ -38,7 +36,6 @@ async def view(kv: paxoskv.Client, blocking: paxoskv.sync.BlockingClient) -> Non
 """
 
 
-@pytest.mark.slow
 def test_values_have_precise_types(tmp_path: Path) -> None:
     """Otherwise callers would need an assert before decoding any value."""
     (tmp_path / "scans.py").write_text(SCANS)

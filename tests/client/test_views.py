@@ -13,7 +13,7 @@ import paxoskv
 import paxoskv.sync
 from paxoskv import BadRequest, DecodeError, JsonCodec, MsgpackCodec, TextCodec
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos")]
+pytestmark = pytest.mark.cluster("paxos")
 GUIDE = "docs/guides/values.md"
 MINUTE = timedelta(minutes=1)
 

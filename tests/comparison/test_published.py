@@ -17,8 +17,6 @@ from paxoskv.tools.compare.scenario import Trial
 from paxoskv.tools.compare.scenarios import wide_area
 from paxoskv.tools.compare.scenarios.failure import Failure
 
-pytestmark = pytest.mark.extended
-
 RATES = {"leaderless": 200, "raft": 200, "etcd": 100}
 OUTAGES = {"leaderless": 0, "raft": 500, "etcd": 1500, "etcd-keepalive": 1400, "etcd-tuned": 10}
 HOT = "Two-key transactions/s on ten hot keys"

@@ -84,7 +84,6 @@ def test_systems_rotate_and_every_scenario_runs_before_any_repeats(tmp_path):
     assert [step.system for step in steps] == [Idle, Other] * 2 + [Other, Idle] * 2
 
 
-@pytest.mark.extended
 def test_a_failed_trial_is_reported_and_resume_repeats_only_that(run):
     found = run(Probe(LoadFailed("broken")), (Other, Idle))
     assert ([each["text"] for each in found.failures], len(found.records), found.complete) == (["broken"], 2, False)
@@ -93,7 +92,6 @@ def test_a_failed_trial_is_reported_and_resume_repeats_only_that(run):
     assert (len(scenario.pids), len(found.records), found.complete) == (1, 2, True)
 
 
-@pytest.mark.extended
 def test_an_interrupted_run_is_saved_and_resumed(run, tmp_path):
     with pytest.raises(KeyboardInterrupt):
         run(Probe(KeyboardInterrupt()))
@@ -104,14 +102,12 @@ def test_an_interrupted_run_is_saved_and_resumed(run, tmp_path):
     assert (len(found.records), found.complete) == (2, True)
 
 
-@pytest.mark.extended
 def test_saved_results_stay_until_a_new_run_has_a_sample(run, tmp_path):
     run(Probe())
     run(Probe(), minutes=0.0)
     assert Results.load(tmp_path / "out.json").complete
 
 
-@pytest.mark.extended
 def test_a_sample_is_discarded_if_a_node_exits(run):
     class Crashing(Idle):
         def load_command(self, load, numbers):
@@ -122,7 +118,6 @@ def test_a_sample_is_discarded_if_a_node_exits(run):
     assert (found.records, found.failures[0]["text"]) == ([], "idle: node 2 ended under load with exit code -9")
 
 
-@pytest.mark.extended
 def test_missing_and_skipped_systems_are_named(run):
     class Absent(Idle):
         name = "absent"
@@ -139,7 +134,6 @@ def test_missing_and_skipped_systems_are_named(run):
     assert run(Probe(), [Optional], exhaustive=True).systems("probe") == ["other"]
 
 
-@pytest.mark.extended
 def test_a_long_warm_up_runs_once_and_its_cluster_is_reused(run):
     loads = []
 
@@ -155,7 +149,6 @@ def test_a_long_warm_up_runs_once_and_its_cluster_is_reused(run):
     assert (loads, len(set(scenario.pids))) == ([45.0, 0.1, 0.1], 1)
 
 
-@pytest.mark.extended
 def test_the_again_option_keeps_old_records_until_it_replaces_them(run):
     run(Probe())
     found = run(Probe(), resume=True, again=True, minutes=0.0)
@@ -164,7 +157,6 @@ def test_the_again_option_keeps_old_records_until_it_replaces_them(run):
     assert len(run(scenario, resume=True).records) == len(scenario.pids) == 2
 
 
-@pytest.mark.extended
 def test_resume_refuses_another_pace_or_machine(run, tmp_path):
     found = run(Probe(), minutes=0.0)
     with pytest.raises(ValueError, match="seconds is 9"):
@@ -180,7 +172,6 @@ def invoke(tmp_path, arguments):
     return CliRunner().invoke(main, ["--dir", str(tmp_path), "--out", str(tmp_path / "out.json"), *arguments.split()])
 
 
-@pytest.mark.slow
 def test_resume_remembers_the_options_and_writes_the_report(tmp_path):
     options = "--only leaderless-threaded --scenario offered-load --quick --seconds 0.3"
     assert invoke(tmp_path, f"{options} --minutes 0").exit_code == 3

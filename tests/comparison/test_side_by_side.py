@@ -26,7 +26,6 @@ def test_a_round_in_which_the_first_system_completed_nothing_has_no_ratio(first,
     assert shown in capture.get()
 
 
-@pytest.mark.slow
 def test_both_modes_and_another_build_are_interleaved() -> None:
     arguments = ["--only", "leaderless,other:raft", "--build", f"other={sys.executable}"]
     result = CliRunner().invoke(

@@ -16,7 +16,6 @@ SLOW_MS = 20
 
 
 @pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
-@pytest.mark.extended
 def test_the_slow_disk_delays_the_paxoskv_journal(tmp_path: Path) -> None:
     """strace cannot delay io_uring operations, so the slow disk must make the journal fall back to fdatasync."""
     found = prepare(tmp_path, 1, free_base_port(1), None)

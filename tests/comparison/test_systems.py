@@ -77,7 +77,6 @@ def test_etcd_gets_the_go_name_of_the_architecture(folders, monkeypatch):
     assert prepared("etcd", folders).command(1)[1] == {"ETCD_UNSUPPORTED_ARCH": "arm64"}
 
 
-@pytest.mark.extended
 def test_the_threaded_variant_runs_without_io_uring(folders):
     system = ALL["leaderless-threaded"]()
     system.start(Layout(folders[:1]))
@@ -178,7 +177,6 @@ def test_ports_in_use_are_never_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
             launcher.free_ports(1)
 
 
-@pytest.mark.extended
 def test_a_node_that_exits_is_reported_with_its_last_log_line(folders: list[Path]) -> None:
     class Failing(ALL["redis"]):
         def command(self, number):

@@ -46,9 +46,8 @@ def check_round_trip(cluster, path, run_command):
     assert version > token
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, pytest.param(THIRD, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("commit", [SECOND, THIRD])
 def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
     with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
 
@@ -58,11 +57,8 @@ def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
         check_round_trip(cluster, tmp_path / "backup", run_released)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize(
-    ("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), pytest.param(THIRD, (1,), marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize(("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), (THIRD, (1,))])
 def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, tmp_path):
     with release.running(LocalCluster(prepare(tmp_path / "cluster", 3, free_base_port(3), mode))) as cluster:
         for node in upgraded:
@@ -108,7 +104,6 @@ async def send(cluster, name, request, node=None):
         return await call(kv, name, request, int, node=node)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [FIRST])
 def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_path):
     path = tmp_path / "backup"
@@ -125,7 +120,6 @@ def test_the_first_release_can_be_backed_up_but_loads_no_backup(release, tmp_pat
     assert read_header(path).atomic
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [SECOND])
 def test_the_second_release_refuses_only_a_backup_that_is_marked_as_consistent_per_key(release, tmp_path):
     whole = write_backup(tmp_path / "whole", [(b"key", b"", 1, 0)])
@@ -138,7 +132,6 @@ def test_the_second_release_refuses_only_a_backup_that_is_marked_as_consistent_p
         assert run_on_release(release, cluster, "restore", whole).stdout == "restored 1 key\n"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [SECOND])
 def test_the_second_release_restores_a_current_file_but_cannot_abandon(release, tmp_path):
     entries = unpack_data("paxos", "killed", tmp_path, FIRST)["entries"]
@@ -152,7 +145,6 @@ def test_the_second_release_restores_a_current_file_but_cannot_abandon(release, 
         }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [SECOND])
 def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release, mode, tmp_path, monkeypatch):
@@ -173,7 +165,6 @@ def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release
         assert run_on_release(release, cluster, "backup", tmp_path / "backup").returncode == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [SECOND, THIRD])
 def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
@@ -195,7 +186,6 @@ def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release,
         assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("commit", "feature"), [(SECOND, "transactions"), (THIRD, "take-over")])
 def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature, tmp_path):
     def assert_refused():
@@ -225,7 +215,6 @@ def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature
     assert all(restored[key][1] > version for key, (_, version) in expected.items())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [FIRST])
 def test_copies_of_all_stopped_nodes_are_the_way_back_to_the_first_release(release, mode, tmp_path):
@@ -247,7 +236,6 @@ def test_copies_of_all_stopped_nodes_are_the_way_back_to_the_first_release(relea
             run(cluster, "put", "again", "value")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [FIRST])
 def test_the_second_release_starts_on_a_data_directory_of_the_first(release, export_release, mode, tmp_path):

@@ -12,7 +12,6 @@ from paxoskv.server.monitoring.survey import view_of
 KEYS = 3000
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [THIRD])
 def test_the_next_node_is_safe_to_stop_once_the_upgraded_one_has_its_keys(release, tmp_path):
     with release.running(new_cluster(tmp_path, "paxos")) as cluster, paxoskv.sync.connect(cluster.endpoints) as kv:

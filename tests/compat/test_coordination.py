@@ -27,7 +27,6 @@ def clients(request, shared_cluster, export_release):
 both_ways = pytest.mark.parametrize("order", [1, -1], ids=["released first", "current first"])
 
 
-@pytest.mark.extended
 @both_ways
 def test_a_holder_of_either_release_excludes_the_other_until_it_lets_go(clients, order):
     first, second = clients[::order]
@@ -41,7 +40,6 @@ def test_a_holder_of_either_release_excludes_the_other_until_it_lets_go(clients,
     assert second("lock.release()") is True
 
 
-@pytest.mark.extended
 def test_both_releases_contend_for_one_lock_without_losing_an_update(clients):
     for client in clients:
         client("kv.get('counter')")  # Both are running.
@@ -52,7 +50,6 @@ def test_both_releases_contend_for_one_lock_without_losing_an_update(clients):
     assert list(tokens) == sorted(set(tokens))
 
 
-@pytest.mark.extended
 def test_a_released_lock_is_the_first_slot_of_a_semaphore(clients):
     old, new = clients
     assert old("(lock := kv.lock('slots', ttl=60)).acquire()") > 0
@@ -61,7 +58,6 @@ def test_a_released_lock_is_the_first_slot_of_a_semaphore(clients):
     assert (old("lock.release()"), new("lock.release()")) == (True, True)
 
 
-@pytest.mark.extended
 @both_ways
 def test_each_release_sees_and_succeeds_the_leader_of_the_other(clients, order):
     first, second = clients[::order]
@@ -103,7 +99,6 @@ async def contend(clients, limit):
     return most
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [SECOND, THIRD])
 async def test_a_current_client_coordinates_through_released_nodes(release, mode, tmp_path):
@@ -143,7 +138,6 @@ async def test_a_current_client_coordinates_through_released_nodes(release, mode
                 assert await anext(many) == (b"watched/a", None, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("commit", "verdict"), [(FIRST, None), (SECOND, "ok")])
 def test_verify_tests_the_locks_of_a_released_cluster_if_it_has_them(release, verdict, tmp_path):
     with released_cluster(release, tmp_path, "paxos", 1) as cluster:

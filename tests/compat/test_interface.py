@@ -38,7 +38,6 @@ def current():
     return set(subprocess.check_output(command("list_interface"), text=True).splitlines())
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_released_interface_is_kept(commit, current):
@@ -47,13 +46,11 @@ def test_the_released_interface_is_kept(commit, current):
     assert [line for line in changed if not is_accepted_value(line) and not is_relaxed_requirement(line, current)] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_recorded_interface_is_that_of_the_release(commit, release):
     assert release.run(command("list_interface")) == (DATA / commit / "interface.txt").read_text()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_released_json_keys_exit_codes_routes_metrics_and_redis_commands_are_kept(tmp_path, mode):
     with running_cluster(tmp_path, mode=mode, http=True) as cluster:

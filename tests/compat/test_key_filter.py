@@ -15,7 +15,6 @@ from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 KEYS = 50
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [SECOND])
 def test_keys_that_a_release_wrote_after_the_filter_was_saved_are_found(release, mode, tmp_path):

@@ -16,7 +16,6 @@ from paxoskv.wire.security.certificates import Authority
 from paxoskv.wire.security.users import Rights
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commit", [SECOND])
 async def test_older_members_need_an_admins_login_and_the_error_says_so(release, tmp_path, monkeypatch):
     cluster = LocalCluster(prepare(tmp_path, 3, free_base_port(3), "paxos", secure=True), ["--rejoin"])

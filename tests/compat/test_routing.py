@@ -28,7 +28,6 @@ def assert_refused(cluster):
     assert "upgrade all nodes" in refused.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [THIRD])
 def test_the_routing_is_set_after_an_upgrade_beside_a_released_client(release, tmp_path):
     with release.running(new_cluster(tmp_path, "paxos")) as cluster:

@@ -30,9 +30,8 @@ async def deny_scripts(kv):
     await call(kv, users.DENY_SCRIPTS, users.UserChange("root"), type(None), is_write=True)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [THIRD])
-@pytest.mark.parametrize("mode", [MODES[0], pytest.param(MODES[1], marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", MODES)
 async def test_scripts_are_denied_only_once_all_nodes_are_upgraded(release, mode, tmp_path):
     async def upgrade(node):
         assert cluster.stop(node) == 0
@@ -57,7 +56,6 @@ async def test_scripts_are_denied_only_once_all_nodes_are_upgraded(release, mode
         assert "does not support (script-rights, take-over, transaction-groups)" in cluster.nodes[3].log_tail
 
 
-@pytest.mark.slow
 async def test_a_wiped_node_rejoins_with_the_features_of_its_cluster(tmp_path, monkeypatch):
     def wipe(node):
         cluster.kill(node)

@@ -8,7 +8,6 @@ from compat.clusters import new_cluster
 from compat.release import SECOND
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [SECOND])
 def test_transactions_begin_to_work_when_the_node_is_upgraded(release, tmp_path):
     with (

@@ -53,8 +53,7 @@ def assert_transactions_are_off(cluster, upgraded):
         assert "malformed" not in cluster.nodes[status["node"]].log_path.read_text()
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("commit", [SECOND])
 def test_transactions_turn_on_with_the_last_upgrade_and_without_a_restart(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path, mode)) as cluster:
@@ -74,7 +73,6 @@ def test_transactions_turn_on_with_the_last_upgrade_and_without_a_restart(releas
         )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commit", [SECOND])
 def test_both_releases_found_a_cluster_together(release, tmp_path):
     cluster, upgraded = new_cluster(tmp_path, "paxos"), (1, 2)
@@ -90,7 +88,6 @@ def test_both_releases_found_a_cluster_together(release, tmp_path):
         cluster.stop_all()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commit", [SECOND])
 async def test_a_wiped_node_rejoins_a_half_upgraded_cluster_and_a_removal_ends_the_upgrade(release, tmp_path):
     cluster = LocalCluster(prepare(tmp_path, 3, free_base_port(3), "paxos"), ["--rejoin"])
@@ -107,7 +104,6 @@ async def test_a_wiped_node_rejoins_a_half_upgraded_cluster_and_a_removal_ends_t
             await kv.atomic().put("a", "1").put("b", "2").commit()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("commit", [SECOND])
 async def test_a_released_node_is_not_admitted_once_transactions_are_on(release, tmp_path):
     """The single member would otherwise need its vote."""
@@ -131,14 +127,9 @@ async def keep_locking(kv, stop):
     return count
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("commit", "cluster"),
-    [
-        pytest.param(commit, mode, marks=[] if (commit, mode) == (SECOND, "paxos") else pytest.mark.slow)
-        for commit in COMMITS
-        for mode in MODES
-    ],
+    [(commit, mode) for commit in COMMITS for mode in MODES],
     indirect=["cluster"],
 )
 async def test_a_released_client_gets_right_answers_on_keys_that_transactions_lock(release, cluster):
@@ -176,8 +167,7 @@ async def transfer_at_once(endpoints):
             await asyncio.gather(kv.transact(slow), *[kv.atomic().incr("a").incr("b").commit() for _ in range(5)])
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("commit", [THIRD])
 def test_groups_wait_for_the_last_upgrade_and_then_serve_released_clients(release, mode, tmp_path):
     def count_grouped():

@@ -39,7 +39,6 @@ def checked_load(release, cluster, folder, outage):
         check.assert_linearizable(check.read(file), folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [FIRST])
 def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, tmp_path):
@@ -51,8 +50,7 @@ def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, t
     assert set(released_keys) - set(current_keys) == set()
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("commit", [SECOND, THIRD])
 def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
     with running_cluster(tmp_path, mode=mode) as cluster:
@@ -60,7 +58,6 @@ def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
         release.run(command("use_coordination", *cluster.endpoints))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("commit", [FIRST])
 def test_a_rolling_upgrade_from_the_first_release_is_linearizable(release, mode, tmp_path):
@@ -105,11 +102,11 @@ def assert_transactions_work(released_client, endpoints):
             assert [each.value for each in kv.atomic().incr("a").incr("b").commit()] == [expected, expected]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("commit", "mode", "settings"),
     [
         pytest.param(SECOND, "paxos", {}, id=f"{SECOND}-paxos"),
+        pytest.param(FOURTH, "paxos", {}, id=f"{FOURTH}-paxos"),
         *[pytest.param(commit, "raft", {}, id=f"{commit}-raft") for commit in (SECOND, THIRD, FOURTH)],
         *[
             pytest.param(commit, "paxos", SHARDED_SECURE, id=f"{commit}-sharded-secure")

@@ -8,7 +8,6 @@ from compat.clusters import new_cluster
 from compat.release import SECOND
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("commit", [SECOND])
 def test_a_watch_outlasts_the_upgrade_of_its_node(release, tmp_path):
     with (

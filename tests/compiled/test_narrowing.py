@@ -10,10 +10,7 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-import pytest
 from harness.manual import REPOSITORY
-
-pytestmark = pytest.mark.extended
 
 ANYTHING = ("object", "builtins.object")
 

@@ -11,7 +11,7 @@ from paxoskv.cli import main
 
 SEEDS = 20
 
-pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", ["paxos", "raft"])]
+pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 
 def test_both_builds_produce_the_same_traces(mode: str) -> None:

@@ -7,8 +7,6 @@ import sys
 import pytest
 from harness.compiled import COMMAND_LINE, TESTS, output_words, start_compiled
 
-pytestmark = pytest.mark.extended
-
 
 def test_a_child_of_a_compiled_process_is_compiled_too() -> None:
     """A plain ``python -m paxoskv`` would import the sources from the working directory."""

@@ -65,7 +65,6 @@ def check_random_histories():
             )
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("budget", [500, 1 << 20])
 def test_pages_match_a_model_under_writes_checkpoints_and_evictions(budget, monkeypatch):
     monkeypatch.setattr(listings, "_BYTES_MAX", budget)

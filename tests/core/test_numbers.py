@@ -89,7 +89,6 @@ decimals = st.builds(
 )
 
 
-@pytest.mark.extended
 @given(decimals)
 @example(b"18446744073709551617")
 @example(b"0.1")

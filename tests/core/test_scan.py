@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -116,7 +115,6 @@ def save_all(records: Records) -> None:
         records.flushed([key for key, _ in saved])
 
 
-@pytest.mark.extended
 def test_the_key_index_stays_bounded_under_continuous_scans() -> None:
     """The key index must be rebuilt even if some page is always in flight."""
     records = Records(1 << 20)
@@ -199,7 +197,6 @@ def test_a_record_saved_and_evicted_before_the_request_comes_from_the_stored_pag
     assert found == [([b"a", b"b"], {b"b": b"B"}), ([b"a", b"b"], {b"a": b"A", b"b": b"B"})]
 
 
-@pytest.mark.extended
 def test_page_requests_to_a_hung_disk_are_bounded() -> None:
     asked: list[Scan] = []
     pages = LocalPages(Records(1 << 20), asked.append)
@@ -249,7 +246,6 @@ def test_the_key_index_is_dropped_a_minute_after_the_last_scan() -> None:
     assert page_keys(pages, asked, 300.0) == [b"a", b"b"]
 
 
-@pytest.mark.extended
 def test_the_key_index_is_dropped_early_once_most_of_its_keys_are_saved() -> None:
     """Otherwise it would hold every key written in the minute after a scan, regardless of the cache limit."""
     records = Records(1 << 20)

@@ -30,7 +30,6 @@ import paxoskv.sync
 _, BUILD_STAGE, FINAL_STAGE = re.split("^FROM ", DOCKERFILE, flags=re.MULTILINE)
 
 
-@pytest.mark.extended
 def test_systemd_accepts_the_units(hosts, tmp_path):
     for name in ("paxoskv.service", "paxoskv@.service", "paxoskv.target"):
         (tmp_path / name).write_text(hosts.localize(0, (DEPLOY / name).read_text()))
@@ -50,7 +49,6 @@ def test_a_stop_signals_the_node_but_not_its_script_worker():
     assert "\nKillMode=mixed\n" in UNIT
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "given", "expected"),
     [
@@ -64,7 +62,6 @@ def test_the_installed_command_defaults_to_the_configured_nodes(tmp_path, file, 
     assert run_installed_command(tmp_path, file, given, "get", "a key") == f"{expected}|get|a key|"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("command", "given", "expected"),
     [
@@ -100,7 +97,6 @@ def test_the_image_installs_the_wheel_as_the_guide_does_and_leaves_the_compiler_
     assert "apt-get" not in FINAL_STAGE
 
 
-@pytest.mark.extended
 def test_make_wheel_starts_from_the_files_of_the_image_and_asks_for_a_compiler(tmp_path):
     copied = [name for line in re.findall("^COPY (.*)", BUILD_STAGE, re.MULTILINE) for name in line.split()[:-1]]
     assert set(copied) == set(re.findall("^!(.*)", (DEPLOY / "Dockerfile.dockerignore").read_text(), re.MULTILINE))
@@ -140,7 +136,6 @@ def test_the_manifest_separates_the_pods_keeps_clients_on_one_and_lets_hosts_dra
     assert BUDGET["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
 
 
-@pytest.mark.slow
 def test_data_survives_when_each_pod_in_turn_loses_its_volume(hosts):
     def kubectl(*lines):
         for line in (*lines, "rollout status statefulset/paxoskv"):

@@ -58,7 +58,7 @@ def follows(**groups):
             assert not steps.unused
 
         run.__signature__ = inspect.Signature([*inspect.signature(test).parameters.values()][1:])
-        return pytest.mark.extended(run)
+        return run
 
     return decorate
 
@@ -192,7 +192,7 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     admit=("scale", r"^paxoskv member replace "),
     restart=("scale", r"^systemctl restart "),
 )
-@pytest.mark.parametrize("standby", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("standby", [False, True])
 def test_nodes_that_joined_from_a_shell_start_under_the_unit(steps, hosts, standby):
     [replace], [admit], [join], [serve_again] = steps.replace, steps.admit, steps.join, steps.serve_again
     install(hosts, steps.install, *FOUNDERS)

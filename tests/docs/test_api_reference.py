@@ -78,7 +78,6 @@ def test_blocking_methods_have_the_arguments_and_defaults_of_the_asyncio_ones(na
     assert arguments(getattr(paxoskv.sync, name)) == arguments(getattr(paxoskv, name.removeprefix("Blocking")))
 
 
-@pytest.mark.extended
 def test_the_pages_match_the_docstrings():
     client = asyncio_reference()
     for group in GROUPS:
@@ -94,7 +93,6 @@ def test_the_blocking_connect_only_adds_wait():
     assert {name: each.default for name, each in ours.items()} == defaults | {"wait": True}
 
 
-@pytest.mark.extended
 def test_the_generator_rejects_an_incomplete_reference(monkeypatch):
     with pytest.raises(AssertionError, match=r"in no group: \['Lease', 'LeaseLoss'\]"):
         asyncio_reference(GROUPS | {"leases": []})
@@ -113,7 +111,6 @@ def test_the_generator_rejects_an_incomplete_reference(monkeypatch):
                 reference.render("operations")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("title", ["Returns", "Yields"])
 def test_the_generator_keeps_the_text_before_a_colon(monkeypatch, title):
     reference = asyncio_reference()
@@ -123,7 +120,6 @@ def test_the_generator_keeps_the_text_before_a_colon(monkeypatch, title):
     assert f"**{title}:** Two things: one, and another." in reference.render_description("Election.observe")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "program", [example(ASYNCIO_PAGE, "users/ada"), example(ASYNCIO_PAGE, "staff/ada")], ids=["asyncio", "blocking"]
 )
@@ -135,7 +131,6 @@ def test_the_example_prints_what_its_comment_shows(program, endpoints):
     assert done.stdout.splitlines() == re.findall(r"print\(.*\)  # (.*)", program)
 
 
-@pytest.mark.extended
 async def test_the_status_has_the_listed_fields(endpoints):
     fields = dict(re.findall(r"^\| `(\w+)` \| `(int|str|list|float)` \|", read_page(ASYNCIO_PAGE), re.M))
     assert fields
@@ -144,7 +139,6 @@ async def test_the_status_has_the_listed_fields(endpoints):
     assert {name: type(status[name]).__name__ for name in fields} == fields
 
 
-@pytest.mark.extended
 async def test_a_lost_lock_must_be_released_before_it_is_acquired_again(endpoints):
     async with paxoskv.connect(endpoints, timeout=30) as kv:
         lock = kv.lock("reference/lock")

@@ -97,13 +97,11 @@ def reference():
     return CheckReference("paxoskv.check", GROUPS, elsewhere=dict.fromkeys(("Data", "Scalar"), "#checker-api"))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("group", GROUPS)
 def test_the_page_matches_the_docstrings(reference, group):
     assert_generated(PAGE, group, reference.render(group))
 
 
-@pytest.mark.extended
 def test_the_page_matches_the_fixtures(reference):
     assert_generated(PAGE, "fixtures", "\n\n".join(reference.render_fixtures()))
 

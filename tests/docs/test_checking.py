@@ -45,13 +45,11 @@ def run(folder: Path, store: str) -> "subprocess.CompletedProcess[str]":
     return run_pytest(folder, example(GUIDE, "from store import Store"))
 
 
-@pytest.mark.extended
 def test_the_example_passes_for_a_correct_store(tmp_path: Path) -> None:
     done = run(tmp_path, example(GUIDE, "class Store") + UNCACHED)
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.extended
 def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(tmp_path: Path) -> None:
     done = run(tmp_path, example(GUIDE, "class Store"))
     assert done.returncode == 1
@@ -64,7 +62,6 @@ def test_the_example_fails_for_a_caching_store_with_an_explanation_and_a_report(
         assert check(read(file)).verdict is Verdict.ILLEGAL
 
 
-@pytest.mark.extended
 def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
     # The race is real, so a run in which the threads happen not to overlap is correct and passes.
     for _ in range(10):
@@ -78,7 +75,6 @@ def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
     assert "Longest valid order" in Path(report).read_text(encoding="utf-8")
 
 
-@pytest.mark.extended
 def test_the_model_example_passes_with_a_lock(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, example(MODEL_GUIDE, "class Tickets") + LOCKED)
     assert done.returncode == 0, done.stdout

@@ -36,7 +36,6 @@ def postgres():
         yield
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("isolation", "level"),
     [("SERIALIZABLE", "serializable"), ("REPEATABLE READ", "snapshot-isolation"), ("READ COMMITTED", "read-committed")],
@@ -47,14 +46,12 @@ def test_the_example_passes_for_each_level_of_postgres(isolation, level, postgre
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.extended
 def test_the_example_fails_if_some_commits_are_rolled_back(postgres, tmp_path):
     source = example(GUIDE, "def test_postgres")
     done = run_pytest(tmp_path, source.replace('"COMMIT"', '"COMMIT" if rng.random() < 0.7 else "ROLLBACK"'))
     assert (done.returncode, "NOT serializable" in done.stdout) == (1, True), done.stdout
 
 
-@pytest.mark.extended
 def test_a_row_per_element_makes_postgres_look_wrong(postgres):
     recorder = TransactionRecorder("list-append")
 

@@ -68,7 +68,6 @@ def imports_example(source):
     return any("example" in line.replace(",", " ").split() for line in lines)
 
 
-@pytest.mark.extended
 def test_every_example_is_run_or_exempt():
     sources = [path.read_text(encoding="utf-8") for path in REPOSITORY.glob("tests/**/test_*.py")]
     claims = [claim for source in filter(imports_example, sources) for claim in find_claims(source)]

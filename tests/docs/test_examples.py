@@ -6,7 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from harness.manual import code_blocks
 
 import paxoskv.sync
@@ -26,7 +25,6 @@ def run_example(page: str, endpoints: str) -> str:
     return run_python("-c", program.replace(DOCUMENTED_ENDPOINTS, endpoints))
 
 
-@pytest.mark.smoke
 def test_the_readme_commands_print_what_is_shown(endpoints: str) -> None:
     [session] = code_blocks("README.md", "console")
     steps = re.findall(r"^\$ (.+)\n(.+)$", session, re.M)
@@ -35,14 +33,12 @@ def test_the_readme_commands_print_what_is_shown(endpoints: str) -> None:
         assert run_python("-m", *shlex.split(command), "--endpoints", endpoints).strip() == output
 
 
-@pytest.mark.extended
 def test_the_readme_program_updates_the_greeting(endpoints: str) -> None:
     run_example("README.md", endpoints)
     with paxoskv.sync.connect(endpoints) as kv:
         assert kv.get("greeting").value == b"hello again"
 
 
-@pytest.mark.extended
 def test_a_clone_named_paxoskv_does_not_shadow_the_package(tmp_path: Path) -> None:
     (tmp_path / "paxoskv").mkdir()
     (tmp_path / "app.py").write_text("import paxoskv; print(paxoskv.connect.__name__)")

@@ -98,14 +98,12 @@ def example(function):
     return names[function]
 
 
-@pytest.mark.extended
 def test_only_the_first_claim_succeeds(kv):
     claim = example("claim")
     assert [claim(kv, 7, "worker-a"), claim(kv, 7, "worker-b")] == ["worker-a", "worker-a"]
     assert kv.get("jobs/7/state").value == b"running"
 
 
-@pytest.mark.extended
 def test_the_import_copies_every_key_without_a_lease(kv, endpoints):
     require_program("jq", "jq")
     [(line, shown)] = transcript(block_with("paxoskv import", "console"))

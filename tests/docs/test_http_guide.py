@@ -6,7 +6,6 @@ import signal
 import subprocess
 import sys
 
-import pytest
 from harness.examples import commands
 from harness.manual import code_blocks, example
 from harness.monitoring import require_program
@@ -19,7 +18,6 @@ from paxoskv.tools.local.launcher import free_base_port
 GUIDE = "docs/guides/http.md"
 
 
-@pytest.mark.extended
 def test_the_examples_print_what_the_page_shows(tmp_path):
     def run(command, program):
         program = re.sub(r"\b770(\d)\b", lambda found: str(base + 300 + int(found[1])), program)

@@ -3,7 +3,6 @@
 import re
 from pathlib import Path
 
-import pytest
 from compat.clusters import new_cluster
 from compat.release import (
     FIRST,
@@ -37,7 +36,6 @@ def wait_until_shown(block, run):
     eventually(prints_what_is_shown, interval_s=0.1)
 
 
-@pytest.mark.extended
 def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch):
     def run(command):
         printed = without_disk_warnings(invoke(command, codes=[0, 1, 3], cluster=cluster))
@@ -62,7 +60,6 @@ def test_a_wrong_clock_and_a_stopped_node_are_reported(tmp_path, monkeypatch):
     assert re.search(re.sub(r"\d", r"\\d", timestamp) + " " + event, cluster.nodes[2].log_path.read_text())
 
 
-@pytest.mark.extended
 def test_the_status_tells_the_three_releases_apart(tmp_path, export_release):  # noqa: F811
     def run(command):
         return hosts.run(command).replace(paxoskv.__version__, "0.2.0")

@@ -3,11 +3,9 @@
 import subprocess
 import sys
 
-import pytest
 from harness.manual import REPOSITORY
 
 
-@pytest.mark.extended
 def test_the_examples_tests_pass(tmp_path):
     command = [sys.executable, "-m", "pytest", "-c", "/dev/null", "--rootdir", tmp_path, "-p", "no:cacheprovider", "."]
     done = subprocess.run(command, cwd=REPOSITORY / "docs/examples/orders", capture_output=True, text=True)

@@ -33,7 +33,6 @@ def assert_prints_its_comments(program, capsys):
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*  # (.*)", program)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_command_a_transaction_and_a_script_run(shared_cluster, mode, capsys):
     require_program("redis-cli", "redis-tools")
@@ -90,12 +89,10 @@ def test_a_lost_exec_reply_repeats_a_transaction_unless_it_has_a_marker(shared_c
         assert (len(lost), int(client.get("balance"))) == (1, balance)
 
 
-@pytest.mark.extended
 def test_a_cluster_client_lists_each_key_once(shared_cluster, capsys):
     assert_prints_its_comments(localize(example(GUIDE, "RedisCluster"), shared_cluster("sharded")), capsys)
 
 
-@pytest.mark.extended
 def test_a_client_logs_in_over_tls(tmp_path, monkeypatch, capsys):
     with Hosts(tmp_path) as hosts:
         start = f"paxoskv cluster --nodes 1 --secure --dir secure --base-port {hosts.base}"
@@ -106,7 +103,6 @@ def test_a_client_logs_in_over_tls(tmp_path, monkeypatch, capsys):
         hosts.stop(0)
 
 
-@pytest.mark.extended
 def test_haproxy_leaves_a_paused_node(shared_cluster, tmp_path):
     def every_connection_is_served():
         """The proxy gives consecutive connections to different nodes."""

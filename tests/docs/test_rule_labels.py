@@ -8,7 +8,6 @@ import re
 from collections import defaultdict
 from pathlib import Path
 
-import pytest
 from harness.manual import REPOSITORY
 
 LABEL = r"[A-Z][0-9]{1,2}"
@@ -44,7 +43,6 @@ def test_labels_with_the_same_letter_are_defined_in_one_file():
     assert {letter: paths for letter, paths in homes.items() if len(paths) > 1} == {}
 
 
-@pytest.mark.extended
 def test_each_cited_label_is_defined():
     citations = {
         (label, path)

@@ -10,7 +10,6 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 
-pytestmark = pytest.mark.extended
 GUIDE = "docs/guides/coordinate.md"
 
 

@@ -18,7 +18,6 @@ def load(*blocks):
     return names
 
 
-@pytest.mark.extended
 def test_the_reference_is_current():
     names = ["simulate", "start_cluster", "Cluster", "RealCluster", "SimulationError"]
     reference = Reference("paxoskv.testing", {"testing": names}, level=2)
@@ -36,7 +35,6 @@ def test_the_default_seeds_find_the_planted_bug():
     assert re.sub(r"\d+", "0", note).endswith(last)
 
 
-@pytest.mark.extended
 def test_the_fixed_service_passes_the_default_seeds():
     load(example(GUIDE, "kv.transact(apply)"), DEPOSIT_TEST)["test_each_deposit_counts_once"]()
 
@@ -45,7 +43,6 @@ def test_the_lease_example_passes():
     load(example(GUIDE, "worker.lease"))["test_a_lease_outlasts_a_short_outage_but_not_its_client"]()
 
 
-@pytest.mark.extended
 def test_the_fastapi_example_passes_on_both_kinds_of_cluster():
     names = load(example(GUIDE, "FastAPI(lifespan"))
     names["test_simulated"]()
@@ -53,7 +50,6 @@ def test_the_fastapi_example_passes_on_both_kinds_of_cluster():
         names["test_real"](cluster)
 
 
-@pytest.mark.extended
 def test_the_example_of_a_real_cluster_passes():
     test = load(example(GUIDE, "paxoskv_sync_client.put"))["test_a_value_survives_the_loss_of_a_node"]
     with start_cluster() as cluster, cluster.connect_sync() as kv:

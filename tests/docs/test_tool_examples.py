@@ -9,7 +9,6 @@ from harness.deployment import Hosts
 from harness.examples import commands, invoke
 from harness.manual import example
 
-pytestmark = pytest.mark.extended
 VERIFYING = "docs/guides/verify.md"
 ANIMATING = "docs/guides/animate-a-trace.md"
 SIMULATION = "docs/internals/simulation.md"

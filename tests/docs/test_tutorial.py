@@ -7,7 +7,6 @@ import subprocess
 import sys
 import time
 
-import pytest
 from harness.examples import VARIABLES, with_long_timeouts, without_disk_warnings
 from harness.manual import read_page
 
@@ -73,7 +72,6 @@ def follow_step(run, command, shown):
     assert status == (1 if re.search("condition-failed|NOT linearizable", shown) else 0), command
 
 
-@pytest.mark.extended
 def test_the_tutorial_works_as_shown(tmp_path):
     base = free_base_port(3)
     page = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: str(int(port[0]) - 7400 + base), read_page("docs/tutorial.md"))

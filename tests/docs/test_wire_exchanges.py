@@ -31,7 +31,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.tools.local.secure import SecureSetup
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos", "raft")]
+pytestmark = pytest.mark.cluster("paxos", "raft")
 
 MODES = ["paxos", "raft"]
 HOUR_MS = 3_600_000
@@ -148,6 +148,7 @@ def test_a_node_serves_only_clients_that_pin_its_own_cluster_id(cluster, kv, key
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.real_start
 def test_a_secure_node_needs_tls_and_a_login_and_announces_its_shutdown(mode, tmp_path):
     cluster = LocalCluster(prepare(tmp_path, 1, free_base_port(1), mode, secure=True))
     setup = SecureSetup(cluster.config, tmp_path / "client.env")

@@ -5,14 +5,14 @@ import os
 import pytest
 
 from harness.shared import uses_shared_cluster
-from harness.tiers import is_long
+from harness.tiers import QUICK
 
 _SLOW_FOLDERS = {"bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify"}
 
 
-def pytest_xdist_auto_num_workers() -> int:
-    """Use one worker more than there are cores, because many tests mostly wait for nodes."""
-    return (os.cpu_count() or 1) + 1
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """Use one worker more than there are cores, because many tests mostly wait for nodes. Quick ones do not."""
+    return (os.cpu_count() or 1) + (config.getoption("markexpr") != QUICK)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -25,12 +25,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     sharing = {item.path for item in items if uses_shared_cluster(item)}
     items.sort(key=lambda item: (item.path not in sharing, _SLOW_FOLDERS.isdisjoint(item.path.parts[-3:-1])))
     for item in items:
-        is_shared = item.path in sharing and not is_long(item)
+        is_shared = item.path in sharing and item.get_closest_marker(QUICK)
         item.add_marker(pytest.mark.xdist_group("shared" if is_shared else item.nodeid.partition("::")[0]))
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Remove the group that pytest-xdist appends to a test's id, so that the id can be pasted into a command."""
-    if hasattr(report, "node"):  # Only in the controller.
-        report.nodeid = report.nodeid.rpartition("@")[0] or report.nodeid

@@ -1,48 +1,184 @@
-"""A pytest plugin that decides which long tests CI leaves to `make test-release`, by marking them `release`.
+"""A pytest plugin that puts each case into one tier, by its recorded time and the tables below.
 
-CI must catch a broken engine and unreadable stored data. It therefore runs every test of stored data, and a fixed
-sample of each long search.
+| Marker | Run by | Cases |
+| --- | --- | --- |
+| `quick` | `make test` | Those that `long_cases.json` does not list, and `ALWAYS_QUICK` |
+| `extended` | `make test-ci` | `ALWAYS_IN_CI`, and the cases of every other test that fit its budget |
+| `slow` | `make test-release` | The rest |
+
+A pattern matches the start of a case's id, without "tests/".
 """
 
+import math
 import re
 from collections import Counter
 
 import pytest
 
-# Patterns match the start of a test's id, without "tests/". They apply only to tests marked `extended` or `slow`.
+from harness import long_cases
+from harness.cpu_time import COSTS
+
+TIERS = QUICK, EXTENDED, SLOW = "quick", "extended", "slow"
+QUICK_BUDGET_S = 140
+
+# With the most CPU seconds that a case may take.
+ALWAYS_QUICK = {
+    r"sim/system/test_no_stall.py::(?!.*\[transact-)": math.inf,
+    r"sim/test_mutants.py::test_the_simulator_catches": 0.2,
+    r"sim/test_simulation.py::test_regression_seeds_pass\[(paxos-305|raft-73318)\]": math.inf,
+    r"compat/test_data.py::test_released_(data_keeps.*killed|transactions)": math.inf,
+    r"test_(layers|import_cycles).py": 3,
+    # One real cluster in each mode.
+    r"server/test_cluster.py::test_sigterm_drains": math.inf,
+    r"docs/test_examples.py::test_the_readme_commands": math.inf,
+}
+ALWAYS_IN_CI = (
+    # Every engine mutant.
+    r"sim/test_\w+.py::test_the_(engine_)?simulator_catches",
+    r"scenarios/|(paxos|raft|transactions)/.*(mutant|test_breaking)",
+    # All stored data, the released interface, and a rolling upgrade from the last release.
+    r"compat/test_(data|interface|key_filter).py",
+    r"compat/test_upgrade.py::test_a_rolling_upgrade.*\[48a5a3c1-paxos\]",
+    # Short searches.
+    r"sim/test_simulation.py::test_(regression|random_runs_violate_no_property\[0-)",
+    r"sim/test_transactions.py::test_random_runs_pass.*\[paxos",
+    r"sim/system/test_runs.py::test_(a_run_passes|runs_with_only_transactions)",
+    r"sim/system/test_no_stall.py",
+    # Real processes under faults.
+    r"tools/verify/test_verify.py::test_the_history_under_all_faults",
+    r"storage/test_power_cut.py::test_nothing_is_lost_by_a_power_cut",
+    r"server/lifecycle/test_restart.py",
+    r"cli/lab/test_demo.py::test_the_demo_ends_as_the_readme_shows",
+    # The package's structure, and this plugin.
+    r"test_(layers|import_cycles|tiers).py",
+)
 RELEASE_ONLY = (
     # The benchmarks' own tests.
     r"bench/",
     r"comparison/",
     r"check/transactions/test_benchmark",
-    r"cli/lab/test_compare.py::test_every_scenario",
-    # Running beside releases before 0.2.0. Their data directories and backups are tested in CI.
-    r"compat/test_(?!data|interface|key_filter).*\b(2b23b98|e889a799)\b",
+    # Running beside releases before 0.2.0.
+    r"compat/.*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
 )
-# CI runs the first case of each of these tests in each mode, and then every nth. The first match applies.
-SAMPLED = {
-    r"sim/test_simulation.py::test_regression": 1,
-    r"check/.*::test_.*(brute_force|catches)": 4,
-    r"raft/test_schedules": 6,
-    r"sim/test_explore": 8,
-    r"sim/test_(key_filter|mutants|probes|simulation|transactions)": 6,
-    r"sim/system/test_(mutants|runs)": 6,
-    r"sim/system/.*::test_.*mutant": 6,
-}
+# Both modes share this code, so CI runs only one Raft variant in each of these files.
+FRONT_ENDS = (
+    r"cli/",
+    r"client/",
+    r"docs/",
+    r"testing/",
+    r"server/api/",
+    r"server/auth/",
+    r"server/monitoring/",
+    r"server/redis/",
+)
+# CI runs a test's cases in each mode, the cheapest first, up to a total that is lower for simulations and searches.
+# Very cheap cases always run.
+SEARCHES = (r"sim/", r"check/", r"raft/test_schedules")
+CI_TEST_S = 4.0
+CI_SEARCH_S = 1.5
+CI_CHEAP_CASE_S = 0.2
+
+_LISTED = pytest.StashKey[dict[str, float]]()
+_GONE = pytest.StashKey[list[str]]()
+_IS_MARKED = pytest.StashKey[bool]()
+_UNLISTED_SHOWN = 10
+# A run names only the cases that are far over the limits, since others may be noise.
+_UNLISTED_FACTOR = 10
 
 
-def is_long(item: pytest.Item) -> bool:
-    return any(map(item.get_closest_marker, ("extended", "slow")))
+def matches(name, *patterns):
+    return any(re.match(pattern, name.removeprefix("tests/")) for pattern in patterns)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    cases: Counter[tuple[str, bool]] = Counter()
-    for item in filter(is_long, items):
-        name = item.nodeid.removeprefix("tests/")
-        test = name.partition("[")[0], "raft" in name
-        step = next((step for pattern, step in SAMPLED.items() if re.match(pattern, name)), 1)
-        if cases[test] % step or any(re.match(pattern, name) for pattern in RELEASE_ONLY):
-            item.add_marker("release")
-        cases[test] += 1
+def is_raft_variant(name):
+    return bool(re.search(r"\[.*\braft\b", name))
+
+
+def assign(listed):
+    """Return the tier of each listed case. It does not depend on which tests a run collects."""
+    tiers, spent_s, files_with_raft = {}, Counter(), set()
+    for name in sorted(listed, key=lambda name: (listed[name], name)):
+        seconds, file = listed[name], name.partition("::")[0]
+        test = name.partition("[")[0], is_raft_variant(name)
+        spent_s[test] += seconds
+        if any(seconds <= limit_s and matches(name, pattern) for pattern, limit_s in ALWAYS_QUICK.items()):
+            tiers[name] = QUICK
+        elif matches(name, *ALWAYS_IN_CI):
+            tiers[name] = EXTENDED
+        elif matches(name, *RELEASE_ONLY):
+            tiers[name] = SLOW
+            spent_s[test] -= seconds
+        elif seconds > CI_CHEAP_CASE_S and spent_s[test] > (CI_SEARCH_S if matches(name, *SEARCHES) else CI_TEST_S):
+            tiers[name] = SLOW
+        elif is_raft_variant(name) and matches(name, *FRONT_ENDS):
+            tiers[name] = SLOW if file in files_with_raft else EXTENDED
+            files_with_raft.add(file)
+        else:
+            tiers[name] = EXTENDED
+    return tiers
+
+
+def pytest_addoption(parser):
+    parser.addoption("--record-times", action="store_true", help=f"Update {long_cases.FILE} from this run.")
+
+
+def pytest_configure(config):
+    for tier in TIERS:
+        config.addinivalue_line("markers", f"{tier}: a tier, which tests/harness/tiers.py assigns")
+    config.stash[_LISTED] = long_cases.load(config.rootpath)
+    if not hasattr(config, "workerinput"):
+        config.pluginmanager.register(_Summary(config))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config, items):
+    """Mark the cases before other plugins select or rename them, and find the list's entries that have no case."""
+    listed = config.stash[_LISTED]
+    tiers = assign(listed)
+    for item in items:
+        if any(marker.name in TIERS for marker in item.iter_markers()):
+            item.stash[_IS_MARKED] = True
+        item.add_marker(tiers.get(item.nodeid, QUICK))
+    names = {item.nodeid for item in items}
+    is_partial = config.getoption("lf", False) or any("::" in argument for argument in config.args)
+    files = set() if is_partial else {name.partition("::")[0] for name in names}
+    files |= {file for file in {name.partition("::")[0] for name in listed} if not (config.rootpath / file).exists()}
+    gone = [name for name in listed if name not in names and name.partition("::")[0] in files]
+    getattr(config, "workeroutput", {})["gone"] = config.stash[_GONE] = gone
+    return (yield)
+
+
+def pytest_runtest_setup(item):
+    if _IS_MARKED in item.stash:
+        pytest.fail("tiers come from recorded times; remove the marker and run `make record-times`", pytrace=False)
+
+
+class _Summary:
+    """Records times and reports on the budget. It never fails a run, because the machine may only be slow."""
+
+    def __init__(self, config):
+        self._config = config
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_testnodedown(self, node):
+        self._config.stash[_GONE] = getattr(node, "workeroutput", {}).get("gone", [])
+
+    def pytest_terminal_summary(self, terminalreporter):
+        config, say = self._config, terminalreporter.line
+        listed, costs = config.stash[_LISTED], config.stash[COSTS]
+        if config.getoption("record_times"):
+            merged = long_cases.merge(listed, costs)
+            for name in config.stash.get(_GONE, ()):
+                merged.pop(name, None)
+            long_cases.save(config.rootpath, merged)
+            say(f"{long_cases.FILE}: {len(merged.keys() - listed)} added, {len(listed.keys() - merged)} removed")
+        elif config.getoption("markexpr") == QUICK:
+            total_s = sum(cost.total_cpu_s for cost in costs.values())
+            verdict = "over" if total_s > QUICK_BUDGET_S else "within"
+            say(f"the quick tests used {total_s:.0f} CPU seconds, which is {verdict} their budget of {QUICK_BUDGET_S}")
+            new = [name for name in costs.keys() - listed if long_cases.is_long(costs[name], _UNLISTED_FACTOR)]
+            for name in sorted(new, key=lambda name: -costs[name].cpu_s)[:_UNLISTED_SHOWN]:
+                say(f"long, but not listed ({costs[name].cpu_s:.1f} CPU seconds): {name}")
+            if new or total_s > QUICK_BUDGET_S:
+                say("unless this machine is slow or busy, run `make record-times` to move the long cases out")

@@ -7,6 +7,7 @@ so a check that consists of assertions ends with `return True`. Any other except
 
 import asyncio
 import inspect
+import shutil
 import time
 
 # Only a failing test waits this long, so the limit allows for a heavily loaded machine.
@@ -68,3 +69,11 @@ async def until_status(kv, condition):
 
 def _timed_out(timeout_s, failure):
     return AssertionError(f"the check did not hold within {timeout_s} s: {failure}")
+
+
+def lengthening(seconds, out):
+    """Yield ever longer durations for a command that writes to the folder `out`, until the caller has enough calls."""
+    for factor in (1, 4, 16):
+        yield seconds * factor
+        shutil.rmtree(out)
+    raise AssertionError(f"too few operations, even in {seconds * factor} s")

@@ -1,10 +1,7 @@
 """A running node's host gets another address, and its name follows."""
 
-import pytest
 from harness.waiting import eventually
 from hosts.cluster import Cluster
-
-pytestmark = pytest.mark.extended
 
 
 def test_the_node_serves_clients_and_peers_at_its_new_address(network, mode):

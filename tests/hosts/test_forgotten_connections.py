@@ -1,10 +1,7 @@
 """A firewall or NAT loses its state. Open connections go silent, while new ones work at once."""
 
-import pytest
 from hosts import clients
 from hosts.cluster import Cluster
-
-pytestmark = pytest.mark.extended
 
 
 def test_a_busy_client_loses_no_call_and_keeps_its_lock(network, mode):

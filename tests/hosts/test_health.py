@@ -2,11 +2,8 @@
 
 import time
 
-import pytest
 from harness.waiting import eventually
 from hosts.cluster import Cluster
-
-pytestmark = pytest.mark.extended
 
 
 def test_health_waits_for_a_slow_lookup(network):

@@ -4,8 +4,6 @@ import pytest
 from harness.backups import read_backup, read_header, write_backup
 from hosts.cluster import Cluster
 
-pytestmark = pytest.mark.extended
-
 
 @pytest.fixture
 def cluster(network, mode):

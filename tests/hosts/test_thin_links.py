@@ -7,7 +7,6 @@ from harness.backups import read_backup, write_backup
 from hosts import clients
 from hosts.cluster import Cluster
 
-pytestmark = pytest.mark.extended
 # The mode affects only the routing, and TLS only the framing, so two combinations are enough.
 SETUPS = pytest.mark.parametrize(("mode", "tls"), [("paxos", True), ("raft", False)], ids=["paxos-tls", "raft"])
 

@@ -3,12 +3,10 @@
 import json
 import shlex
 
-import pytest
 from harness.examples import commands
 from harness.manual import example
 from hosts.cluster import PAXOSKV, Cluster
 
-pytestmark = pytest.mark.extended
 GUIDE = "docs/guides/verify.md"
 
 

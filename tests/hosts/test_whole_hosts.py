@@ -19,7 +19,6 @@ from hosts.systemd import Systemd
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import preferred_nodes
 
-pytestmark = pytest.mark.extended
 GUIDE = "docs/guides/hosts.md"
 NAMES = ("host-a", "host-b", "host-c")
 # The largest bound in tests/sim/system/test_no_stall.py for a single key.

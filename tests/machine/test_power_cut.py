@@ -14,7 +14,6 @@ from machine.drive import Drive
 from machine.image import check
 from machine.qemu import GUEST, WAIT_S_MAX, Machine, running, wait_for
 
-pytestmark = pytest.mark.slow
 WRITES = 1000
 REPLAYED_CUTS = 12
 # The control's drive ignores the flushes of about this many writes before the cut.

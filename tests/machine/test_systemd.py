@@ -17,7 +17,6 @@ from machine.clients import connect, wait_for_reply
 from machine.image import CLONE, SET_UP
 from machine.qemu import ADDRESSES, NAMES, Machine, running, wait_for
 
-pytestmark = pytest.mark.slow
 GUIDE = "docs/guides/deploy.md"
 HOSTS_GUIDE = "docs/guides/hosts.md"
 HEALTH, WARNINGS = (

@@ -178,7 +178,6 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
     assert (again.promised, again.accepted, again.register) == final
 
 
-@pytest.mark.extended
 def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() -> None:
     """A promise neither creates nor removes a prior state."""
     for schedule in itertools.product(("promise", "accept", "turn", "commit", "checkpoint"), repeat=6):

@@ -87,7 +87,6 @@ def test_a_checkpoint_writes_dirty_records_once_and_later_changes_again() -> Non
     assert list(records.dirty) == [b"key000000"]
 
 
-@pytest.mark.extended
 def test_memory_accounting_matches_the_real_cost_of_a_key() -> None:
     """The overhead is under 450 bytes and no more than the cache counts."""
     count = 20_000

@@ -150,7 +150,6 @@ def check(calls: list[Call]) -> None:
         assert all(len(other.seen) <= before for other in finished if other.finish < call.start), "a result is stale"
 
 
-@pytest.mark.extended
 def test_competing_proposers_are_linearizable_and_apply_each_write_once():
     outcomes = Counter()
     for seed in range(60):
@@ -229,7 +228,6 @@ MUTANTS = (
 )
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_breaking_a_rule_is_caught(mutant: Mutant):
     def search() -> None:

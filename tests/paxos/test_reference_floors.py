@@ -450,7 +450,6 @@ class RandomCluster(Cluster):
                 applied, low = applied | dict(value), high
 
 
-@pytest.mark.extended
 def test_collection_is_safe_with_crashes_and_late_take_overs():
     counts = Counter()
     for seed in range(1000):
@@ -459,7 +458,6 @@ def test_collection_is_safe_with_crashes_and_late_take_overs():
         assert counts[name] > 50, counts
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("where", "condition", "replacement"),
     [

@@ -1,6 +1,5 @@
 """Register encoding."""
 
-import pytest
 from harness.guard_encodings import guards
 from hypothesis import given
 from hypothesis import strategies as st
@@ -28,7 +27,6 @@ def any_register(draw: st.DrawFn) -> Register:
     return found
 
 
-@pytest.mark.extended
 @given(any_register())
 def test_encoding_round_trips(given_register: Register) -> None:
     encoded = register.encode(given_register)
@@ -43,7 +41,6 @@ def test_encoding_round_trips(given_register: Register) -> None:
     )
 
 
-@pytest.mark.extended
 @given(any_register())
 def test_the_header_alone_shows_the_version_expiry_and_guard(whole: Register) -> None:
     head = register.encode(whole)[: register.HEAD_BYTES]
@@ -66,7 +63,6 @@ def plain(draw: st.DrawFn) -> Register:
     return found
 
 
-@pytest.mark.extended
 @given(
     plain(),
     st.integers(10, 19),

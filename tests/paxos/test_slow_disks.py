@@ -125,7 +125,6 @@ def test_a_reader_does_not_preempt_a_writer() -> None:
     assert disks.cluster.engine(2).reader.counters["settled_reads"] == 0
 
 
-@pytest.mark.extended
 def test_all_writers_of_a_hot_key_make_progress() -> None:
     """A node redirected to a third owner forwards there instead of taking over."""
     disks = Disks(0.0005, 0.0005, 0.0005)

@@ -85,7 +85,6 @@ def put(key: bytes, size: int = MEGABYTE) -> Operation:
     return Operation(operations.PUT, key, bytes(size), deadline=1e9)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("megabyte_s", [0.3, 0.8])
 def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
     links = Links(megabyte_s)
@@ -95,7 +94,6 @@ def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
     assert links.sent_bytes < 2.1 * MEGABYTE
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("down", [False, True], ids=["all up", "one down"])
 def test_two_nodes_that_write_large_values_to_one_key_make_progress(down: bool) -> None:
     """A ping queued behind the forwarded value must not cause a takeover."""
@@ -110,7 +108,6 @@ def test_two_nodes_that_write_large_values_to_one_key_make_progress(down: bool) 
     assert links.sent_bytes < 9 * MEGABYTE
 
 
-@pytest.mark.extended
 def test_read_repair_sends_a_large_value_once() -> None:
     links = Links(0.5)
     links.warm_up()
@@ -177,7 +174,6 @@ def test_a_replica_that_has_missed_large_values_gets_each_once(commit_s: float) 
     assert links.sent_bytes < 4.1 * MEGABYTE
 
 
-@pytest.mark.extended
 def test_a_paused_owner_of_a_large_value_is_replaced_quickly_even_after_slow_links() -> None:
     links = Links(1.0)
     links.warm_up()
@@ -380,7 +376,6 @@ def test_a_down_replica_does_not_cause_a_resend_to_a_slow_one() -> None:
     assert links.sent_bytes < 4.1 * MEGABYTE, "at most one copy per peer"
 
 
-@pytest.mark.extended
 def test_a_replica_behind_a_large_frame_does_not_keep_another_from_being_repaired() -> None:
     links = Links(0.0, nodes=5)
     cluster = links.cluster

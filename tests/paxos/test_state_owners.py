@@ -3,7 +3,6 @@
 import ast
 from pathlib import Path
 
-import pytest
 from harness.cluster import Cluster
 
 from paxoskv import paxos
@@ -36,7 +35,6 @@ def test_the_scan_finds_every_kind_of_write():
     assert {field for owner, field in written(source) if owner == "a"} == set("bcdegh")
 
 
-@pytest.mark.extended
 def test_only_key_state_writes_its_fields():
     writes = [
         f"{path.name}: {owner}.{field}"
@@ -48,7 +46,6 @@ def test_only_key_state_writes_its_fields():
     assert writes == []
 
 
-@pytest.mark.extended
 def test_only_a_record_changes_whether_its_key_is_owned():
     assert [path.name for path in SOURCES if any(field == "owned" for _, field in written(path.read_text()))] == [
         "records.py"

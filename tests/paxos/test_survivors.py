@@ -105,7 +105,6 @@ def survive(seed: int, nodes: int, fault: str) -> list[tuple[Operation, Result, 
 
 @pytest.mark.parametrize(("nodes", "seeds"), [(3, 24), (5, 8)])
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-@pytest.mark.slow
 def test_survivors_clients_see_no_error_and_wait_for_less_than_50_ms(fault: str, nodes: int, seeds: int) -> None:
     for seed in range(seeds):
         done = survive(seed, nodes, fault)
@@ -115,7 +114,6 @@ def test_survivors_clients_see_no_error_and_wait_for_less_than_50_ms(fault: str,
         assert len(set(counted)) == len(counted), seed
 
 
-@pytest.mark.extended
 def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
     for seed in range(4):
         load = Load(seed, 3)
@@ -128,7 +126,6 @@ def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
         assert len(load.done) / 2 > healthy / 2, seed
 
 
-@pytest.mark.slow
 def test_two_partitioned_proposers_alternate() -> None:
     """An immediate takeover would starve the other node."""
     for seed in range(4):
@@ -142,7 +139,6 @@ def test_two_partitioned_proposers_alternate() -> None:
         assert max(seconds for _, _, seconds in load.done) < 0.050, seed
 
 
-@pytest.mark.slow
 def test_the_slower_of_two_partitioned_proposers_is_not_starved() -> None:
     """A backoff based on the faster node's round trips is too short."""
     for seed in range(2):

@@ -30,7 +30,6 @@ def test_proposals_per_iteration_are_bounded() -> None:
     assert all(cluster.result(put) is not None for put in asked)
 
 
-@pytest.mark.extended
 def test_forwarded_bytes_are_bounded() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
@@ -119,7 +118,6 @@ def test_far_ahead_term_is_adopted_once_two_peers_confirm_it() -> None:
     assert cluster.run(cluster.leader(), Operation(operations.PUT, b"k", b"w")).status == operations.OK
 
 
-@pytest.mark.extended
 def test_heartbeats_do_not_resend_the_window_to_a_stalled_follower() -> None:
 
     def build(*arguments: Any, **options: Any) -> RaftEngine:

@@ -1,6 +1,5 @@
 """The leader role: dissertation, sections 3.5, 3.6.2, 10.2.1 and 10.2.2; the paper's figure 2, Leaders."""
 
-import pytest
 from harness.raft import Cluster
 
 from paxoskv.core import operations
@@ -99,7 +98,6 @@ def test_appends_are_pipelined() -> None:
     assert (leader.followers[2].match, leader.followers[2].next) == (before + 4, before + 10)
 
 
-@pytest.mark.extended
 def test_messages_in_flight_are_bounded_per_follower() -> None:
     cluster, leader, _ = led_cluster()
     for number in range(3 * Flow().window_messages):
@@ -187,7 +185,6 @@ def test_bytes_in_flight_are_bounded_per_follower() -> None:
     assert leader.followers[2].match == cluster.engine(1).log.last_index
 
 
-@pytest.mark.extended
 def test_apply_backlog_is_bounded() -> None:
     """For example, because slow disk reads delay its record loads."""
     cluster = Cluster(cache_bytes=1)

@@ -156,7 +156,6 @@ def test_removing_a_dead_node_unblocks_purging():
     await_epoch(cluster, 2)
 
 
-@pytest.mark.extended
 def test_move_resumes_after_all_nodes_crash_at_any_step():
     for steps in range(200):
         cluster = purging(1)

@@ -1,6 +1,5 @@
 """The encoding of Raft records."""
 
-import pytest
 from harness.guard_encodings import guards
 from hypothesis import given
 from hypothesis import strategies as st
@@ -20,7 +19,6 @@ def any_record(draw):
     return Record(b"k", value, draw(versions), expires_at, guarded)
 
 
-@pytest.mark.extended
 @given(any_record())
 def test_encoding_round_trips(record):
     assert records.parse(record.to_blob()) == (record.value, record.version, record.expires_at, record.guarded)

@@ -179,7 +179,6 @@ def test_acknowledged_writes_survive_repeated_full_crashes(seed: int) -> None:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-@pytest.mark.extended
 def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(crashes: bool) -> None:
     """Copying all unapplied entries into the base could exceed SQLite's row size limit."""
     capacity = Capacity(excess_bytes=10_000, unapplied_bytes=20_000, iteration_operations=4)

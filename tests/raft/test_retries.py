@@ -133,7 +133,6 @@ def test_replay_from_any_base_over_newer_records_reaches_the_same_state():
             assert apply_stepwise(machine, batches)[-1][1] == final
 
 
-@pytest.mark.extended
 def test_full_tables_fit_in_the_smallest_frame_and_keep_the_newest_results():
     retries, ids = Retries(Retention().entries), WriteIds(0)
     result = Result(operations.OK, bytes(64), 2**62, 2**42)

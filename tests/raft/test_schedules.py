@@ -32,7 +32,6 @@ SEEDS = {
 
 
 @pytest.mark.parametrize("part", range(6))
-@pytest.mark.slow
 def test_random_schedules_are_safe_and_live(part: int) -> None:
     done = 0
     for seed in range(part * 40, part * 40 + 40):
@@ -41,7 +40,6 @@ def test_random_schedules_are_safe_and_live(part: int) -> None:
 
 
 @pytest.mark.parametrize("name", SEEDS)
-@pytest.mark.slow
 def test_random_schedules_catch_a_broken_engine(name: str) -> None:
     for seed in reversed(range(SEEDS[name])):
         try:

@@ -100,7 +100,6 @@ def through_a_slow_link(
     raise AssertionError(f"not done after {values} values")
 
 
-@pytest.mark.extended
 def test_slow_snapshot_is_sent_once() -> None:
     """Otherwise new chunks would queue behind a growing number of duplicates."""
     cluster = Cluster(log_bytes=0, build=partial(RaftEngine, flow=Flow(chunk_bytes=SIZE)))
@@ -119,7 +118,6 @@ def test_slow_batch_is_sent_once() -> None:
 
 
 @pytest.mark.parametrize("was_lost", [False, True])
-@pytest.mark.extended
 def test_batch_with_a_delayed_acknowledgement_is_sent_once(was_lost: bool) -> None:
     """With node 2 down, the first batch is delivered but cannot commit without that acknowledgement."""
     cluster = Cluster()
@@ -154,7 +152,6 @@ def test_lost_batch_is_resent_under_continuous_writes() -> None:
     assert first.done
 
 
-@pytest.mark.extended
 def test_batch_is_eventually_resent_without_probe_replies() -> None:
     cluster = Cluster()
     cluster.elect(1)
@@ -237,7 +234,6 @@ def test_gap_causes_one_retransmission() -> None:
     assert sent < 2.5 * 30 * SIZE
 
 
-@pytest.mark.extended
 def test_silent_lagging_follower_gets_only_missing_records() -> None:
     """A snapshot starts at the follower's current applied index, not the one in an old rejection."""
     cluster = Cluster(log_bytes=4000)

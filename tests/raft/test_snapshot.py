@@ -150,7 +150,6 @@ def test_snapshot_is_incremental() -> None:
     assert dirty == 50, "the other 47 records come from its own journal"
 
 
-@pytest.mark.extended
 def test_far_behind_follower_refuses_requests_immediately(small_chunks: None) -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
@@ -222,7 +221,6 @@ def test_snapshot_preserves_expiry() -> None:
     assert cluster.engine(3).machine.expiry_seen
 
 
-@pytest.mark.extended
 def test_one_snapshot_suffices_under_load(small_chunks: None) -> None:
     """Entries after the snapshot's base are retained beyond the usual log size limit."""
     cluster = lagging_cluster(100, log_bytes=4_000)
@@ -262,7 +260,6 @@ def test_entries_after_a_snapshot_are_retained_for_the_follower(small_chunks: No
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
-@pytest.mark.extended
 def test_stalled_follower_delays_compaction_only_up_to_a_limit(small_chunks: None) -> None:
     cluster = lagging_cluster(40, log_bytes=4_000)
     cluster.restart(3)

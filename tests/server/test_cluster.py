@@ -57,7 +57,6 @@ async def test_incr_leaves_a_non_integer_unchanged(cluster: LocalCluster) -> Non
         assert (await kv.get("big")).value == str(2**63 - 1).encode()
 
 
-@pytest.mark.slow
 async def test_concurrent_reads_of_many_large_values_all_succeed(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as kv:
         values = {f"large/{number}": b"%03d" % number + b"v" * (1024 * 1024 - 3) for number in range(100)}
@@ -91,7 +90,6 @@ async def test_the_node_validates_requests_itself(cluster: LocalCluster) -> None
     connection.close()
 
 
-@pytest.mark.extended
 async def test_thousands_of_calls_share_a_connection(cluster: LocalCluster) -> None:
     async with only(cluster, 2) as kv:
         await asyncio.gather(*[kv.put(f"many/{i}", str(i)) for i in range(3000)])
@@ -143,7 +141,6 @@ async def test_a_paused_node_does_not_affect_the_others(cluster: LocalCluster) -
         assert (await two.get("paused")).value == b"60"
 
 
-@pytest.mark.extended
 async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
     cluster: LocalCluster,
 ) -> None:
@@ -206,9 +203,11 @@ def test_without_a_majority_errors_are_definite_until_something_was_sent(is_sile
     run(script)
 
 
-@pytest.mark.smoke
-async def test_sigterm_drains_requests_and_data_survives_the_restart(tmp_path: Path) -> None:
-    with running_cluster(tmp_path, 3) as cluster:
+@pytest.mark.real_start
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+async def test_sigterm_drains_requests_and_data_survives_the_restart(tmp_path: Path, mode: str) -> None:
+    with running_cluster(tmp_path, 3, mode=mode) as cluster:
+        await test_every_node_coordinates_every_operation(cluster)
         async with paxoskv.connect(cluster.endpoints) as kv:
             await asyncio.gather(*[kv.put(f"k{i}", str(i)) for i in range(500)])
         cluster.stop_all()
@@ -222,7 +221,6 @@ async def test_sigterm_drains_requests_and_data_survives_the_restart(tmp_path: P
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.slow
 async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_path: Path, mode: str) -> None:
     cache_bytes = 1024 * 1024
     options = ("--cache-bytes", str(cache_bytes), "--journal-bytes", "1m")
@@ -244,7 +242,6 @@ async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_pa
                     await kv.get("k0")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 async def test_reading_an_absent_key_does_not_raise_the_key_count(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path, 3, mode=mode) as cluster:
@@ -255,7 +252,6 @@ async def test_reading_an_absent_key_does_not_raise_the_key_count(tmp_path: Path
             assert max([status["keys"] for status in await kv.status()]) == 3
 
 
-@pytest.mark.extended
 async def test_engine_metadata_does_not_count_as_keys(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--journal-bytes", "64k", mode="raft") as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv, asyncio.timeout(60):
@@ -264,7 +260,6 @@ async def test_engine_metadata_does_not_count_as_keys(tmp_path: Path) -> None:
             assert [status["keys"] for status in await kv.status()] == [3] * 3
 
 
-@pytest.mark.extended
 async def test_a_full_disk_stops_the_votes_of_one_node_and_nothing_else(tmp_path: Path) -> None:
     with small_disk(tmp_path / "small") as disk, running_cluster(tmp_path / "cluster", 3) as cluster:
         cluster.stop_all()

@@ -39,7 +39,6 @@ def test_young_garbage_is_collected_promptly(collector: Collector) -> None:
     assert garbage() is None
 
 
-@pytest.mark.extended
 def test_a_full_collection_runs_only_for_growth_outside_the_cache(
     collector: Collector, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -54,7 +53,6 @@ def test_a_full_collection_runs_only_for_growth_outside_the_cache(
     assert garbage() is None
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.usefixtures("collector")
 async def test_scan_pages_form_no_reference_cycles(mode: str, tmp_path: Path) -> None:

@@ -47,7 +47,6 @@ HOSTILE = {
 }
 
 
-@pytest.mark.extended
 async def test_scans_over_the_connection_limit_are_refused(
     cluster: LocalCluster,
 ) -> None:
@@ -84,7 +83,6 @@ async def test_an_invalid_cursor_is_refused_before_it_reaches_peers(cluster: Loc
     assert b"begin the scan again" in rest[2]
 
 
-@pytest.mark.extended
 async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> None:
     address = cluster.config.node(1).client
     size = cluster.config.limits.frame_bytes_max
@@ -101,7 +99,6 @@ async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> No
         writer.close()
 
 
-@pytest.mark.extended
 async def test_peer_connections_without_a_handshake_are_closed(cluster: LocalCluster) -> None:
     """They could otherwise exhaust the node's file descriptors."""
     address = cluster.config.node(1).peer

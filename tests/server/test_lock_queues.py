@@ -1,7 +1,5 @@
 """The rules of a node's lock queues that whole-system runs rarely reach."""
 
-import pytest
-
 from paxoskv.server.clients.lock_queues import WAITERS_MAX, LockQueues
 from paxoskv.wire.lock_queue import Ask
 
@@ -46,7 +44,6 @@ def test_a_dropped_waiter_regains_its_place_and_silent_queues_disappear():
     assert not node.queues
 
 
-@pytest.mark.extended
 def test_waiters_beyond_the_limit_compete_without_a_place():
     node = QueueNode()
     places = [node.ask(waiter) for waiter in range(WAITERS_MAX + 1)]

@@ -52,7 +52,6 @@ def test_a_traceback_keeps_its_line_breaks(capfd: pytest.CaptureFixture[str]) ->
     assert output.endswith("ValueError: how it came\n")
 
 
-@pytest.mark.extended
 def test_a_blocked_log_drops_lines_and_reports_the_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -225,7 +225,6 @@ def link_by_name(node: Node, port: int) -> PeerLink:
     return PeerLink(node.context, node.peers, PeerTarget(2, Address("peer.example", port)))
 
 
-@pytest.mark.extended
 async def test_a_hung_dns_lookup_is_reported_and_not_repeated(node: Node, name_server: NameServer) -> None:
     """Repeated lookups would occupy all of the loop's threads."""
     link = link_by_name(node, 1)
@@ -234,7 +233,6 @@ async def test_a_hung_dns_lookup_is_reported_and_not_repeated(node: Node, name_s
     assert name_server.lookups == 1
 
 
-@pytest.mark.extended
 async def test_the_last_address_is_reused_while_dns_is_down(node: Node, name_server: NameServer) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         link = link_by_name(node, server.getsockname()[1])
@@ -242,7 +240,6 @@ async def test_the_last_address_is_reused_while_dns_is_down(node: Node, name_ser
             (await link._connect()).transport.abort()
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="it takes a second loopback address, and a backlog that drops")
 async def test_an_unresponsive_address_leaves_time_for_the_next(node: Node, name_server: NameServer) -> None:
     name_server.hosts = ["127.0.0.2", "127.0.0.1"]

@@ -156,7 +156,6 @@ async def _write(kv: paxoskv.Client, key: str, count: int) -> None:
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.extended
 async def test_a_dead_leader_is_replaced_and_nothing_that_was_acknowledged_is_lost(cluster: LocalCluster) -> None:
     leader = await leader_of(cluster)
     others = tuple(number for number in (1, 2, 3) if number != leader)
@@ -195,7 +194,6 @@ def test_a_stopped_leader_hands_over_by_itself() -> None:
     run(script, "raft")
 
 
-@pytest.mark.extended
 async def test_data_directory_of_the_other_mode_is_refused(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1, mode="raft") as cluster:
         cluster.stop_all()
@@ -208,7 +206,6 @@ async def test_data_directory_of_the_other_mode_is_refused(tmp_path: Path) -> No
             cluster.start_all()
 
 
-@pytest.mark.extended
 async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) -> None:
     """It would vote twice in a term, and lack entries that it acknowledged."""
     with running_cluster(tmp_path, 3, mode="raft") as cluster:
@@ -232,7 +229,6 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
             assert (await kv.get("k")).value == b"v"
 
 
-@pytest.mark.slow
 async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--journal-bytes", "8m", mode="raft") as cluster:
         leader = await leader_of(cluster)
@@ -278,7 +274,6 @@ async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> N
     assert any(f'event="snapshot begun" peer={away} ' in log for log in logs.values())
 
 
-@pytest.mark.extended
 async def test_lease_reads_need_no_quorum_round(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--lease-reads", mode="raft") as cluster:
         async with only(cluster, 1) as kv:
@@ -293,7 +288,6 @@ async def test_lease_reads_need_no_quorum_round(tmp_path: Path) -> None:
         await eventually_async(leased)
 
 
-@pytest.mark.slow
 async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back_when_there_is_room(tmp_path: Path) -> None:
     with small_disk(tmp_path / "small") as disk, running_cluster(tmp_path / "cluster", 3, mode="raft") as cluster:
         cluster.stop_all()

@@ -60,7 +60,6 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         "crowded: a crash",
     ],
 )
-@pytest.mark.slow
 def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
     found = explore(bounds)
     assert found.violation == ""
@@ -74,7 +73,6 @@ RACE = Bounds(((1, INCR_OF_1), (2, INCR_OF_1)), crowded=True, take_over=True)
 LOST_PROMISE = Bounds(((2, INCR_OF_1), (1, INCR_OF_1)), crowded=True, take_over=True, crashes=1, interrupt_first=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "bounds",
     [
@@ -101,7 +99,6 @@ def test_no_state_of_a_take_over_violates_anything(bounds: Bounds) -> None:
     assert found.complete
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "bounds"),
     [
@@ -130,7 +127,6 @@ def test_a_crowded_search_starts_with_node_1_owning_the_key() -> None:
     assert {step.text.split()[3] for step in steps(world, bounds) if step.target} == {"Accept"}
 
 
-@pytest.mark.extended
 def test_the_search_is_deterministic() -> None:
     bounds = Bounds(((1, INCR),), duplicates=1)
     first, second = explore(bounds), explore(bounds)
@@ -141,11 +137,11 @@ def test_the_search_is_deterministic() -> None:
     ("name", "bounds"),
     [
         ("quorum of one", DUEL),
-        pytest.param("accepted value ignored", DUEL, marks=pytest.mark.extended),
-        pytest.param("no lineage", DUEL, marks=pytest.mark.extended),
+        ("accepted value ignored", DUEL),
+        ("no lineage", DUEL),
         ("promise check skipped on accept", DUEL),
-        pytest.param("read without finishing the write it saw", READERS, marks=pytest.mark.extended),
-        pytest.param("everything revealed before its commit", READER_AND_CRASH, marks=pytest.mark.extended),
+        ("read without finishing the write it saw", READERS),
+        ("everything revealed before its commit", READER_AND_CRASH),
     ],
 )
 def test_search_finds_a_counterexample_for_paxos_mutants(name: str, bounds: Bounds) -> None:
@@ -194,7 +190,6 @@ def test_canonical_histories_keep_only_the_order_between_calls_and_returns() -> 
     ],
     ids=["a duplicate", "a loss", "a crash", "slow disks", "crowded"],
 )
-@pytest.mark.slow
 def test_canonicalization_hides_no_outcome(bounds: Bounds) -> None:
     """The reduced search visits fewer states and finds the same histories."""
     every, ends = _visit(bounds, _bytes)
@@ -253,7 +248,6 @@ def _bytes(world: World) -> bytes:
     ],
     ids=["paxos", "raft"],
 )
-@pytest.mark.slow
 def test_memoized_steps_match_executed_steps(bounds: Bounds) -> None:
     first = begin(bounds)
     first.seal()
@@ -317,7 +311,6 @@ def test_the_state_limit_ends_the_search_as_incomplete() -> None:
     ],
     ids=["a duplicate", "a loss", "raft: a duplicate", "raft: an election", "raft: an earlier term"],
 )
-@pytest.mark.slow
 def test_pruning_no_op_deliveries_hides_no_outcome(bounds: Bounds) -> None:
     reduced, every = explore(bounds), explore(dataclasses.replace(bounds, reduced=False))
     assert reduced.complete
@@ -340,7 +333,6 @@ def test_pruning_no_op_deliveries_hides_no_outcome(bounds: Bounds) -> None:
     ],
     ids=["paxos", "paxos: four nodes", "paxos: crowded", "raft: elections", "raft: an operation", "raft: five nodes"],
 )
-@pytest.mark.slow
 def test_permuting_node_ids_gives_equivalent_states(bounds: Bounds) -> None:
     """Two clusters take the same steps under different node ids."""
     for seed in range(20):
@@ -392,7 +384,6 @@ def _renamed(text: str, names: Naming) -> str:
     ],
     ids=["a duplicate", "a loss", "a crash", "slow disks", "raft: an election", "raft: an increment and a read"],
 )
-@pytest.mark.slow
 def test_symmetry_reduction_hides_no_outcome(bounds: Bounds) -> None:
     symmetric, every = explore(bounds), explore(dataclasses.replace(bounds, symmetric=False))
     assert symmetric.complete
@@ -410,7 +401,6 @@ def test_symmetry_reduction_hides_no_outcome(bounds: Bounds) -> None:
         ("acceptance acknowledged before its commit", Bounds(((1, INCR),), crashes=1, slow_disks=True)),
     ],
 )
-@pytest.mark.slow
 def test_search_catches_mutants_with_and_without_symmetry_reduction(name: str, bounds: Bounds, symmetric: bool) -> None:
     with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, symmetric=symmetric))
@@ -437,7 +427,6 @@ def test_search_catches_mutants_with_and_without_symmetry_reduction(name: str, b
         ),
     ],
 )
-@pytest.mark.slow
 def test_search_finds_a_counterexample_for_raft_mutants(name: str, bounds: Bounds, reduced: bool) -> None:
     with planted(next(mutant for mutant in (*RAFT, *RAFT_RARE) if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, reduced=reduced))
@@ -476,15 +465,14 @@ REPLACING = Bounds((), move_to=(1, 2, 4), rivals=(1, 3))
 _CHOOSE_VALUE = "paxoskv.paxos.move.abort:Abort._choose_value"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "bounds",
     [
         pytest.param(GROWING, id="one node grows to two"),
         pytest.param(dataclasses.replace(GROWING, mode="raft"), id="raft"),
-        pytest.param(Bounds((), nodes=1, move_to=(2,), aborts=2, losses=1), id="a loss", marks=pytest.mark.slow),
-        pytest.param(REPLACING, id="one of three is replaced", marks=pytest.mark.slow),
-        pytest.param(Bounds((), move_to=(1, 2, 3, 4), rivals=(1, 2)), id="three grow to four", marks=pytest.mark.slow),
+        pytest.param(Bounds((), nodes=1, move_to=(2,), aborts=2, losses=1), id="a loss"),
+        pytest.param(REPLACING, id="one of three is replaced"),
+        pytest.param(Bounds((), move_to=(1, 2, 3, 4), rivals=(1, 2)), id="three grow to four"),
     ],
 )
 def test_an_abort_that_races_with_a_finish_violates_nothing(bounds: Bounds) -> None:
@@ -494,8 +482,7 @@ def test_an_abort_that_races_with_a_finish_violates_nothing(bounds: Bounds) -> N
     assert found.states > 20
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize(("bounds", "rule"), [(GROWING, "M1"), pytest.param(REPLACING, "M13", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("bounds", "rule"), [(GROWING, "M1"), (REPLACING, "M13")])
 def test_search_catches_an_abort_that_overwrites_the_final_map(bounds: Bounds, rule: str) -> None:
     def choose(self: Any, found: ClusterMap) -> ClusterMap:
         return self._context.placement.map.abort_move()

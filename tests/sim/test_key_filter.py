@@ -8,7 +8,7 @@ from harness.mutants import MethodMutant, Mutant, planted
 from paxoskv.sim.engine import configuration, run
 from paxoskv.sim.system import scenario, simulation
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 RUNS_MAX = 200
 SYMPTOM = "the saved filter lacks the stored key"
 

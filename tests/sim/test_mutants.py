@@ -59,19 +59,16 @@ NEEDS_MOVES = {"sync page loads a record twice"}
     ],
     ids=str,
 )
-@pytest.mark.slow
 def test_the_simulator_catches_each_paxos_mutant(mutant: Mutant) -> None:
     _find(mutant, "paxos", (lambda seed: add_moves(draw(seed))) if mutant.name in NEEDS_MOVES else draw)
 
 
 @pytest.mark.parametrize("mutant", [mutant for mutant in RAFT if mutant.name not in TOO_RARE], ids=str)
-@pytest.mark.slow
 def test_the_simulator_catches_each_raft_mutant(mutant: Mutant) -> None:
     _find(mutant, "raft", lambda seed: draw(seed, "raft"))
 
 
 @pytest.mark.parametrize("mutant", PAXOS_SLOW_JOURNAL, ids=str)
-@pytest.mark.slow
 def test_the_simulator_catches_each_mutant_that_needs_a_slow_journal(mutant: MethodMutant) -> None:
     replicas = 0 if mutant is KEEPS_DROPPED_TOMBSTONE else 3
     simulations = run.Simulations("paxos", None, 300, replicas=replicas, transactions=False)
@@ -79,7 +76,6 @@ def test_the_simulator_catches_each_mutant_that_needs_a_slow_journal(mutant: Met
 
 
 @pytest.mark.parametrize("mutant", PAXOS_TAKE_OVER_RACES, ids=str)
-@pytest.mark.slow
 def test_the_simulator_catches_each_mutant_that_needs_faults_around_a_take_over(mutant: Mutant) -> None:
     def configure(seed: int) -> Configuration:
         drawn = draw(seed, nodes=3)
@@ -98,7 +94,6 @@ def test_the_simulator_catches_each_mutant_that_needs_faults_around_a_take_over(
     [("paxos", each) for each in transaction_mutants.PAXOS] + [("raft", each) for each in transaction_mutants.RAFT],
     ids=str,
 )
-@pytest.mark.slow
 def test_the_simulator_catches_each_transaction_mutant(mode: str, mutant: Mutant) -> None:
     simulations = run.Simulations(mode, 3, 30, transaction_mutants.CHANGES.get(mutant.name, ()), transactions=True)
     # A mutant that merely crashes the layer, or makes the history too hard, says nothing about the checks.
@@ -135,7 +130,6 @@ def _find(
     return configuration
 
 
-@pytest.mark.slow
 def test_skipping_steps_alone_causes_no_failure() -> None:
     """This is the control for the step overflow mutant."""
     with planted(LEAP):
@@ -143,7 +137,6 @@ def test_skipping_steps_alone_causes_no_failure() -> None:
             assert run.simulate(draw(seed)).failure is None
 
 
-@pytest.mark.extended
 def test_a_shrunk_run_is_smaller_and_still_fails() -> None:
     mutant = next(mutant for mutant in PAXOS if mutant.name == "no lineage")
     with planted(mutant):

@@ -25,7 +25,6 @@ def stalling_runs(mode: str) -> Iterator[Configuration]:
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.slow
 def test_random_runs_reach_every_probe(mode: str) -> None:
     unreached = set(probe_counts(mode))
     assert "scan stops at its end key" in unreached
@@ -38,7 +37,6 @@ def test_random_runs_reach_every_probe(mode: str) -> None:
     assert not unreached
 
 
-@pytest.mark.slow
 def test_a_report_counts_only_its_own_run() -> None:
     configuration = run.Simulations("paxos", 3, 30, ("cache_bytes=1",)).configuration(0)
     first, second = run.simulate(configuration), run.simulate(configuration)

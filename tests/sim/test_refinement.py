@@ -37,7 +37,6 @@ def counts_of(configuration: Configuration) -> Counter[str]:
     return Counter({name.removeprefix(prefix): n for name, n in report.marks.items() if name.startswith(prefix)})
 
 
-@pytest.mark.extended
 def test_each_write_of_an_uncontended_run_is_checked_on_every_replica():
     changes = ["faults=", "clients=1", "in_flight=1", "reads=0", "loss=0", "workload=counter", "expiring=0"]
     counts = counts_of(run.change(draw(0, nodes=3, operations=50), changes))
@@ -48,7 +47,6 @@ def test_each_write_of_an_uncontended_run_is_checked_on_every_replica():
     assert not [name for name in counts if name.startswith("exempt")]
 
 
-@pytest.mark.extended
 def test_runs_with_moves_reach_every_extension_and_few_exemptions():
     extensions = ("take-overs checked", "tombstones collected", "votes copied", "records purged")
     simulations = run.Simulations("paxos", None, 120, replicas=3, transactions=False)
@@ -76,11 +74,6 @@ def is_reported(configuration: Configuration, words: str) -> bool:
     return words in simulation._mode.specification.violation
 
 
-def extended(*arguments: str):
-    return pytest.param(*arguments, marks=pytest.mark.extended)
-
-
-@pytest.mark.extended
 @pytest.mark.usefixtures("only_refinement")
 @pytest.mark.parametrize(
     ("name", "words"),
@@ -89,18 +82,18 @@ def extended(*arguments: str):
         ("accepted value ignored", "does not descend from the highest vote"),
         ("no lineage", "no sequence of submitted writes"),
         ("forward answered from an unchosen step", "no chosen step gave it"),
-        extended("quorum of one", "does not descend from the highest vote"),
-        extended("first accepted value instead of the highest", "does not descend from the highest vote"),
-        extended("take-over ignores a later vote", "(P3)"),
-        extended("everything revealed before its commit", "the reference has not durably made"),
-        extended("equal ballot promised", "the reference has not durably made"),
-        extended("tombstones leave no floor", "the reference has not durably"),
-        extended("reads see uncommitted votes", "the reference has not durably cast"),
-        extended("promise not persisted", "has lost a durable promise"),
-        extended("take-over without a reservation", "(P5)"),
-        extended("combined operations share a version", "no sequence of submitted writes"),
-        extended("in-doubt operations resolved from promises", "no chosen step gave it"),
-        extended("read without finishing the write it saw", "stale or not chosen"),
+        ("quorum of one", "does not descend from the highest vote"),
+        ("first accepted value instead of the highest", "does not descend from the highest vote"),
+        ("take-over ignores a later vote", "(P3)"),
+        ("everything revealed before its commit", "the reference has not durably made"),
+        ("equal ballot promised", "the reference has not durably made"),
+        ("tombstones leave no floor", "the reference has not durably"),
+        ("reads see uncommitted votes", "the reference has not durably cast"),
+        ("promise not persisted", "has lost a durable promise"),
+        ("take-over without a reservation", "(P5)"),
+        ("combined operations share a version", "no sequence of submitted writes"),
+        ("in-doubt operations resolved from promises", "no chosen step gave it"),
+        ("read without finishing the write it saw", "stale or not chosen"),
     ],
 )
 def test_the_refinement_check_alone_catches_a_broken_rule(name: str, words: str):
@@ -108,7 +101,6 @@ def test_the_refinement_check_alone_catches_a_broken_rule(name: str, words: str)
         assert any(is_reported(draw(seed, operations=60), words) for seed in SEEDS)
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("only_refinement")
 def test_the_refinement_check_alone_catches_a_move_that_copies_an_unchosen_vote():
     simulations = run.Simulations("paxos", None, 120, moves=True, transactions=False)
@@ -116,7 +108,6 @@ def test_the_refinement_check_alone_catches_a_move_that_copies_an_unchosen_vote(
         assert any(is_reported(simulations.configuration(seed), "from a minority") for seed in SEEDS)
 
 
-@pytest.mark.extended
 def test_a_violation_that_no_client_sees_fails_the_run():
     with planted(BY_NAME["acceptance acknowledged before its commit"]):
         failure = run.simulate(run.change(draw(0, nodes=3, operations=20), ["faults="])).failure

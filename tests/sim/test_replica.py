@@ -5,8 +5,6 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
-import pytest
-
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects
 from paxoskv.paxos.messages import Message
@@ -53,7 +51,6 @@ class _Sleeper:
         return Effects()
 
 
-@pytest.mark.extended
 def test_rounding_errors_do_not_stall_virtual_time() -> None:
     """A tick that is slightly early must not be rescheduled for the same instant forever."""
     configuration = replace(draw(0, "raft", 3), turn_s=0.0, drift=1e-4)

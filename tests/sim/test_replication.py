@@ -23,7 +23,6 @@ def healthy_runs(mode, number):
     return list(islice((each for each in drawn if each.distant_s), number))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_healthy_engines_replicate_every_write_without_anti_entropy(mode):
     for report in map(run.simulate, healthy_runs(mode, 3)):
@@ -31,7 +30,6 @@ def test_healthy_engines_replicate_every_write_without_anti_entropy(mode):
         assert not report.marks["audited_keys"]
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 def test_the_engine_simulator_catches_an_ignored_late_refusal():
     with planted(LATE_REFUSAL_IGNORED):
@@ -39,7 +37,6 @@ def test_the_engine_simulator_catches_an_ignored_late_refusal():
         assert "lacks a write" in next(filter(None, failures)).message
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 def test_the_system_simulator_catches_an_ignored_late_refusal():
     simulations = SystemSimulations("paxos", 5, changes=("trial=distant-replica",), replicas=3)

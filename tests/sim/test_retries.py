@@ -8,7 +8,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.configuration import draw
 
-pytestmark = pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
+pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 TABLE = "paxoskv.core.result_table:ResultTable."
 COPIES = "paxoskv.core.retry:WriteCopies."
@@ -28,7 +28,6 @@ def simulate(mode, seed):
     return run.simulate(replace(configuration, keys=1, reads=0.1, retryable=1.0, results=(1, 512)[seed % 2]))
 
 
-@pytest.mark.extended
 def test_resent_writes_execute_at_most_once(mode):
     reports = [simulate(mode, seed) for seed in range(4)]
     assert [report.failure for report in reports] == [None] * 4

@@ -39,14 +39,8 @@ FIXED_BUGS = {
 RAFT_REGRESSIONS = (17, 122, 500, 1134, 1915, 2630, 73318, 102221, 109331, 118407, 460886)
 
 
-def quick_then_extended(seeds: tuple[int, ...], *arguments: object) -> list[object]:
-    """Return one test case per seed. All but the first two are extended."""
-    return [pytest.param(*arguments, seed, marks=() if seed in seeds[:2] else pytest.mark.extended) for seed in seeds]
-
-
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("seed", [0, 1, 2, 7])
-@pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_another_process(seed: int, mode: str) -> None:
     """The trace must not depend on hash randomization."""
     code = f"import sys; sys.path[:0] = {sys.path!r}\nfrom harness.digests import digest\n"
@@ -76,8 +70,7 @@ FAULT_FREE_CONTENTION = (
 )
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seed", quick_then_extended((1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56)))
+@pytest.mark.parametrize("seed", [1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56])
 def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
     """These seeds depend on remembered results of duplicates and on late forward replies."""
     report = run.simulate(run.change(draw(seed, operations=1000), FAULT_FREE_CONTENTION))
@@ -87,14 +80,12 @@ def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("first", range(0, 40, 20))
-@pytest.mark.slow
 def test_random_runs_violate_no_property(first: int, mode: str) -> None:
     for report in run.simulate_all(run.Simulations(mode, None, 200), range(first, first + 20)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 200"
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.slow
 def test_swarm_runs_violate_no_property(mode: str) -> None:
     parts = 0
     for report in run.simulate_all(run.Simulations(mode, None, 120, swarm=True), range(30)):
@@ -104,7 +95,7 @@ def test_swarm_runs_violate_no_property(mode: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("mode", "seed"), quick_then_extended(REGRESSIONS, "paxos") + quick_then_extended(RAFT_REGRESSIONS, "raft")
+    ("mode", "seed"), [("paxos", seed) for seed in REGRESSIONS] + [("raft", seed) for seed in RAFT_REGRESSIONS]
 )
 def test_regression_seeds_pass(mode: str, seed: int) -> None:
     assert run.simulate(draw(seed, mode)).failure is None
@@ -120,23 +111,19 @@ def test_regression_seeds_still_catch_their_bugs(mutant: Mutant, seed: int) -> N
         assert run.simulate(draw(seed)).failure is not None
 
 
-@pytest.mark.extended
 def test_the_refinement_check_allows_an_expiry_in_an_accept_that_a_single_replica_repeats() -> None:
     assert run.Simulations("paxos", None, 300).simulate(1407).failure is None
 
 
-@pytest.mark.extended
 def test_the_refinement_check_allows_a_prepare_at_the_ballot_of_a_refused_take_over() -> None:
     assert run.Simulations("paxos", None, 300).simulate(2806).failure is None
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", [3758, 4261])
 def test_a_sync_need_not_dispute_a_vote_that_is_cast_at_the_start_of_its_page(seed) -> None:
     assert run.Simulations("paxos", None, 300, moves=True).simulate(seed).failure is None
 
 
-@pytest.mark.extended
 def test_most_operations_complete() -> None:
     """Runs in which most operations fail would reveal few bugs."""
     reports = [run.simulate(draw(seed, operations=100)) for seed in range(30)]
@@ -161,7 +148,6 @@ MARKS_OF_BOTH = ("crashes", "stale_frames", "checkpoints", "torn_rows", "frames 
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.slow
 def test_coverage_counters_report_reached_and_unreached_paths(mode: str) -> None:
     reports, unreached = [], {*MARKS[mode], *MARKS_OF_BOTH}
     while unreached and len(reports) < 40:
@@ -195,7 +181,6 @@ def test_healing_succeeds_when_no_event_is_pending() -> None:
     )
 
 
-@pytest.mark.extended
 def test_the_cluster_recovers_from_overlapping_faults() -> None:
     configuration = draw(0, nodes=3)
     faults = [
@@ -206,7 +191,6 @@ def test_the_cluster_recovers_from_overlapping_faults() -> None:
     assert run.simulate(replace(configuration, faults=tuple(faults))).failure is None
 
 
-@pytest.mark.extended
 def test_simulations_restore_the_garbage_collector_settings() -> None:
     """A raised threshold would delay collection in the calling process."""
     before = gc.get_threshold(), gc.get_freeze_count()

@@ -3,8 +3,6 @@
 import json
 from dataclasses import replace
 
-import pytest
-
 from paxoskv.sim.engine import faults, run
 from paxoskv.sim.engine.configuration import add_take_overs, draw
 from paxoskv.sim.engine.faults import Fault
@@ -24,7 +22,6 @@ def first(events: list[dict], name: str, **fields: object) -> dict:
     return next(event for event in events if event.get("e") == name and fields.items() <= event.items())
 
 
-@pytest.mark.extended
 def test_a_stalled_link_delivers_a_take_over_after_its_sender_has_restarted() -> None:
     stall = Fault(faults.STALLED_LINK, 10, 0.0, 0.05, 1, 2, 0.0, awaits_take_over=True)
     crash = replace(stall, kind=faults.CRASH, delay_s=0.0001, lasts_s=0.001)
@@ -37,7 +34,6 @@ def test_a_stalled_link_delivers_a_take_over_after_its_sender_has_restarted() ->
     assert sent["t"] < restarted["t"] < healed["t"] < first(events, "receive", frame=sent["frame"])["t"]
 
 
-@pytest.mark.extended
 def test_a_burst_puts_several_keys_into_one_take_over() -> None:
     events = events_of(changes=("bursts=1", "clients=8", "keys=12", "hot=0", "reads=0", "operations=50"))
     frames = [event["messages"] for event in events if event.get("e") == "send"]

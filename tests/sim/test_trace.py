@@ -2,7 +2,6 @@
 
 import json
 
-import pytest
 from harness.mutants import PAXOS, planted
 
 from paxoskv.sim.engine import run
@@ -13,7 +12,6 @@ from paxoskv.wire.trace import reading
 SEEDS_MAX = 100
 
 
-@pytest.mark.extended
 def test_a_violation_names_the_calls_that_prove_it() -> None:
     (mutant,) = [each for each in PAXOS if each.name == "quorum of one"]
     with planted(mutant):

@@ -29,7 +29,6 @@ def configure(mode, seed, **options):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.slow
 def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
     unreached = {*probe_counts("transactions"), "layer holds", "layer snapshots", "layer evictions"}
     if mode == "paxos":
@@ -44,7 +43,6 @@ def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
     assert not unreached
 
 
-@pytest.mark.extended
 def test_a_single_replica_may_repeat_an_accept_under_the_next_step():
     simulations = run.Simulations("paxos", None, 30, swarm=True, replicas=3, transactions=True)
     assert simulations.simulate(1014).failure is None
@@ -58,7 +56,6 @@ def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged():
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.extended
 def test_a_trace_repeats_exactly_and_becomes_a_film(mode):
     traces = [[], []]
     for lines in traces:
@@ -70,7 +67,6 @@ def test_a_trace_repeats_exactly_and_becomes_a_film(mode):
     make_reel(events)
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 def test_a_failure_names_its_seed_its_anomaly_and_a_replay_command():
     [mutant] = [each for each in transaction_mutants.RAFT if each.name == "read ignores the decision"]

@@ -529,7 +529,7 @@ async def test_the_status_is_json(kit: Any, record_callbacks: Any) -> None:
 # Model-based test
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", range(6))
 async def test_random_operations_match_the_model(kit: Any, record_callbacks: Any, read_journal: Any, seed: int) -> None:
     """Appends, writes, trims, closes and crashes in random order, against lists and dicts."""
     rng = random.Random(seed)

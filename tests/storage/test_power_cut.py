@@ -69,7 +69,6 @@ async def find_problem(data: Path, acknowledged: Mapping[str, int]) -> str:
     )
 
 
-@pytest.mark.slow
 async def test_nothing_is_lost_by_a_power_cut(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     for seed, end in enumerate(("killed", "closed", "killed", "closed")):
@@ -78,7 +77,6 @@ async def test_nothing_is_lost_by_a_power_cut(shim: Path, tmp_path: Path) -> Non
     assert [problem async for problem in problems_after_cuts(disk, cuts, tmp_path / "after")] == []
 
 
-@pytest.mark.slow
 async def test_nothing_is_lost_by_a_second_power_cut_during_recovery(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     for seed in range(2):
@@ -94,7 +92,6 @@ async def test_nothing_is_lost_by_a_second_power_cut_during_recovery(shim: Path,
         assert [problem async for problem in problems_after_cuts(again, cuts, tmp_path / f"after-{first}")] == []
 
 
-@pytest.mark.slow
 async def test_nothing_is_lost_by_a_power_cut_during_compaction(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     run_writer(disk, shim, 0, 10, "compacted")
@@ -107,7 +104,6 @@ async def test_nothing_is_lost_by_a_power_cut_during_compaction(shim: Path, tmp_
     assert [problem async for problem in problems_after_cuts(disk, set(cuts), tmp_path / "after")] == []
 
 
-@pytest.mark.extended
 def test_after_a_kill_the_wal_is_synced_before_its_index_is_rebuilt(shim: Path, tmp_path: Path) -> None:
     """Otherwise a cut could leave an index with a commit that the disk never had, and the node would be refused."""
     disk = Disk(tmp_path / "disk")
@@ -119,7 +115,6 @@ def test_after_a_kill_the_wal_is_synced_before_its_index_is_rebuilt(shim: Path, 
 
 
 @pytest.mark.parametrize("unsynced", ["changes", "commits"])
-@pytest.mark.slow
 async def test_a_missing_sync_is_detected(shim: Path, tmp_path: Path, unsynced: str) -> None:
     """The mutants: `synchronous = NORMAL`, and no O_DSYNC."""
     disk = Disk(tmp_path / "disk")

@@ -83,7 +83,6 @@ async def test_a_row_with_a_damaged_key_is_named_by_the_index(tmp_path):
     assert (damage.keys, damage.has_unnamed, RECORDS.keys() ^ records.keys()) == ({b"key-0300"}, False, {b"key-0300"})
 
 
-@pytest.mark.extended
 async def test_a_truncated_database_keeps_its_first_rows(tmp_path):
     path = await create(tmp_path / "node")
     path.write_bytes(path.read_bytes()[: -8 * PAGE_BYTES])
@@ -101,7 +100,6 @@ async def test_only_paxos_rows_are_kept_beyond_a_gap_in_the_journal(tmp_path, mo
     assert (damage.has_unnamed, records, rows) == (True, RECORDS, kept)
 
 
-@pytest.mark.slow
 async def test_random_damage_never_yields_a_wrong_record_or_an_unreported_loss(tmp_path):
     original, rng, usable = await create(tmp_path / "node"), random.Random(1), 0
     for trial in range(40):

@@ -21,8 +21,6 @@ from paxoskv.storage.directory import datafile, integrity, walfile
 from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
-pytestmark = pytest.mark.extended
-
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 PAGE = schema.PAGE_BYTES
 RECORDS = {b"key %02d" % n: b"record %02d " % n * (n + 1) for n in range(40)} | {b"long": bytes(range(256)) * 80}

@@ -180,7 +180,6 @@ async def test_a_commit_does_not_wait_for_database_writes(sqlite_kit: Any, recor
     await changing
 
 
-@pytest.mark.extended
 async def test_the_journal_reuses_free_extents_and_grows_without_them(
     sqlite_kit: Any, record_callbacks: Any, read_journal: Any
 ) -> None:
@@ -208,7 +207,6 @@ async def test_the_journal_reuses_free_extents_and_grows_without_them(
     assert storage.status()["journal_file_bytes"] <= 60 * 200_000 + 3 * journal.EXTENT_BYTES
 
 
-@pytest.mark.extended
 async def test_a_grown_journal_shrinks_again(
     sqlite_kit: Any, record_callbacks: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -239,7 +237,6 @@ async def test_a_grown_journal_shrinks_again(
     assert (await read_journal(storage))[-1] == b"last"
 
 
-@pytest.mark.extended
 async def test_many_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     """Many small records must not exhaust memory either."""
     storage = await sqlite_kit.open()
@@ -275,7 +272,6 @@ async def test_an_unrecorded_extent_is_rewritten(sqlite_kit: Any, record_callbac
     assert storage.status()["journal_file_bytes"] == journal.EXTENTS * journal.EXTENT_BYTES
 
 
-@pytest.mark.extended
 async def test_the_wal_restarts_under_constant_load(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """PASSIVE checkpoints alone never reset the WAL while there are readers."""
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 100)
@@ -297,7 +293,6 @@ async def test_the_wal_restarts_under_constant_load(sqlite_kit: Any, monkeypatch
     assert storage._wal_path.stat().st_size < written // 3
 
 
-@pytest.mark.extended
 async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
     """A checkpoint after every slice would slow bulk loads."""
     storage = await sqlite_kit.open()
@@ -316,7 +311,6 @@ async def test_long_records_below_the_scan_minimum_are_not_read(sqlite_kit: Any)
     assert await storage.scan(b"", None, b"\2") == ([(b"new", b"\2" * 300_000)], None)
 
 
-@pytest.mark.extended
 async def test_no_write_runs_during_a_wal_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite's WAL-reset bug, before 3.51.3: a checkpoint during the commit that restarts the WAL can lose frames."""
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 50)
@@ -541,7 +535,6 @@ async def test_the_journal_and_wal_are_preallocated_and_the_database_stays_small
     assert (tmp_path / "paxoskv.db").stat().st_size < 100_000
 
 
-@pytest.mark.extended
 async def test_retries_on_a_full_disk_do_not_accumulate_memory(
     sqlite_kit: Any, record_callbacks: Any, run_loop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -602,7 +595,6 @@ def read_bytes() -> int:
 
 
 @counts_reads
-@pytest.mark.extended
 async def test_a_scan_reads_each_large_record_a_bounded_number_of_times(sqlite_kit: Any) -> None:
     """Each page holds one record, so reading ahead would make the scan quadratic."""
     storage = await sqlite_kit.open()
@@ -643,7 +635,6 @@ async def test_a_scan_omits_nothing_when_large_records_follow_small_ones(
 
 
 @counts_reads
-@pytest.mark.extended
 async def test_large_records_are_not_read_to_find_other_keys(sqlite_kit: Any) -> None:
     """Key comparisons must not read overflow pages."""
     storage = await sqlite_kit.open()
@@ -658,7 +649,6 @@ async def test_large_records_are_not_read_to_find_other_keys(sqlite_kit: Any) ->
     assert read_bytes() - before < 20_000_000
 
 
-@pytest.mark.extended
 async def test_large_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     """This bounds the memory of one load."""
     storage = await sqlite_kit.open()
@@ -675,7 +665,6 @@ async def test_large_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     assert parts > 3
 
 
-@pytest.mark.slow
 async def test_a_really_full_disk_keeps_everything_and_recovers(
     small_disk: Path, record_callbacks: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -734,7 +723,6 @@ def disk_with_free_space(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", "-l", at], check=True)  # Lazy, because a failed test leaves files open.
 
 
-@pytest.mark.extended
 async def test_a_wal_index_that_cannot_grow_counts_as_a_full_disk(
     disk_with_free_space: Path, tmp_path: Path, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -779,7 +767,6 @@ async def test_a_wal_index_that_cannot_grow_counts_as_a_full_disk(
 
 
 @pytest.mark.parametrize("room_bytes", [0, 16 * 1024])
-@pytest.mark.extended
 async def test_startup_on_a_full_disk_reports_the_full_disk(small_disk: Path, room_bytes: int) -> None:
     """Recreating the WAL index fails with SQLITE_IOERR_SHMSIZE, which must not be reported as data loss.
 

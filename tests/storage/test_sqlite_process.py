@@ -26,8 +26,6 @@ from paxoskv.core.errors import StorageError
 from paxoskv.storage.database import maintenance
 from paxoskv.storage.sqlite import SqliteStorage
 
-pytestmark = pytest.mark.extended
-
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 HEAD = """

@@ -46,7 +46,6 @@ async def scan_all(storage: SqliteStorage, limit: int | None = None, heads: bool
     return found
 
 
-@pytest.mark.extended
 async def test_a_page_keeps_keys_whose_records_grow_during_the_scan(
     sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -64,7 +63,7 @@ async def test_a_page_keeps_keys_whose_records_grow_during_the_scan(
     assert [key for key, _ in await scan_all(storage)] == [*growing, b"untouched"]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", range(6))
 async def test_reads_are_correct_during_checkpoints(
     sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

@@ -213,7 +213,6 @@ def read_only_mount(folder: Path, tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", at], check=True)
 
 
-@pytest.mark.extended
 async def test_a_read_only_folder_is_refused(read_only_mount: Path) -> None:
     with pytest.raises(StorageError, match=r"cannot be used|may not be used") as refused:
         await SqliteStorage.open(read_only_mount, NODE)

@@ -18,8 +18,6 @@ from paxoskv.testing import simulate, start_cluster
 from paxoskv.testing.real import Pool
 from paxoskv.tools.local import launcher
 
-pytestmark = pytest.mark.extended
-
 
 async def lose_and_regain_the_quorum(cluster):
     with pytest.raises(ValueError, match="from 1 to 3"):

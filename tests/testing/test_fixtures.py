@@ -6,8 +6,6 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.extended
-
 TESTS = """
 import pytest, paxoskv
 

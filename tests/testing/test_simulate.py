@@ -40,7 +40,6 @@ def record_runs(**options):
     return runs
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_seed_replays_alone_by_argument_and_by_variable(mode, monkeypatch):
     runs = record_runs(seeds=3, mode=mode)
@@ -126,7 +125,6 @@ def poll_the_clock():
         (poll_the_clock, "polls the clock"),
     ],
 )
-@pytest.mark.extended  # The guard against unmarked tests sees the refused attempts to start a process.
 def test_real_io_is_refused_even_if_the_application_retries(action, word):
     async def scenario(cluster):
         while True:
@@ -159,7 +157,6 @@ def test_a_deadlock_says_where_the_tasks_wait():
         once(scenario, time_limit=2)
 
 
-@pytest.mark.extended
 def test_a_busy_loop_is_ended():
     async def scenario(cluster):
         while True:  # noqa: ASYNC110
@@ -204,7 +201,6 @@ def test_a_plain_function_does_not_pass():
         once(lambda cluster: None)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("mode", "nodes"), [("paxos", 1), ("paxos", 5), ("raft", 3)])
 def test_random_faults_spare_the_first_connection_and_end_with_heal(mode, nodes):
     async def scenario(cluster):

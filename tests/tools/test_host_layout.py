@@ -43,7 +43,7 @@ def assert_apart(current):
     assert all(len(set(hosts_of(current, row))) == 3 for row in current.replica_sets())
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8))])
+@pytest.mark.parametrize("seed", range(8))
 def test_replicas_stay_apart_and_coordinators_rotate_as_hosts_change(seed):
     rng = random.Random(seed)
     names = rng.sample("abcdefghijklmnopqrstuvwxyz", 20)

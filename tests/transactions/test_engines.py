@@ -195,7 +195,6 @@ def test_the_sweep_reports_guarded_keys(build):
     assert found == {b"b", b"c", b"d"}
 
 
-@pytest.mark.extended
 @catches("X16", "paxos_sweep_needs_checkpoint", SWEEP_TICK, " or self._is_idle:", ":", PaxosCluster)
 @catches("X16", "raft_sweep_needs_checkpoint", SWEEP_TICK, " or self._is_idle:", ":", RaftCluster)
 @pytest.mark.interpreted
@@ -236,4 +235,4 @@ def test_a_receipt_and_a_reserved_version_survive_a_restart(build):
     assert stored == Result(COMMITTED, b"its own", 0)
 
 
-test_each_mutant_is_caught = pytest.mark.extended(rules.mutant_test())
+test_each_mutant_is_caught = rules.mutant_test()

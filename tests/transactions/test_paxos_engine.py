@@ -115,4 +115,4 @@ def test_a_joining_node_copies_the_lock_of_an_absent_key(holders):
     assert_lock_is_held(cluster, name, (4, 1))
 
 
-test_each_mutant_is_caught = pytest.mark.extended(rules.mutant_test())
+test_each_mutant_is_caught = rules.mutant_test()

@@ -374,4 +374,4 @@ def test_a_transaction_whose_hold_was_aborted_starts_again():
     assert world.settle() == {"a": b"1", "b": b"11"}
 
 
-test_each_mutant_is_caught = pytest.mark.extended(rules.mutant_test())
+test_each_mutant_is_caught = rules.mutant_test()

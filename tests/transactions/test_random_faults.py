@@ -69,7 +69,7 @@ def run_schedule(seed):
             assert [token for token in one if token in other] == [token for token in other if token in one]
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 120), marks=pytest.mark.extended)], ids=str)
+@pytest.mark.parametrize("seeds", [range(3), range(3, 120)], ids=str)
 def test_each_request_is_answered_and_takes_effect_wholly_and_at_most_once(seeds):
     for seed in seeds:
         run_schedule(seed)

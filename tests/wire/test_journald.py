@@ -74,7 +74,6 @@ def test_a_warning_is_one_on_every_line_and_other_output_is_an_error(journal, mo
     assert records(journal) == [(4, "warning: one"), (4, "<0>two"), (3, "in pieces"), (3, "warning: unfinished")]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
@@ -90,7 +89,6 @@ def test_a_failed_start_is_an_error(journal, tmp_path, arguments, expected):
     assert any(text.startswith(expected) for _, text in records(journal))
 
 
-@pytest.mark.extended
 def test_a_crash_of_the_script_worker_is_an_error(journal):
     crash = "from paxoskv.server.redis.atomic import worker; worker._serve = None; worker.main()"
     node, channel = socket.socketpair()

@@ -144,14 +144,12 @@ any_message: st.SearchStrategy[Message] = st.one_of(
 )
 
 
-@pytest.mark.extended
 @given(any_message)
 def test_messages_round_trip(message: Message) -> None:
     arrived = paxos.CODEC.decode(paxos.CODEC.encode(message))
     assert arrived == message
 
 
-@pytest.mark.extended
 @given(any_message, st.data())
 def test_a_damaged_message_is_a_message_or_a_protocol_error(message: Message, data: st.DataObject) -> None:
     encoded = bytearray(paxos.CODEC.encode(message))
@@ -171,7 +169,6 @@ structures = st.recursive(
 )
 
 
-@pytest.mark.extended
 @given(st.integers(-1, 19), st.lists(structures, max_size=8))
 def test_any_structure_is_a_message_or_a_protocol_error(tag: int, rest: list[object]) -> None:
     with contextlib.suppress(ProtocolError):
@@ -247,7 +244,6 @@ def test_invalid_field_values_are_refused(gap: str) -> None:
             paxos.CODEC.decode(msgpack.packb(around(each)))
 
 
-@pytest.mark.extended
 def test_declared_lengths_allocate_no_memory() -> None:
     reads = b"\x93\x04\x01\xdd" + (10_000_000).to_bytes(4, "big")
     tracemalloc.start()

@@ -108,14 +108,12 @@ def fields(value: Any) -> Any:
     return value
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @given(everything)
 def test_messages_round_trip(message: Message) -> None:
     assert fields(raft.CODEC.decode(raft.CODEC.encode(message))) == fields(message)
 
 
-@pytest.mark.extended
 @given(everything, st.data())
 def test_broken_bytes_are_refused_or_are_another_message(message: Message, data: st.DataObject) -> None:
     encoded = bytearray(raft.CODEC.encode(message))
@@ -197,7 +195,6 @@ def test_the_invalid_examples_derive_from_valid_messages() -> None:
         raft.CODEC.decode(msgpack.packb(body))
 
 
-@pytest.mark.extended
 def test_an_append_is_encoded_once() -> None:
     message = messages.Append(3, 1, 1, 1, 0, [Entry(3, 1024, 0, ())])
     assert raft.CODEC.encode(message) is raft.CODEC.encode(message)

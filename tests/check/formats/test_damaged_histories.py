@@ -264,10 +264,9 @@ def find_false_pass(seed):
 
 
 # In parts, so that none comes near the time limit for one test on a busy machine.
-MORE_SEEDS = pytest.param(range(60, 2_500), marks=pytest.mark.slow)
+MORE_SEEDS = range(60, 2_500)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seeds", [range(60), MORE_SEEDS], ids=lambda seeds: f"{seeds.start}:{seeds.stop}")
 def test_damage_never_gives_a_silent_false_pass(seeds):
     for seed in seeds:
@@ -306,7 +305,6 @@ MUTANTS = (
 )
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_the_property_catches_a_broken_reader(mutant):
     with planted(mutant):

@@ -33,7 +33,6 @@ from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 SEEDS = 6000
 
 
-@pytest.mark.slow
 def test_verdicts_match_brute_force() -> None:
     ways: collections.Counter[str] = collections.Counter()
     for seed in range(SEEDS):
@@ -44,8 +43,7 @@ def test_verdicts_match_brute_force() -> None:
         assert min(ways[f"{way} ok"], ways[f"{way} illegal"]) >= 3, ways
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seeds", [500, pytest.param(4000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("seeds", [500, 4000])
 def test_arbitrary_responses_match_brute_force(seeds: int) -> None:
     """Includes contradictory versions that no realistic store defect produces."""
     for seed in range(seeds):
@@ -65,7 +63,6 @@ def has_order_by_permutation(operations: list[Operation], initial: oracle.State)
     )
 
 
-@pytest.mark.extended
 def test_the_oracle_matches_the_definition_of_linearizability() -> None:
     verdicts: collections.Counter[bool] = collections.Counter()
     for seed in range(1500):
@@ -79,7 +76,6 @@ def test_the_oracle_matches_the_definition_of_linearizability() -> None:
     assert min(verdicts.values()) > 100, verdicts
 
 
-@pytest.mark.extended
 def test_verdicts_on_longer_histories_match_the_general_search() -> None:
     """These are too long for the oracle, and long enough to exercise planning and backtracking in the gap walk."""
     verdicts: collections.Counter[tuple[Way, Verdict]] = collections.Counter()
@@ -107,7 +103,6 @@ def test_verdicts_on_longer_histories_match_the_general_search() -> None:
     assert min(verdicts[Way.CHAIN, Verdict.OK], verdicts[Way.CHAIN, Verdict.ILLEGAL]) > 20, verdicts
 
 
-@pytest.mark.extended
 def test_verdicts_survive_serialization_and_shuffled_lines() -> None:
     for seed in range(500):
         rng = random.Random(f"file {seed}")
@@ -120,7 +115,7 @@ def test_verdicts_survive_serialization_and_shuffled_lines() -> None:
         assert check(again).verdict is check(history).verdict, seed
 
 
-@pytest.mark.parametrize("seeds", [300, pytest.param(1500, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("seeds", [300, 1500])
 def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyPatch, seeds: int) -> None:
     """Refutation runs only after a failed guess, which is rare in short histories."""
     find_order = Walk.find_order
@@ -375,7 +370,6 @@ def test_a_condition_below_the_initial_version_is_explained() -> None:
     assert found.sentence.endswith("but the key had version 3 before the history began.")
 
 
-@pytest.mark.extended
 def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each state has one successor per unanswered increment, and nearly all are new."""
     monkeypatch.setattr(transitions, "_CACHED_EFFECTS_MAX", 10_000)
@@ -415,14 +409,12 @@ def test_an_order_is_found_despite_hundreds_of_unanswered_mutations(
     assert oracle.replay(list(history), found.order, oracle.initial_state(None, None)) == ""
 
 
-@pytest.mark.extended
 def test_a_gap_does_not_scan_all_unanswered_mutations() -> None:
     short, long = (check(crowded_history(("get", "put", "cas"), 20, 1, calls)).keys[0] for calls in (2000, 16_000))
     assert short.verdict is long.verdict is Verdict.OK
     assert long.states < 12 * short.states
 
 
-@pytest.mark.extended
 def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.MonkeyPatch) -> None:
     """The odd result is unreachable, and every state tries a thousand overflowing increments."""
     tried = itertools.count()
@@ -445,7 +437,6 @@ def check_with_peak_memory(history: History, budget: int) -> tuple[KeyVerdict, i
         tracemalloc.stop()
 
 
-@pytest.mark.slow
 def test_untried_moves_allocate_no_nodes() -> None:
     """In this linearizable history, any of many unanswered increments could follow each step."""
     calls = [("put", b"1000", None), ("get", None, b"1000"), ("delete", None, True)] * 200
@@ -460,7 +451,6 @@ def test_untried_moves_allocate_no_nodes() -> None:
     assert peak < 5_000_000
 
 
-@pytest.mark.extended
 def test_the_budget_bounds_memory_with_large_states() -> None:
     """Each state records which of 2,000 concurrent writers have finished."""
     writes = [Operation(at, at, "put", KEY, 0.0, 5000.0 + at, "ok", b"%d" % at) for at in range(2000)]

@@ -48,7 +48,7 @@ def test_a_read_of_an_unwritten_value_needs_no_search(start: int, outcome: str) 
     assert 'no operation could have written "99"' in found.sentence
 
 
-@pytest.mark.parametrize("seeds", [200, pytest.param(2000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("seeds", [200, 2000])
 def test_the_search_over_appends_matches_brute_force(seeds: int) -> None:
     verdicts: collections.Counter[bool] = collections.Counter()
     for seed in range(seeds):

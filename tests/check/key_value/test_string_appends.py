@@ -78,7 +78,7 @@ def random_history(rng: random.Random) -> History:
     return history
 
 
-@pytest.mark.parametrize("seeds", [400, pytest.param(4000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("seeds", [400, 4000])
 def test_verdicts_on_string_appends_match_the_general_search(seeds: int) -> None:
     verdicts = {Verdict.OK: 0, Verdict.ILLEGAL: 0}
     for seed in range(seeds):

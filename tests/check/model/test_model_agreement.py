@@ -149,9 +149,8 @@ def compare(subject: Subject, seed: int) -> Verdict:
     return found.verdict
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", SUBJECTS)
-@pytest.mark.parametrize("seeds", [60, pytest.param(600, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("seeds", [60, 600])
 def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> None:
     verdicts = collections.Counter(compare(SUBJECTS[name], seed) for seed in range(seeds))
     assert min(verdicts[Verdict.OK], verdicts[Verdict.ILLEGAL]) >= seeds // 30, verdicts
@@ -167,7 +166,6 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
         ("only the first next state counts", "States.step_value", "list(dict.fromkeys(values))", "list(values)[:1]"),
     ],
 )
-@pytest.mark.slow
 def test_brute_force_catches_a_broken_search(name: str, method: str, old: str, new: str) -> None:
     mutant = Mutant(name, "model search", f"paxoskv.check.model.search:{method}", old, new)
     # A semaphore counts unanswered acquires, so a search that repeats one would never end.

@@ -70,7 +70,6 @@ def test_a_file_that_cannot_be_loaded_is_explained(tmp_path, source, message):
         load_model(f"{tmp_path}/model.py:Own")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("files", [["history.edn"], ["history.edn"] * 2], ids=["keys", "files"])
 def test_workers_get_the_model_its_siblings_and_the_initial_value(tmp_path, files):
     (tmp_path / "models").mkdir()
@@ -132,7 +131,6 @@ def test_what_a_model_prints_goes_to_standard_error(tmp_path):
     assert done.stderr.startswith("loading\nstepping\n")
 
 
-@pytest.mark.extended
 def test_what_a_model_prints_in_a_worker_goes_to_standard_error(tmp_path):
     command = [sys.executable, "-m", "paxoskv", *run_source(tmp_path, NOISY, "--jobs", "2")]
     done = subprocess.run(command, capture_output=True, check=True)

@@ -189,7 +189,6 @@ def modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("modules")
-@pytest.mark.extended
 def test_a_model_from_the_working_directory_runs_in_worker_processes() -> None:
     operations = [replace(each, key=key) for key in (b"a", b"b") for each in sequence(*OVERTAKEN)]
     result = check(ModelHistory(load_model("own_model:Own"), operations), jobs=2)
@@ -240,7 +239,6 @@ def test_the_recorder_rejects_a_model_class_in_place_of_an_instance() -> None:
         ModelRecorder(Mutex)
 
 
-@pytest.mark.extended
 def test_the_report_shows_the_violation_on_the_first_screen_and_keeps_markup_as_text(tmp_path: Path) -> None:
     markup = "<img src=x>{{style}}"
     calls = [*[("enqueue", 1, None), ("dequeue", None, 1)] * 20, ("enqueue", markup, None), ("dequeue", None, 6)]

@@ -88,7 +88,7 @@ def eager(monkeypatch):
 
 
 @pytest.mark.parametrize("is_eager", [False, True])
-@pytest.mark.parametrize("seeds", [40, pytest.param(3000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [40, 3000])
 def test_random_automata_match_brute_force(is_eager, seeds, request):
     if is_eager:
         request.getfixturevalue("eager")
@@ -123,7 +123,6 @@ SEARCH, TABLE, STATES = "model.search:_Search.", "model.hints:TransitionTable.",
         ("one of several new states is dropped", STATES + "step", "len(new) == 1", "len(new) >= 1"),
     ],
 )
-@pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 def test_brute_force_catches_a_broken_reduction(name, where, old, new):
     mutant = Mutant(name, "model search", f"paxoskv.check.{where}", old, new)

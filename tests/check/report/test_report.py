@@ -218,7 +218,6 @@ def test_binary_values_are_truncated_at_the_end(tmp_path: Path) -> None:
     assert report.rows(report.data["keys"][0])[0]["argument"] == ["hex", "ff" * 8192, 20_000]
 
 
-@pytest.mark.extended
 def test_a_report_is_smaller_than_a_third_of_the_history_as_json(tmp_path: Path) -> None:
     history = large_history(20_000, 32, 3, versions=True)
     write_html(tmp_path / "report.html", history, check(history))
@@ -267,7 +266,6 @@ def test_truncation_keeps_operations_near_the_violation(tmp_path: Path) -> None:
     assert all("chunk" not in each for each in report.data["keys"][1:]), "the other keys exceed the limit"
 
 
-@pytest.mark.extended
 def test_the_package_includes_all_report_assets(tmp_path: Path) -> None:
     pytest.importorskip("setuptools", reason="needs setuptools")
     root = Path(__file__).parents[3]

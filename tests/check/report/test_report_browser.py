@@ -13,8 +13,6 @@ from check.large import large_history
 from check.report.examples import HOSTILE, STALE
 from paxoskv.check import Fault, History, Operation, check, write_html
 
-pytestmark = pytest.mark.extended
-
 Show = Callable[..., None]
 
 READY = """new Promise((done) => {

@@ -17,7 +17,7 @@ from paxoskv.check.models import Set
 from paxoskv.check.running import meter, schedule
 
 UNLIMITED = 10**12
-JOBS = [1, pytest.param(2, marks=pytest.mark.extended)]
+JOBS = [1, 2]
 
 
 def violation(key: bytes, adds: int) -> list[ModelOperation]:
@@ -42,13 +42,11 @@ def test_a_hard_key_does_not_delay_a_violation_on_a_later_key(jobs: int) -> None
     assert sorted(reported, key=lambda each: each.key) == result.keys
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("option", ["exhaustive", "orders"])
 def test_hard_keys_are_decided_on_request(option: str) -> None:
     assert len(check(history_of(12, 1), **{option: True}).violations) == 2
 
 
-@pytest.mark.extended
 def test_every_key_gets_the_full_budget_while_there_is_no_violation() -> None:
     for found in check(history_of(14, 14), budget=3000).keys:
         assert "budget of 3,000 states" in found.sentence
@@ -115,14 +113,12 @@ def check_until_stuck(model, first_kind, monkeypatch, tmp_path):
     return result
 
 
-@pytest.mark.extended
 def test_a_stuck_worker_is_interrupted_and_keeps_the_violation_in_its_batch(monkeypatch, tmp_path) -> None:
     # The worker has any time that it needs to respond.
     monkeypatch.setattr("paxoskv.check.running.workers._KILL_AFTER_S", math.inf)
     assert check_until_stuck(stuck_models.Announced(), "bad", monkeypatch, tmp_path).verdict is Verdict.ILLEGAL
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("first", "verdict"), [("good", Verdict.UNKNOWN), ("bad", Verdict.ILLEGAL)])
 def test_a_worker_that_is_stuck_in_native_code_is_killed_but_its_violation_is_kept(
     first, verdict, monkeypatch, tmp_path
@@ -135,7 +131,6 @@ def test_a_timeout_fails_the_pytest_assertion(assert_linearizable: Any) -> None:
         assert_linearizable(history_of(0), timeout=0)
 
 
-@pytest.mark.extended
 def test_workers_give_the_same_results_as_one_process() -> None:
     rng = random.Random(1)
     history = History(
@@ -149,7 +144,6 @@ def test_workers_give_the_same_results_as_one_process() -> None:
     assert 0 < len(serial.violations) < 100
 
 
-@pytest.mark.extended
 def test_an_interrupt_stops_the_workers() -> None:
     def interrupt(states: int) -> None:
         raise KeyboardInterrupt
@@ -165,14 +159,12 @@ class Exiting(Set):
         os._exit(1)
 
 
-@pytest.mark.extended
 def test_a_worker_that_dies_leaves_its_keys_undecided() -> None:
     result = check(history_of(0, 0, model=Exiting), jobs=2)
     assert result.verdict is Verdict.UNKNOWN
     assert all("worker process exited" in each.sentence for each in result.keys)
 
 
-@pytest.mark.extended
 def test_a_model_that_workers_cannot_import_is_an_error() -> None:
     class Local(Set):
         pass

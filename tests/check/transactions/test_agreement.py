@@ -46,8 +46,7 @@ def compare_seed(seed, tally):
     return None
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seeds", [range(400), pytest.param(range(400, 2000), marks=pytest.mark.extended)], ids=str)
+@pytest.mark.parametrize("seeds", [range(400), range(400, 2000)], ids=str)
 def test_the_checker_agrees_with_exhaustive_search(seeds):
     tally = collections.Counter()
     for seed in seeds:
@@ -64,7 +63,6 @@ def test_the_checker_agrees_with_exhaustive_search(seeds):
     assert all(tally[model, level, "no-valid-order"] for model, level in searched), "the sample lacks a failed search"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("forces", [True, False])
 def test_forcing_and_the_search_each_agree_on_their_own(monkeypatch, forces):
     """Otherwise a short search confirms these small histories first, and forcing refutes them first."""

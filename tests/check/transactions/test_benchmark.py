@@ -1,11 +1,8 @@
 """The benchmark's histories get the verdicts that it expects."""
 
-import pytest
-
 from bench import transactions
 
 
-@pytest.mark.slow
 def test_a_quick_run_measures_every_workload():
     cells = [cell for row in transactions.measure(quick=True).values() for cell in row.values()]
     assert len(cells) == 6

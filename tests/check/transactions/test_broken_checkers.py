@@ -191,7 +191,6 @@ FIRST_SEEDS = {
 }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
 def test_the_oracle_catches_a_broken_checker(mutant):
     first = FIRST_SEEDS.get(mutant.name, 0)

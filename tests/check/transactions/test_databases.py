@@ -10,9 +10,7 @@ from check.transactions.oracle import COMMITTED, LEVELS, SERIALIZABLE, SNAPSHOT,
 from check.transactions.workload import Workload, run
 from paxoskv.check import Verdict, check_transactions
 
-runs = pytest.mark.parametrize(
-    ("seed", "transactions"), [(0, 300), pytest.param(1, 2000, marks=pytest.mark.extended)], ids=["short", "long"]
-)
+runs = pytest.mark.parametrize(("seed", "transactions"), [(0, 300), (1, 2000)], ids=["short", "long"])
 
 
 def _name(value):

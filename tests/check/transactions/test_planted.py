@@ -72,7 +72,7 @@ def trials(model, level, size, seed, planted_max=None):
         yield text, check_transactions(with_anomaly(history, text, rng), consistency=level)
 
 
-@pytest.mark.parametrize("size", [30, pytest.param(300, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("size", [30, 300])
 @pytest.mark.parametrize("level", ALL_LEVELS)
 @pytest.mark.parametrize("model", MODELS)
 def test_a_correct_history_is_confirmed_and_a_planted_anomaly_is_found(model, level, size):

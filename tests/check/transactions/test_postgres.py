@@ -13,7 +13,6 @@ from check.transactions.postgres import Client, create_table, temporary_cluster
 from check.transactions.workload import Workload
 from paxoskv.check import TransactionRecorder
 
-pytestmark = pytest.mark.slow
 CLIENTS = 4
 TRANSACTIONS_PER_CLIENT = 100
 

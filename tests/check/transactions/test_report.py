@@ -286,7 +286,6 @@ def visit(page, tmp_path):
     assert {url for url in page.fetched if not url.startswith("data:")} == {path.as_uri()}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("width", [360, 1280])
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_text_stays_inside_its_box(page, visit, layout, width):
@@ -299,7 +298,6 @@ def test_text_stays_inside_its_box(page, visit, layout, width):
     assert page.run("document.scripts.length") == 0
 
 
-@pytest.mark.extended
 def test_a_right_to_left_key_does_not_reverse_a_list(page, visit):
     reader = Transaction(1, 1, 0, 1, "ok", (("r", "שלום", (1, 2)),))
     visit(*report_of(Anomaly("internal", "", (reader,))))
@@ -310,7 +308,6 @@ def test_a_right_to_left_key_does_not_reverse_a_list(page, visit):
     assert first < second
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_kinds_of_arrow_differ_in_colour_and_pattern_as_in_the_legend(page, visit, scheme):
     page.media(scheme)

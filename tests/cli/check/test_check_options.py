@@ -51,7 +51,7 @@ def test_each_case_gets_the_verdict_in_its_name(name: str) -> None:
     assert done.exit_code == {"good": 0, "bad": 1}[verdict], done.output
 
 
-@pytest.mark.parametrize("jobs", ["1", pytest.param("2", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("jobs", ["1", "2"])
 def test_files_are_checked_separately_and_reported_in_order(jobs: str) -> None:
     done = run("--json", "--jobs", jobs, MUTEX, BAD, GOOD)
     found = [(each["file"], each.get("verdict") or each["error"]) for each in map(json.loads, done.stdout.splitlines())]
@@ -126,7 +126,6 @@ def test_a_model_violation_has_a_counterexample_and_a_report(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("model", "code", "expected"), [("Sum", 1, ["ok", "illegal", "model-error"]), ("Dying", 3, ["unknown"] * 3)]
 )
-@pytest.mark.extended
 def test_a_user_model_runs_in_workers(tmp_path: Path, model: str, code: int, expected: list[str]) -> None:
     (tmp_path / "mine.py").write_text(MODELS)
     files = {"a": call("sum", "[1 2]", 3), "b": call("sum", "[1 2]", 4), "c": call("sum", 1)}
@@ -148,7 +147,6 @@ def test_a_timeout_leaves_the_verdict_undecided(timeout: str) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
-@pytest.mark.extended
 def test_running_out_of_memory_is_reported_and_the_next_file_is_checked(tmp_path: Path) -> None:
     large = tmp_path / "large.edn"
     large.write_text(call("write", '"' + "x" * 20_000_000 + '"', "nil"))
@@ -164,7 +162,6 @@ paxoskv.cli.main()
     assert b"1 linearizable" in done.stdout
 
 
-@pytest.mark.extended
 def test_a_terminal_shows_progress() -> None:
     controller, terminal = pty.openpty()
     environment = os.environ | {"TERM": "xterm", "COLUMNS": "100"}

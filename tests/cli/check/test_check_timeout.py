@@ -11,7 +11,6 @@ from click.testing import CliRunner
 
 from paxoskv.cli import main
 
-pytestmark = pytest.mark.extended
 TESTS = Path(__file__).parents[2]
 COMMAND = [sys.executable, "-m", "paxoskv", "check", "--json", "--timeout", "1"]
 

@@ -26,6 +26,8 @@ from paxoskv.tools.local.launcher import BEGUN_NAME, LocalCluster, answers, free
 from paxoskv.tools.local.roster import Roster
 from paxoskv.tools.local.secure import SecureSetup
 
+pytestmark = pytest.mark.real_start
+
 
 class Running:
     """A running `paxoskv cluster` process and its output so far."""
@@ -71,7 +73,6 @@ def running(*arguments: str, **environment: str) -> Iterator[Running]:
             stream.close()
 
 
-@pytest.mark.extended
 def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> None:
     folder, base = tmp_path / "data", free_base_port(3)
     with running("--nodes", "3", "--dir", str(folder), "--base-port", str(base)) as cluster:
@@ -104,7 +105,6 @@ def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> No
         assert [json.loads(line)["event"] for line in output.splitlines()] == ["stopping", "stopped"]
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(not hasattr(signal, "SIGRTMIN"), reason="this system has no signals without a name")
 def test_a_node_killed_by_an_unnamed_signal_does_not_stop_the_others(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
@@ -115,7 +115,6 @@ def test_a_node_killed_by_an_unnamed_signal_does_not_stop_the_others(tmp_path: P
         assert cluster.end()[0] == 0
 
 
-@pytest.mark.extended
 def test_it_stops_when_its_output_is_blocked(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
@@ -132,7 +131,6 @@ def test_it_stops_when_its_output_is_blocked(tmp_path: Path) -> None:
         assert process.wait(30) == 0
 
 
-@pytest.mark.extended
 def test_a_cluster_that_has_lost_all_its_data_refuses_to_start_empty(tmp_path: Path) -> None:
     with running_cluster(tmp_path, nodes=1):
         pass
@@ -141,7 +139,6 @@ def test_a_cluster_that_has_lost_all_its_data_refuses_to_start_empty(tmp_path: P
         prepare(tmp_path, None, None, None)
 
 
-@pytest.mark.extended
 def test_a_replacement_with_a_wrong_option_changes_nothing(tmp_path: Path) -> None:
     with running_cluster(tmp_path):
         pass
@@ -152,7 +149,6 @@ def test_a_replacement_with_a_wrong_option_changes_nothing(tmp_path: Path) -> No
     assert (tmp_path / "cluster.toml").read_text() == before
 
 
-@pytest.mark.extended
 def test_a_dead_node_is_reported_with_its_restart_command(tmp_path: Path) -> None:
     base = free_base_port(3)
     with running("--dir", str(tmp_path), "--base-port", str(base), "--cache-bytes", "2m") as cluster:
@@ -176,7 +172,6 @@ def test_a_dead_node_is_reported_with_its_restart_command(tmp_path: Path) -> Non
         assert node.returncode == 0
 
 
-@pytest.mark.extended
 def test_the_restart_command_does_not_resolve_symlinks(tmp_path: Path) -> None:
     path = tmp_path / "data" / "cluster.toml"
     with running_cluster(path.parent):
@@ -190,7 +185,6 @@ def test_the_restart_command_does_not_resolve_symlinks(tmp_path: Path) -> None:
         assert str(path) in shlex.split(cluster.line())
 
 
-@pytest.mark.extended
 def test_loss_of_the_majority_is_reported(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
@@ -203,7 +197,6 @@ def test_loss_of_the_majority_is_reported(tmp_path: Path) -> None:
         assert "1 of 3 answers" in cluster.line()
 
 
-@pytest.mark.extended
 def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
@@ -221,7 +214,6 @@ def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
             node.stderr.read()
 
 
-@pytest.mark.extended
 def test_a_cluster_can_be_restarted_after_ctrl_c_during_startup(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     with running("--dir", str(folder), "--base-port", str(free_base_port(3))) as cluster:
@@ -234,7 +226,6 @@ def test_a_cluster_can_be_restarted_after_ctrl_c_during_startup(tmp_path: Path) 
         cluster.until("all 3 nodes ready")
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python cannot wait for the processes of others")
 def test_nodes_exit_when_the_launcher_is_killed(tmp_path: Path) -> None:
     with running("--nodes", "1", "--dir", str(tmp_path), "--base-port", str(free_base_port(1))) as cluster:
@@ -258,7 +249,6 @@ def refusal(*arguments: str) -> str:
     return message
 
 
-@pytest.mark.extended
 def test_a_startup_failure_is_one_line(tmp_path: Path) -> None:
     base = free_base_port(3)
     folder = str(tmp_path / "data")
@@ -275,7 +265,6 @@ def test_a_startup_failure_is_one_line(tmp_path: Path) -> None:
     assert "no cluster.toml" in refusal("--dir", str(tmp_path))
 
 
-@pytest.mark.extended
 def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
     with running("--nodes", "3", "--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         cluster.until("all 3 nodes ready")
@@ -286,7 +275,6 @@ def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
     assert "1, 2 and 3 is gone" in refusal("--dir", str(tmp_path))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("arguments", [["--nodes", "0"], ["--nodes", "10"], ["--cache-bytes", "much"], []])
 def test_bad_usage_exits_with_2(tmp_path: Path, arguments: list[str]) -> None:
     folder = ["--dir", str(tmp_path / "data")] if arguments else []
@@ -296,7 +284,6 @@ def test_bad_usage_exits_with_2(tmp_path: Path, arguments: list[str]) -> None:
     assert not (tmp_path / "data").exists()
 
 
-@pytest.mark.extended
 def test_traces_may_go_into_the_folder_of_a_new_cluster(tmp_path: Path) -> None:
     folder, base = tmp_path / "data", str(free_base_port(1))
     with running("--nodes", "1", "--dir", str(folder), "--base-port", base, "--trace", str(folder / "t")) as cluster:
@@ -304,7 +291,6 @@ def test_traces_may_go_into_the_folder_of_a_new_cluster(tmp_path: Path) -> None:
     assert os.listdir(folder / "t") == ["node-1.jsonl"]
 
 
-@pytest.mark.extended
 def test_a_custom_cluster_toml_is_used_unchanged(tmp_path: Path) -> None:
     base = free_base_port(1)
     text = config.render("mine", "paxos", [(5, f"127.0.0.1:{base + 1}", f"127.0.0.1:{base + 101}", "five")])
@@ -314,7 +300,6 @@ def test_a_custom_cluster_toml_is_used_unchanged(tmp_path: Path) -> None:
         assert answers(config.load(tmp_path / "cluster.toml").node(5), "mine")
 
 
-@pytest.mark.extended
 def test_every_option_can_be_an_environment_variable(tmp_path: Path) -> None:
     folder, base, traces = tmp_path / "data", free_base_port(1), tmp_path / "traces"
     variables = {"DIR": str(folder), "NODES": "1", "BASE_PORT": str(base), "TRACE": str(traces), "MODE": "raft"}
@@ -326,7 +311,6 @@ def test_every_option_can_be_an_environment_variable(tmp_path: Path) -> None:
     assert os.listdir(traces) == ["node-1.jsonl"]
 
 
-@pytest.mark.extended
 def test_a_restart_runs_joined_nodes_in_its_directory_and_names_the_others(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     local = LocalCluster(prepare(folder, 1, free_base_port(2), None))

@@ -127,7 +127,6 @@ def test_names_select_nodes_hosts_and_zones(capsys):
             select_members(members, [name], "")
 
 
-@pytest.mark.extended
 def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
     def start(host):
         for node in (1, 2):

@@ -57,7 +57,6 @@ def under_leader(paxoskv: Call, number: int, observe: Callable[[], Any] = lambda
     return eventually(attempt)[0]
 
 
-@pytest.mark.extended
 def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
     for number in (1, 2, 3, 3):
         under_leader(paxoskv, number)
@@ -79,7 +78,6 @@ def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, clust
     assert "node 2 leads" in result.stderr
 
 
-@pytest.mark.extended
 def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalCluster) -> None:
     under_leader(paxoskv, 1)
     cluster.kill(3)
@@ -94,7 +92,6 @@ def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalC
         cluster.wait_ready(3)
 
 
-@pytest.mark.extended
 def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluster) -> None:
     under_leader(paxoskv, 1)
     cluster.signal(3, signal.SIGSTOP)
@@ -151,7 +148,6 @@ def test_every_operation_of_the_command_line_works(paxoskv: Call) -> None:
     assert run("get", "all").exit_code == 1
 
 
-@pytest.mark.extended
 def test_bench_writes_through_the_leader_and_spreads_many_reads(paxoskv: Call, cluster: LocalCluster) -> None:
     load = ("bench", "--clients", "8", "--keys", "100", "--json")
     writes = under_leader(paxoskv, 2, lambda: measure(paxoskv, *load))
@@ -164,7 +160,6 @@ def test_bench_writes_through_the_leader_and_spreads_many_reads(paxoskv: Call, c
         assert set(json.loads(result.stdout)["coordinators"]) == set(cluster.endpoints)
 
 
-@pytest.mark.extended
 def test_paxos_mode_has_no_leader(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1) as other:
         call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", other.endpoints[0]])
@@ -178,7 +173,6 @@ def test_unreachable_cluster_is_a_definite_error() -> None:
     assert "127.0.0.1:1: Connection refused" in call.stderr
 
 
-@pytest.mark.slow
 def test_the_demo_kills_the_leader_and_loses_nothing(tmp_path: Path) -> None:
     arguments = [
         "demo",

@@ -29,6 +29,8 @@ from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import paxos
 
+pytestmark = pytest.mark.real_start
+
 
 @pytest.fixture
 def base() -> int:
@@ -44,7 +46,6 @@ def file(tmp_path: Path, base: int) -> Path:
     return path
 
 
-@pytest.mark.extended
 def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base: int) -> None:
     # Emulates a uvloop built for another Python.
     (tmp_path / "uvloop.py").write_text('raise ImportError("undefined symbol: _PyModule_Add")')
@@ -64,7 +65,6 @@ def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base
     assert node.returncode == 0
 
 
-@pytest.mark.extended
 async def test_shutdown_does_not_wait_for_requests_without_a_quorum(tmp_path: Path) -> None:
     """The last node of a cluster stopped under load has no quorum to finish its requests."""
     cluster = LocalCluster(prepare(tmp_path / "data", 3, free_base_port(3), "paxos"))
@@ -110,7 +110,6 @@ paxoskv.cli.main()
     assert "operations_unfinished=0" not in log
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("command", ["serve --config {} --node 1", "simulate --seeds 0", "explore"])
 def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Path) -> None:
     without = [PROGRAM[0], "-O", *PROGRAM[1:], *command.format(file).split()]
@@ -120,7 +119,6 @@ def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Pat
     assert not (file.parent / "node-1").exists()
 
 
-@pytest.mark.extended
 def test_the_lowest_operation_limit_fits_a_multi_key_redis_command(file: Path) -> None:
     """With a lower limit, an MSET could fail halfway even on an idle node."""
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1", "--operations-max", str(WINDOW - 1)]
@@ -135,7 +133,6 @@ def test_every_option_has_a_matching_environment_variable() -> None:
             assert parameter.envvar == "PAXOSKV_" + parameter.opts[0].removeprefix("--").replace("-", "_").upper()
 
 
-@pytest.mark.extended
 def test_a_node_can_be_configured_by_environment_variables_alone(tmp_path: Path, file: Path, base: int) -> None:
     variables = {
         "PAXOSKV_CONFIG": str(file),
@@ -177,7 +174,6 @@ TABLES = {
 }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("what", TABLES)
 def test_an_invalid_configuration_gives_a_one_line_error(file: Path, what: str) -> None:
     text, complaint = TABLES[what]
@@ -191,7 +187,6 @@ def test_an_invalid_configuration_gives_a_one_line_error(file: Path, what: str) 
     assert json.loads(done.stdout)["error"] == "configuration"
 
 
-@pytest.mark.extended
 def test_errors_for_a_missing_file_and_an_unknown_node_give_the_remedy(tmp_path: Path, file: Path) -> None:
     done = program("serve", "--config", str(tmp_path / "no.toml"), "--node", "1")
     assert done.returncode == 2
@@ -201,7 +196,6 @@ def test_errors_for_a_missing_file_and_an_unknown_node_give_the_remedy(tmp_path:
     assert b"no node 4" in done.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("row", [b"\xc1", b"\x91\xc4\x01\xc1", b"\x91\xc4\x03\x92\x00\x01", b"\x07", b"\x91\x07"])
 def test_a_corrupt_journal_row_is_refused_by_name(tmp_path: Path, file: Path, row: bytes) -> None:
     data = tmp_path / "node-1"
@@ -234,7 +228,6 @@ async def _save(data: Path, keys: list[bytes], text: bytes) -> None:
     await storage.close()
 
 
-@pytest.mark.slow
 def test_corruption_found_at_run_time_stops_the_node_with_an_error(tmp_path: Path, file: Path, base: int) -> None:
     """Corruption is reported as a storage error, and corrupt data is never served."""
     data = tmp_path / "node-1"
@@ -294,7 +287,6 @@ paxoskv.cli.main()
 
 @pytest.mark.parametrize("when", ["loading", "recovering"])
 @pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-@pytest.mark.slow
 def test_a_starting_node_shuts_down_cleanly(
     tmp_path: Path, file: Path, signal_number: signal.Signals, when: str
 ) -> None:
@@ -317,7 +309,6 @@ def test_a_starting_node_shuts_down_cleanly(
     assert sorted(set(os.listdir(data)) - {datafile.LOCK, "node.json"}) == [datafile.FILE, datafile.JOURNAL]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "where", ["weakref.ref(obj, stop)", "type('T', (), {'x': type('S', (), {'__set_name__': stop})()})"]
 )
@@ -345,7 +336,6 @@ paxoskv.cli.main()
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@pytest.mark.extended
 def test_a_node_can_be_stopped_while_journal_io_hangs_during_startup(tmp_path: Path, file: Path) -> None:
     """The event loop itself must never wait for the disk."""
     script = f"""
@@ -369,7 +359,6 @@ paxoskv.cli.main()
     assert "ready: the disk hangs" in log
 
 
-@pytest.mark.extended
 def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path, base: int) -> None:
     """Otherwise the next start would expect a WAL that does not exist."""
     with socket.create_server(("127.0.0.1", base + 1)):
@@ -380,7 +369,6 @@ def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path
     assert sorted(os.listdir(tmp_path / "node-1")) == [datafile.LOCK, "node.json", datafile.FILE, datafile.JOURNAL]
 
 
-@pytest.mark.extended
 def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> None:
     done = program("serve", "--config", str(file), "--node", "1", "--listen-client", "192.0.2.1:1")
     assert done.returncode == 2
@@ -395,7 +383,6 @@ def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> No
     assert b"--listen-peer is 'nowhere'" in done.stderr
 
 
-@pytest.mark.extended
 def test_huge_numbers_and_deep_nesting_are_configuration_errors(file: Path) -> None:
     for text in ("epoch = " + "9" * 5000, "x = " + "[" * 100_000):
         file.write_text(text)
@@ -406,7 +393,6 @@ def test_huge_numbers_and_deep_nesting_are_configuration_errors(file: Path) -> N
     assert done.returncode == 2
 
 
-@pytest.mark.extended
 def test_a_too_low_descriptor_limit_is_refused(file: Path) -> None:
     """A low descriptor limit must not produce a negative connection limit."""
     command = f"ulimit -n 100; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
@@ -415,7 +401,6 @@ def test_a_too_low_descriptor_limit_is_refused(file: Path) -> None:
     assert "100 files open" in done.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="threads are made too large for Linux's limit on address space")
 @pytest.mark.parametrize("threads", [0, 1, 2])
 def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -> None:
@@ -428,7 +413,6 @@ def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -
     assert "no more threads" in done.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_a_node_without_a_standard_stream_shuts_down_cleanly(file: Path, base: int, closed: str) -> None:
     """libuv aborts when it closes a descriptor below 3."""
@@ -440,7 +424,6 @@ def test_a_node_without_a_standard_stream_shuts_down_cleanly(file: Path, base: i
     assert node.returncode == 0
 
 
-@pytest.mark.extended
 def test_a_trace_is_not_appended_to_another_kind_of_file(file: Path) -> None:
     """Appending a trace to cluster.toml would keep every node from starting."""
     before = file.read_text()

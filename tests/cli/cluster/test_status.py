@@ -2,7 +2,6 @@
 
 import json
 
-import pytest
 from cli.calling import Call, rows
 from click.testing import CliRunner
 
@@ -53,7 +52,6 @@ def test_json_is_one_array_of_the_nodes_in_the_order_of_the_endpoints(paxoskv: C
         assert {"incarnation", "keys", "operations_in_flight", "storage", "engine", "peers", "batches"} <= node.keys()
 
 
-@pytest.mark.extended
 def test_a_dead_node_is_reported_with_its_error(paxoskv: Call, cluster: LocalCluster) -> None:
     cluster.kill(2)
     try:

@@ -229,7 +229,6 @@ def paused(cluster: LocalCluster, *numbers: int) -> Iterator[None]:
             cluster.signal(number, signal.SIGCONT)
 
 
-@pytest.mark.extended
 def test_without_a_majority_a_started_write_is_unknown_and_an_unstarted_one_is_unavailable(
     cluster: LocalCluster, paxoskv: Call
 ) -> None:
@@ -278,7 +277,6 @@ def test_an_environment_variable_selects_json_output(paxoskv: Call) -> None:
 EVERY_BYTE = bytes(range(256)) + b"\n\r\n\0"
 
 
-@pytest.mark.extended
 def test_a_value_from_standard_input_may_be_any_bytes(environment: dict[str, str]) -> None:
     assert program("put", "binary", "-", env=environment, stdin=EVERY_BYTE).returncode == DONE
     assert program("get", "binary", env=environment).stdout == EVERY_BYTE
@@ -294,7 +292,6 @@ def test_json_uses_base64_for_binary_data(paxoskv: Call) -> None:
     assert "value" not in printed(paxoskv("get", "b64", "--json").stdout)
 
 
-@pytest.mark.extended
 def test_arguments_are_the_bytes_that_were_typed(environment: dict[str, str]) -> None:
     assert program("put", b"key-\xff", b"v-\xfe", env=environment).returncode == DONE
     assert program("get", b"key-\xff", env=environment).stdout == b"v-\xfe"
@@ -322,7 +319,6 @@ def test_a_value_containing_dash_h_does_not_print_help(paxoskv: Call, value: str
     assert "Usage:" in paxoskv("put", "-h").stdout
 
 
-@pytest.mark.extended
 def test_a_trailing_newline_is_added_only_on_a_terminal(environment: dict[str, str]) -> None:
     program("put", "for-people", "hello", env=environment)
     ours, theirs = pty.openpty()
@@ -332,7 +328,6 @@ def test_a_trailing_newline_is_added_only_on_a_terminal(environment: dict[str, s
     os.close(theirs)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_a_broken_pipe_is_not_reported_as_an_absent_key(environment: dict[str, str], unbuffered: str) -> None:
     program("put", "long", "-", env=environment, stdin=random.Random(1).randbytes(1024 * 1024))
@@ -348,7 +343,6 @@ def test_a_broken_pipe_is_not_reported_as_an_absent_key(environment: dict[str, s
     assert process.returncode == 141
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize(
     "arguments", [["put", "k", "v"], ["get", "k"], ["swap", "k", "v"], ["get", "k", "--json"], ["scan"]], ids=" ".join
@@ -367,7 +361,6 @@ def test_a_full_output_device_is_an_io_error(environment: dict[str, str], argume
     assert done.stderr == f"{what}: No space left on device\n"
 
 
-@pytest.mark.extended
 def test_unreadable_standard_input_is_reported_in_json(environment: dict[str, str]) -> None:
     with open(os.devnull, "w") as only_for_writing:
         command = [*PROGRAM, "put", "k", "-", "--json"]
@@ -379,7 +372,6 @@ def test_unreadable_standard_input_is_reported_in_json(environment: dict[str, st
 # Ctrl-C.
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("extra", [[], ["--json"]])
 @pytest.mark.parametrize(
     ("arguments", "definite", "message"),
@@ -407,7 +399,6 @@ def test_ctrl_c_exits_with_130_and_leaves_a_write_unknown(
     assert bool(output) is bool(extra)
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize("as_json", [[], ["--json"]])
 @pytest.mark.parametrize("full", ["stdout", "stderr"])
@@ -422,7 +413,6 @@ def test_the_exit_code_survives_a_failure_to_print_the_error(full: str, as_json:
         assert subprocess.run(usage, **streams, check=False).returncode == 2
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("arguments", [["status"], ["--help"], ["scan"]])
 def test_a_closed_output_pipe_exits_with_141(environment: dict[str, str], arguments: list[str]) -> None:
     reading, writing = os.pipe()
@@ -433,7 +423,6 @@ def test_a_closed_output_pipe_exits_with_141(environment: dict[str, str], argume
     assert (done.returncode, done.stderr) == (141, b"")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("shell", "code"),
     [("put k - <&-", 74), ("get k >&-", 74), ("get k --json 2>&-", 0), ("get nothing 2>&-", 1), ("put k 2>&-", 2)],
@@ -446,7 +435,6 @@ def test_a_standard_stream_may_be_closed(environment: dict[str, str], shell: str
     assert "Traceback" not in done.stderr
 
 
-@pytest.mark.extended
 def test_characters_outside_the_output_encoding_are_escaped(environment: dict[str, str]) -> None:
     subprocess.run([*PROGRAM, "put", "sign", "\u20ac"], env=environment, check=True, capture_output=True)
     latin = environment | {"PYTHONIOENCODING": "latin-1"}

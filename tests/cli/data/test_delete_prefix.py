@@ -73,7 +73,6 @@ def test_an_error_comes_with_the_count(paxoskv, kv, monkeypatch, failing, code, 
     assert "no quorum" in result.stderr
 
 
-@pytest.mark.extended
 def test_a_terminal_shows_progress_and_an_interrupt_reports_the_count(cluster, environment, kv):
     kv.put_many({b"k%d" % number: b"v" for number in range(100)})
     terminal, screen = pty.openpty()

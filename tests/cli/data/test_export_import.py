@@ -182,7 +182,6 @@ def test_a_failure_comes_with_the_count_and_a_repeat_finishes(paxoskv, kv, monke
     assert (paxoskv("import", stdin=LINES).exit_code, len(stored(kv))) == (0, 3)
 
 
-@pytest.mark.extended
 def test_a_terminal_shows_progress_and_an_interrupt_reports_the_count(cluster, environment, kv, tmp_path):
     (path := tmp_path / "in").write_bytes(LINES)
     terminal, screen = pty.openpty()

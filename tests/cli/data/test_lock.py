@@ -31,10 +31,7 @@ from harness.terminals import ON_TERMINAL, opened_terminal, read_until
 import paxoskv.sync
 from paxoskv.cli.job import descendants
 
-pytestmark = [
-    pytest.mark.extended,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper, setsid(1) and timeout(1)"),
-]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper, setsid(1) and timeout(1)")
 
 # `paxoskv` with a keeper that takes the paths for other systems.
 WITHOUT_LINUX = (
@@ -479,7 +476,6 @@ def test_bad_arguments_give_code_2(cluster, name, option):
     assert finish(cluster, name, *option, "--", "echo", "ran")[:2] == (2, "")
 
 
-@pytest.mark.slow
 def test_descendants_that_ignore_a_forwarded_signal_are_killed_before_the_release(cluster, kv, name, fifo):
     script = fifo.script("trap '' TERM;", *ESCAPING, "trap - TERM; echo ready >&3; wait")
     with running(cluster, "lock", name, "--", *script) as holder:

@@ -129,7 +129,6 @@ async def test_put_clears_the_ttl_unless_asked_to_keep_it(cluster: LocalCluster)
         assert await kv.ttl("keep") is None
 
 
-@pytest.mark.extended
 async def test_a_scan_is_ordered_and_complete(cluster: LocalCluster) -> None:
     names = [b"s/%05d" % number for number in range(1500)] + [b"s/\xff\x00 \n"]
     async with paxoskv.connect(cluster.endpoints) as kv:
@@ -205,7 +204,6 @@ async def test_a_page_respects_the_requested_limit(cluster: LocalCluster) -> Non
         connection.close()
 
 
-@pytest.mark.extended
 async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
     async with paxoskv.connect(cluster.endpoints) as kv:
         names = [f"d/{number:03}" for number in range(120)]
@@ -214,7 +212,6 @@ async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
         assert [item.key async for item in kv.scan("d/", limit=3)] == [b"d/100", b"d/101", b"d/102"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["garbage", "empty", "of another range", "damaged"])
 async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, kind: str) -> None:
     host, _, port = cluster.endpoints[0].rpartition(":")
@@ -235,7 +232,6 @@ async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, 
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.slow
 async def test_a_scan_is_complete_despite_concurrent_writes_and_node_failures(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path, mode=mode) as cluster:
         stays = [b"k/%05d" % number for number in range(0, 4000, 2)]

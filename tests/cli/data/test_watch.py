@@ -16,7 +16,6 @@ from harness.terminals import ON_TERMINAL, opened_terminal
 
 from paxoskv import sync
 
-pytestmark = pytest.mark.extended
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper, setsid(1) and timeout(1)")
 
 SHOW = 'echo "$PAXOSKV_WATCH_KEY $PAXOSKV_WATCH_PRESENT $PAXOSKV_WATCH_VERSION $(cat)"'
@@ -189,7 +188,6 @@ def test_an_outage_and_its_end_are_reported_even_during_a_run(cluster, kv):
         assert printing.stdout.readline() == "q\tafter\n"
 
 
-@pytest.mark.slow
 def test_a_shard_without_a_quorum_is_reported(shared_cluster):
     sharded = shared_cluster("sharded")
     with sync.connect(sharded.endpoints) as kv:

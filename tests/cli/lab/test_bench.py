@@ -43,7 +43,6 @@ def test_the_timeout_is_read_from_the_environment(paxoskv: Call) -> None:
     assert "--timeout" in result.stderr
 
 
-@pytest.mark.extended
 def test_redirected_output_is_an_80_column_table_without_a_progress_bar(paxoskv: Call) -> None:
     result = measure(paxoskv, *SHORT, "--rate", "500", "--processes", "2")
     assert (result.exit_code, result.stderr) == (0, "")
@@ -54,7 +53,6 @@ def test_redirected_output_is_an_80_column_table_without_a_progress_bar(paxoskv:
     assert "\x1b" not in result.output
 
 
-@pytest.mark.extended
 def test_increments_of_one_key_add_up(paxoskv: Call) -> None:
     result = measure(paxoskv, *SHORT, "--op", "incr", "--distribution", "one-key", "--json")
     assert result.exit_code == 0
@@ -63,13 +61,11 @@ def test_increments_of_one_key_add_up(paxoskv: Call) -> None:
     assert counter["final"] == counter["acknowledged"] > 0
 
 
-@pytest.mark.extended
 def test_the_process_count_is_capped_at_the_client_count(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--clients", "1", "--processes", "3", "--json")
     assert json.loads(result.stdout)["processes"] == 1
 
 
-@pytest.mark.extended
 def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
     command = [*SHORT, "--op", "scan", "--prefix", "scanned/", "--scan-length", "20", "--processes", "2"]
     result = measure(paxoskv, *command, "--json", enough=has_many_operations)
@@ -97,7 +93,6 @@ def test_invalid_scan_options_are_refused(paxoskv: Call, arguments: list[str], m
     assert message in " ".join(result.stderr.split())
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_ctrl_c_prints_what_was_measured_so_far(environment: dict[str, str], processes: str, number: int) -> None:
@@ -134,7 +129,6 @@ def _is_running(pid: int) -> bool:
         return False
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("begun", [False, True])
 def test_a_signal_to_the_process_group_stops_it_cleanly(environment: dict[str, str], number: int, begun: bool) -> None:
@@ -163,7 +157,6 @@ def test_a_signal_to_the_process_group_stops_it_cleanly(environment: dict[str, s
     assert "defect" not in errors
 
 
-@pytest.mark.extended
 def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
     command = [*PROGRAM, "bench", "--duration", "600", "--clients", "4", "--processes", "2", "--no-load"]
     with (
@@ -180,7 +173,6 @@ def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
         eventually(lambda: not any(map(_is_running, workers)))
 
 
-@pytest.mark.extended
 def test_a_run_without_a_successful_operation_exits_with_3() -> None:
     def overloaded(node: FakeNode) -> None:
         node.refuse_with = 17
@@ -195,7 +187,6 @@ def test_a_run_without_a_successful_operation_exits_with_3() -> None:
     assert found["errors"].keys() == {"overloaded"}
 
 
-@pytest.mark.extended
 def test_a_counter_mismatch_is_reported_and_exits_with_3() -> None:
     """The node acknowledges increments without applying them."""
 
@@ -212,7 +203,6 @@ def test_a_counter_mismatch_is_reported_and_exits_with_3() -> None:
     assert "WRONG" in output
 
 
-@pytest.mark.extended
 def test_an_unreadable_counter_is_not_reported_as_wrong() -> None:
     with threaded_nodes(1) as nodes:
         nodes.do(lambda node: setattr(node, "refuse_with", BadRequest.status))
@@ -272,14 +262,12 @@ def test_increments_through_the_public_client_add_up(paxoskv, options):
 @pytest.mark.parametrize(
     ("op", "total"), [("put", None), ("incr", {"final": 0, "correct": True}), ("rmw", {"final": 0, "correct": True})]
 )
-@pytest.mark.extended
 def test_transfers_keep_the_total(paxoskv, op, total):
     result = measure(paxoskv, *TRANSACTIONS, "--op", op, "--prefix", f"two-key-{op}/", "--json")
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout).get("total") == total
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("value", "verdict"), [("7", "WRONG"), ("text", "could not be checked")])
 def test_a_changed_or_unreadable_total_exits_with_3(paxoskv, monkeypatch, value, verdict):

@@ -27,7 +27,6 @@ def has_nodes_in(folder):
     return False
 
 
-@pytest.mark.slow
 def test_every_scenario_compares_both_modes(tmp_path):
     # Variables that are meant for another cluster must not reach these.
     environment = os.environ | {"PAXOSKV_DATA": str(tmp_path / "real"), "PAXOSKV_TLS_CA": "missing.pem"}
@@ -44,8 +43,7 @@ def test_every_scenario_compares_both_modes(tmp_path):
     assert os.listdir(tmp_path) == ["out.html"]
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGHUP, marks=pytest.mark.slow), signal.SIGKILL])
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL])
 def test_nodes_end_with_the_command_and_ctrl_c_still_reports(tmp_path, ending):
     with started(SHORT, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert any("clients=4" in line for line in process.stderr)

@@ -21,7 +21,6 @@ from paxoskv.tools.local.demo import Ledger, Verdict
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
-@pytest.mark.slow
 def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypatch):
     for name in ("PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD"):
         monkeypatch.setenv(name, "of-another-cluster")
@@ -49,7 +48,6 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     assert b"holds a cluster already" in again.stderr
 
 
-@pytest.mark.extended
 def test_the_demo_ends_as_the_readme_shows(tmp_path):
     def without_figures(text):
         # A stalled machine can cause errors, which the first line then lists.
@@ -60,7 +58,6 @@ def test_the_demo_ends_as_the_readme_shows(tmp_path):
     assert without_figures(example("README.md", "slowest call")) in without_figures(done.stdout.decode())
 
 
-@pytest.mark.extended
 def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_base_port(1)
@@ -71,7 +68,6 @@ def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.
     assert [path.name for path in tmp_path.iterdir()] == ["occupant"]
 
 
-@pytest.mark.extended
 def test_a_closed_output_pipe_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     command = [*PROGRAM, "demo", "--seconds", "1", "--clients", "3", "--out", str(tmp_path / "out")]
@@ -194,7 +190,6 @@ async def test_final_reads_are_part_of_the_history(cluster: LocalCluster) -> Non
     assert check(histories[0].history()).verdict is Judgement.ILLEGAL
 
 
-@pytest.mark.extended
 def test_an_unwritable_directory_is_refused_before_the_load(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     done = program("demo", "--out", str(tmp_path / "file" / "out"))

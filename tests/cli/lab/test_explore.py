@@ -8,7 +8,6 @@ from click.testing import CliRunner
 from paxoskv.cli import main
 
 
-@pytest.mark.extended
 def test_an_election_is_explored_exhaustively() -> None:
     arguments = ["explore", "--mode", "raft", "--begin", "cold", "--operations", "", "--timeouts", "1", "--json"]
     done = CliRunner().invoke(main, arguments)

@@ -44,7 +44,6 @@ def test_the_film_is_not_written_over_its_trace(tmp_path: Path) -> None:
     assert trace.read_text() == BEGIN
 
 
-@pytest.mark.extended
 def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
     trace, html = tmp_path / "17.jsonl", tmp_path / "17.html"
     assert call("simulate", "--seeds", "17", "--ops", "40", "--trace", trace).exit_code == 0

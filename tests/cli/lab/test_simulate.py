@@ -25,7 +25,6 @@ def simulate(*arguments: str) -> Result:
     return CliRunner().invoke(main, ["simulate", *arguments], prog_name="paxoskv")
 
 
-@pytest.mark.extended
 def test_a_passing_run_exits_with_0_and_reports_its_outcomes() -> None:
     result = simulate("--seeds", "0:3", "--ops", "20", "--jobs", "1", "--json")
     found = json.loads(result.stdout)
@@ -54,7 +53,6 @@ def test_invalid_changes_are_refused(change: str) -> None:
     assert f"'{change}' is out of range" in result.stderr
 
 
-@pytest.mark.extended
 def test_changes_invalid_for_any_seed_are_refused() -> None:
     result = simulate("--seeds", "0:1000", "--ops", "5", "--jobs", "1", "--change", "faults=4")
     assert result.exit_code == 2
@@ -71,7 +69,6 @@ def test_a_fault_index_outside_the_seeds_faults_is_refused() -> None:
     assert "faults='-1': seed 17 has " in result.stderr
 
 
-@pytest.mark.extended
 def test_the_examples_in_the_help_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     text = CliRunner().invoke(main, ["simulate", "--help"]).stdout
@@ -111,7 +108,6 @@ def expect_interrupted_summary(process: "subprocess.Popen[str]", terminal: int) 
     return seen
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("jobs", ["1", pytest.param("2", marks=pytest.mark.skipif(not LINUX, reason="reads /proc"))])
 def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
     """The seed range would take days, so simulations must be generated lazily."""
@@ -133,7 +129,6 @@ def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
     assert b"KeyboardInterrupt" not in seen
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("jobs", ["1", "2"])
 def test_sigterm_reports_completed_runs(jobs: str) -> None:
     """`timeout` sends SIGTERM. Orphaned workers would each print a broken-pipe traceback."""
@@ -149,7 +144,6 @@ def test_sigterm_reports_completed_runs(jobs: str) -> None:
     assert b"Traceback" not in seen
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_the_summary_shows_the_reference_check_in_paxos_mode(mode: str) -> None:
     output = simulate("--mode", mode, "--seeds", "0", "--change", "operations=20", "--jobs", "1").stdout

@@ -91,7 +91,6 @@ def test_many_threads_share_one_client(threaded: ThreadedNodes) -> None:
     assert [node.accepted for node in threaded.nodes] == [1, 1]
 
 
-@pytest.mark.extended
 def test_a_forked_child_cannot_use_its_parents_asyncio_client(threaded: ThreadedNodes) -> None:
     """With a shared socket and request ids, one process could receive the other's reply, such as a lock grant."""
     script = f"""
@@ -203,7 +202,6 @@ kv.close()
 """
 
 
-@pytest.mark.extended
 def test_ctrl_c_cancels_the_call_and_the_client_stays_usable(threaded: ThreadedNodes) -> None:
     threaded.do(switch("hang", True))
     command = [sys.executable, "-c", INTERRUPTED, threaded.nodes[0].address]
@@ -221,7 +219,6 @@ def test_ctrl_c_cancels_the_call_and_the_client_stays_usable(threaded: ThreadedN
     assert process.returncode == 0
 
 
-@pytest.mark.extended
 def test_a_script_that_does_not_close_the_client_exits_quietly(threaded: ThreadedNodes) -> None:
     script = "import sys, paxoskv.sync; kv = paxoskv.sync.connect(sys.argv[1]); kv.put('k', 'v')"
     done = subprocess.run(
@@ -337,7 +334,6 @@ def test_a_finalizer_on_the_client_thread_fails_without_deadlock(threaded: Threa
             kv.get("k")
 
 
-@pytest.mark.extended
 def test_a_finalizer_at_interpreter_exit_does_not_wait_for_the_stopped_thread(
     threaded: ThreadedNodes,
 ) -> None:

@@ -44,7 +44,6 @@ def test_a_holder_is_told_why_it_lost_the_lock(kv):
     assert lock.loss is None
 
 
-@pytest.mark.extended
 def test_a_term_keeps_its_client_from_being_collected(kv):
     term = paxoskv.sync.connect([link.address for link in kv._client._router.links]).election("kept").campaign()
     gc.collect()

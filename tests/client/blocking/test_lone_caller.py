@@ -31,7 +31,6 @@ from paxoskv.client.nodes.hedging import Hedging
 from paxoskv.client.requests.first_attempt import FirstAttempt
 from paxoskv.tools.local import launcher
 
-pytestmark = pytest.mark.extended
 WAIT_S = 60
 
 
@@ -454,6 +453,7 @@ def test_revoked_rights_and_a_changed_password_apply_to_a_lone_caller(variables,
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.real_start
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=["kill", "stop"])
 def test_a_lone_caller_follows_the_cluster_when_its_node_goes_down_and_returns(tmp_path, mode, stop):
     with running_cluster(tmp_path, mode=mode) as cluster, paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S) as kv:
@@ -527,6 +527,7 @@ def test_a_queued_call_frees_its_reply_without_the_garbage_collector(plain, key)
         gc.enable()
 
 
+@pytest.mark.real_start
 def test_a_write_is_not_sent_to_a_node_that_left_during_the_loan(tmp_path, steady):
     with running_cluster(tmp_path) as cluster:
         kv = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S, retry_writes=False, prefer=0)

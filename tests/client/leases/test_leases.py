@@ -37,7 +37,6 @@ def test_threads_share_a_blocking_lease_which_deletes_only_its_own_values(kv):
     assert (waiter.result(), keys(kv, "shared/")) == (None, [b"shared/1"])
 
 
-@pytest.mark.extended
 def test_a_blocking_lease_renews_and_reports_another_writer(kv):
     with kv.lease(ttl=1.5) as lease:
         version = lease.put("renewed", "mine")
@@ -60,7 +59,6 @@ def test_closing_a_blocking_client_ends_the_wait_and_leaves_the_keys(cluster, kv
     assert (lease.holds("left"), kv.get("left").value) == (False, b"mine")
 
 
-@pytest.mark.extended
 @one_mode
 def test_a_blocking_lease_keeps_its_client_from_being_collected(cluster, kv):
     lease = paxoskv.sync.connect(cluster.endpoints, timeout=WAIT_S).lease(60)
@@ -88,7 +86,6 @@ asyncio.run(main())
 
 
 @one_mode
-@pytest.mark.extended
 @pytest.mark.parametrize("service", [BLOCKING_SERVICE, ASYNCIO_SERVICE], ids=["blocking", "asyncio"])
 def test_with_a_handler_sigterm_deletes_the_keys(cluster, kv, service):
     script = f"import asyncio, signal, sys, paxoskv.sync\nendpoints = {cluster.endpoints!r}\n{service}"
@@ -99,7 +96,6 @@ def test_with_a_handler_sigterm_deletes_the_keys(cluster, kv, service):
 
 
 @one_mode
-@pytest.mark.extended
 def test_a_forked_child_neither_holds_nor_deletes_the_keys_of_its_parent(cluster):
     script = f"""
 import asyncio, os, signal, sys, paxoskv.sync
@@ -156,7 +152,6 @@ def test_delete_prefix_deletes_exactly_its_keys_and_counts_them(kv):
     assert keys(kv, "") == []
 
 
-@pytest.mark.extended
 def test_missing_rights_and_a_changed_password_are_reported(tmp_path):
     with running_cluster(tmp_path, 1) as cluster:
 
@@ -185,7 +180,6 @@ def test_missing_rights_and_a_changed_password_are_reported(tmp_path):
                 assert (loss.cause, type(loss.error)) == ("refused", paxoskv.AuthenticationFailed)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("layout", [{"nodes": 4, "replicas": 3}, {"mode": "raft"}], ids=["sharded", "raft"])
 def test_renewals_do_not_send_the_value_and_a_watch_can_skip_them(layout):
     """In virtual time, where no stall can make the lease miss a renewal."""

@@ -85,7 +85,6 @@ async def test_a_slow_prefix_watcher_reaches_the_final_state(kv):
     assert seen == expected | {b"p/gone": None}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_a_watch_outlives_its_node_and_the_only_endpoint(cluster, kv, fault):
     await kv.put("f", "before")
@@ -153,7 +152,6 @@ class FencedLock(Model):
             yield operation.result, True
 
 
-@pytest.mark.extended
 async def test_locks_exclude_and_tokens_increase_while_nodes_fail(cluster, kv):
     history, tokens, stop = ModelRecorder(FencedLock()), [], asyncio.Event()
 
@@ -190,7 +188,6 @@ with paxoskv.sync.connect(sys.argv[1]) as kv:
 """
 
 
-@pytest.mark.extended
 def test_a_holder_paused_past_its_ttl_is_fenced_and_notified(cluster):
     history = ModelRecorder(FencedLock())
     with (
@@ -212,7 +209,6 @@ def test_a_holder_paused_past_its_ttl_is_fenced_and_notified(cluster):
     assert_linearizable(history)
 
 
-@pytest.mark.extended
 def test_a_lock_renews_itself_and_its_loss_cancels_the_block():
     """In virtual time, where no stall can make the lock miss a renewal."""
 
@@ -352,7 +348,6 @@ second.close()
 """
 
 
-@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize(
     "patch", ["pass", "from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
@@ -380,7 +375,6 @@ print("woken")
 """
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
 )
@@ -409,7 +403,6 @@ for worker in workers:
 """
 
 
-@pytest.mark.extended
 @one_mode
 def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lock_values(cluster):
     program = [sys.executable, "-c", PRELOADED, cluster.endpoints[0]]
@@ -420,7 +413,6 @@ def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lo
 
 
 @one_mode
-@pytest.mark.extended
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(cluster):
     script = f"""
 import asyncio, os, signal, sys, paxoskv.sync

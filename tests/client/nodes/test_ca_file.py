@@ -152,7 +152,6 @@ async def test_a_read_that_hangs_stalls_neither_requests_nor_new_connections(nod
     assert readers[0] != threading.main_thread().ident
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
 )
@@ -171,7 +170,6 @@ assert readers and get_native_id() not in readers
     subprocess.run([sys.executable, "-W", "ignore", "-c", script, file], check=True, timeout=60)
 
 
-@pytest.mark.extended
 async def test_a_read_that_hangs_holds_up_neither_a_forked_child_nor_the_exit(node, file):
     script = """
 import asyncio, os, sys, threading
@@ -224,7 +222,6 @@ def test_a_missing_file_is_an_error_at_the_start(tmp_path):
         paxoskv.sync.connect("127.0.0.1:1", tls=tmp_path / "absent")
 
 
-@pytest.mark.extended
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 async def test_a_forked_child_starts_with_its_parents_trust_and_then_follows_the_file(node, file, monkeypatch):
     def put_in_child(key):

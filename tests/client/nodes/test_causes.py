@@ -101,7 +101,6 @@ async def test_a_node_of_another_cluster_is_refused_until_it_stops(pair):
             await until_status(kv, lambda nodes, cause=cause: nodes[1]["cause"] == cause)
 
 
-@pytest.mark.extended
 async def test_a_refused_login_raises_unless_another_node_is_connected(real_node):
     login = {"user": "root", "password": "wrong"}
     with NativeConnection(real_node) as admin:

@@ -254,7 +254,6 @@ async def test_a_malformed_frame_breaks_the_connection_and_nothing_else(node: Fa
     in_place_of_hello=st.booleans(),
 )
 @settings(max_examples=150, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@pytest.mark.slow
 def test_any_bytes_from_a_node_end_in_an_answer_or_a_lost_connection(garbage: bytes, in_place_of_hello: bool) -> None:
     """The event loop sees no exception, and the callback runs exactly once."""
 

@@ -60,7 +60,6 @@ async def test_the_load_generator_works_with_forming_and_old_clusters(node: Fake
     assert len(node.seen) == 3
 
 
-@pytest.mark.extended
 async def test_the_load_generator_stops_when_the_cluster_is_rebuilt(node: FakeNode) -> None:
     running = asyncio.create_task(Generator(Plan([node.address], clients=1, keys=1, load=False, duration_s=30)).run())
     await node.until(lambda: bool(node.seen))

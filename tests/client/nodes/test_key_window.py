@@ -10,7 +10,6 @@ import paxoskv
 from paxoskv.client.nodes.key_window import WRITES_MAX, KeyWindow
 
 
-@pytest.mark.extended
 async def test_more_writes_than_a_key_keeps_results_for_survive_a_pause(tmp_path):
     with running_cluster(tmp_path) as cluster:
         async with paxoskv.connect(cluster.endpoints, prefer=0, timeout=20) as kv:

@@ -68,7 +68,6 @@ async def test_the_certificate_must_name_the_new_host(steady_clock, tmp_path, ho
             assert (status["address"], status.get("cause")) == (f"{host}:{new.port}", cause)
 
 
-@pytest.mark.extended
 def test_a_blocking_client_and_its_forked_child_follow_every_node(tmp_path):
     with running_cluster(tmp_path) as cluster, paxoskv.sync.connect(cluster.endpoints, timeout=60) as kv:
         file = tmp_path / "cluster.toml"

@@ -29,7 +29,6 @@ def orders_cluster(folder: Path) -> Iterator[LocalCluster]:
         cluster.stop_all()
 
 
-@pytest.mark.extended
 def test_mixed_endpoints_are_refused_before_any_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Wait for both handshakes even on a busy machine. A foreign node that responds late is only skipped.
     monkeypatch.setattr(routing, "_GRACE_S_MIN", 30)

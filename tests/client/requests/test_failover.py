@@ -3,13 +3,11 @@
 tests/sim/system/test_failover.py adds Raft mode, a hot key, and bounds on the time.
 """
 
-import pytest
 from harness.faulty_cluster import faulty_cluster
 
 from bench.failover import FAULTS
 
 
-@pytest.mark.extended
 async def test_every_task_continues_during_each_fault(tmp_path):
     async with faulty_cluster(tmp_path, "paxos", proxied=True) as cluster:
         for fault in FAULTS:

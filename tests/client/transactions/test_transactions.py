@@ -14,7 +14,7 @@ from paxoskv import BadRequest, ConditionFailed, LockNotHeld
 from paxoskv.client.nodes.connection import LOST, Connection
 from paxoskv.core import operations, transaction
 
-pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 

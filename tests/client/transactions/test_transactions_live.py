@@ -17,7 +17,7 @@ from paxoskv.cli import main
 from paxoskv.core import transaction
 from paxoskv.core.limits import Limits
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos", "raft")]
+pytestmark = pytest.mark.cluster("paxos", "raft")
 GUIDE = "docs/guides/transactions.md"
 VALUE_MAX = Limits().value_bytes_max
 

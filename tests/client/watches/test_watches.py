@@ -222,7 +222,6 @@ def test_an_interrupt_that_comes_with_the_event_does_not_lose_it(blocking_kv, ke
     assert watch.is_complete
 
 
-@pytest.mark.extended
 @one_mode
 def test_a_forked_child_neither_uses_nor_ends_its_parents_watch(blocking_kv, key):
     watch = blocking_kv.watch(key)

@@ -42,7 +42,6 @@ def chosen_ids(kind: type[IdAgreement], size: int, seed: int) -> set[str]:
     return chosen - {""}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 def test_a_majority_chooses_exactly_one_id(size: int) -> None:
     for seed in SEEDS:

@@ -43,7 +43,7 @@ def test_a_replacement_takes_over_exactly_the_old_nodes_slots(count):
         assert copies(joint) == joint.share(count + 1) == current.share(gone)
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(3, 12))])
+@pytest.mark.parametrize("seed", range(12))
 def test_random_changes_keep_zones_apart_and_shares_equal(seed):
     rng = random.Random(seed)
     names = rng.choice([[""], "a", "ab", "abc", "abcd", ["", "a", "b"], "abcdef"])

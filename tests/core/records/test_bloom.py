@@ -8,7 +8,6 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.records.bloom import BloomFilter, StoredKeys, decode
 
 
-@pytest.mark.slow
 def test_a_growing_filter_has_no_false_negatives() -> None:
     known = BloomFilter()
     keys = [b"key %d" % number for number in range(300_000)]
@@ -18,7 +17,6 @@ def test_a_growing_filter_has_no_false_negatives() -> None:
     assert all(map(known.__contains__, keys))
 
 
-@pytest.mark.slow
 def test_adding_known_keys_does_not_grow_the_filter() -> None:
     """Every checkpoint adds its dirty keys, most of which are already in the filter."""
     known = BloomFilter()
@@ -30,7 +28,6 @@ def test_adding_known_keys_does_not_grow_the_filter() -> None:
     assert len(pickle.dumps(known)) == size
 
 
-@pytest.mark.extended
 def test_the_false_positive_rate_is_low() -> None:
     known = BloomFilter(60_000)
     known.add([b"key %d" % number for number in range(60_000)])
@@ -39,7 +36,6 @@ def test_the_false_positive_rate_is_low() -> None:
     assert sum([b"other %d" % number in known for number in range(10_000)]) < 100
 
 
-@pytest.mark.extended
 def test_the_false_positive_rate_stays_low_after_growing_from_empty() -> None:
     """One false positive makes a whole batch of new keys wait for the disk."""
     known = BloomFilter()

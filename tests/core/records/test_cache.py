@@ -51,7 +51,6 @@ def dirty_cache(count: int, key_type: type[bytes] = bytes) -> RecordCache[FakeRe
     return cache
 
 
-@pytest.mark.extended
 def test_no_step_of_a_checkpoint_sorts_more_than_a_bounded_number_of_keys() -> None:
     """Sorting 300,000 dirty keys at once would block a node for 0.2 s."""
     cache = dirty_cache(KEYS, CountedKey)
@@ -167,7 +166,6 @@ def test_eviction_visits_dirty_records_once_and_evicts_them_after_their_flush(
     assert not cache.resident
 
 
-@pytest.mark.extended
 def test_eviction_keeps_up_with_iterations_that_add_thousands_of_records() -> None:
     """At a fixed pace of eviction, pipelined reads grow a 16 MB cache to 269 MB in twelve seconds."""
     cache: RecordCache[FakeRecord] = RecordCache(1000)

@@ -12,8 +12,6 @@ import pytest
 from harness.browser import page_or_skip
 from harness.manual import REPOSITORY, read_page
 
-pytestmark = pytest.mark.extended
-
 SITE = Path(os.environ["PAXOSKV_SITE"]).resolve()
 # Resolves to the link and the excerpt of each result, once all have been shown.
 SEARCH_RESULTS = """new Promise(function poll(resolve) {

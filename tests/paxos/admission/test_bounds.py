@@ -65,7 +65,6 @@ def test_queued_writes_proceed_when_a_pending_accept_is_chosen() -> None:
     assert all(cluster.result(append) is not None for append in appends)
 
 
-@pytest.mark.extended
 def test_proposals_beyond_the_byte_budget_go_in_the_next_iteration() -> None:
     """An iteration's votes form one journal row, whose size is limited."""
     cluster = Cluster(capacity=Capacity(window_bytes=1 << 40))
@@ -143,7 +142,6 @@ def test_two_nodes_whose_clients_put_large_values_on_one_key_both_make_progress(
     assert min(done.values()) > 10, done
 
 
-@pytest.mark.extended
 def test_retransmissions_to_the_local_acceptor_are_bounded() -> None:
     """After a stall, the backlog is journaled in several rows."""
     cluster = Cluster(capacity=Capacity(window_bytes=1 << 40))
@@ -233,7 +231,6 @@ def test_messages_waiting_for_one_record_fit_a_journal_row() -> None:
     assert engine.take_effects().journal
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["accept", "prepare"])
 def test_the_commit_backlog_includes_record_overhead(kind: str) -> None:
     """For promises and small values, the record is much larger than the register."""
@@ -301,7 +298,6 @@ def test_replayed_entries_do_not_count_as_backlog() -> None:
         assert engine.take_effects().journal
 
 
-@pytest.mark.extended
 def test_the_readers_set_of_expired_keys_is_bounded_under_continuous_reads() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
@@ -320,7 +316,6 @@ def test_the_readers_set_of_expired_keys_is_bounded_under_continuous_reads() -> 
     assert len(engine.reader.expiry._expired) < 3
 
 
-@pytest.mark.extended
 def test_few_large_records_are_prepared_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every acceptor must load the records in order to promise."""
     cluster = Cluster()

@@ -28,7 +28,6 @@ def stored_versions(cluster: Cluster, number: int) -> dict[bytes, int]:
 
 @pytest.mark.parametrize("away", [1, 2, 3])
 @pytest.mark.parametrize("are_saved", [False, True])
-@pytest.mark.slow
 def test_a_returning_node_receives_every_missed_write(away: int, are_saved: bool) -> None:
     """Handoff entries are bounded, and are lost when the coordinator restarts."""
     cluster = Cluster(sweeps=True, capacity=Capacity(repairs=1))
@@ -255,7 +254,6 @@ def test_repair_loads_only_one_batch_of_records() -> None:
     assert cluster.engine(1).records.loads <= 40
 
 
-@pytest.mark.extended
 def test_a_pass_over_equal_replicas_slows_down_when_the_cpu_budget_is_spent() -> None:
     def audited_keys(cpu_share):
         cluster = MovingCluster(sweeps=True)

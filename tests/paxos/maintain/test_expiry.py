@@ -1,6 +1,5 @@
 """Expiry is a change by consensus: protocol.md section 8. Interleavings are in tests/scenarios (b08)."""
 
-import pytest
 from harness.cluster import Cluster
 
 from paxoskv.core import operations
@@ -105,7 +104,6 @@ def test_the_expiry_survives_a_restart_and_a_checkpoint() -> None:
     assert cluster.run(3, get()).value is None
 
 
-@pytest.mark.extended
 def test_the_sweep_reclaims_unread_keys_in_memory_and_on_disk() -> None:
     cluster = Cluster(sweeps=True)
     keys = [b"%03d" % number for number in range(40)]

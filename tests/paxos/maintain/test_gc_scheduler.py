@@ -65,7 +65,6 @@ def test_a_tombstone_unknown_to_its_home_is_collected_after_its_writer_is_replac
     assert counted(cluster, "forgotten_tombstones") == [1, 1, 1]
 
 
-@pytest.mark.extended
 def test_writers_do_not_outrun_expiry() -> None:
     cluster = cluster_after_first_sweep()
     for first in range(0, 12_000, 500):
@@ -120,7 +119,6 @@ def test_a_frequently_rewritten_lock_keeps_its_owner() -> None:
     assert counted(cluster, "prepares")[0] <= 1
 
 
-@pytest.mark.extended
 def test_keys_that_overflow_the_timer_wheel_are_swept_without_pauses() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1, timer_wheel_bytes=0))
     write(cluster, range(3000), ttl_s=0.1)
@@ -194,7 +192,6 @@ def test_a_few_promises_are_not_worth_a_floor() -> None:
     assert counted(minutes_later(started_with_promises(30, (1, 2, 3))), "proposed_steps") == [0] * 3
 
 
-@pytest.mark.extended
 def test_crossing_the_threshold_collects_all_orphaned_promises() -> None:
     cluster = minutes_later(started_with_promises(4 * 64 + 1, (1, 2, 3), tombstones=4))
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
@@ -234,7 +231,6 @@ def test_orphaned_promises_are_collected_despite_slow_loads() -> None:
     assert counted(cluster, "proposed_steps")[0] >= 400
 
 
-@pytest.mark.extended
 def test_a_wave_of_orphaned_promises_waits_for_the_previous_one() -> None:
     cluster = started_with_promises(1000, (1,), tombstones=0)
     for key in cluster.nodes[1].disk.records:
@@ -247,7 +243,6 @@ def test_a_wave_of_orphaned_promises_waits_for_the_previous_one() -> None:
     assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
 
-@pytest.mark.extended
 def test_a_stalled_node_does_not_clean_up_promises(monkeypatch: pytest.MonkeyPatch) -> None:
     """The others would accept the tombstone, and its own promise would stay to be found again."""
     cluster = started_with_promises(10, (1,), tombstones=0, backlog_bytes=1000)
@@ -274,7 +269,6 @@ def test_collected_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -
     assert (len(records.resident), records.complete) == (5 + 10, True)
 
 
-@pytest.mark.extended
 def test_writers_do_not_outrun_the_expiry_of_evicted_keys() -> None:
     cluster = cluster_after_first_sweep()
     write(cluster, range(2000), ttl_s=1.0)
@@ -310,7 +304,6 @@ def test_a_key_deleted_before_its_expiry_is_not_read_again() -> None:
     assert counted(cluster, "swept_keys") == [0, 0, 0]
 
 
-@pytest.mark.extended
 def test_tombstones_are_not_proposed_repeatedly_to_a_disk_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = cluster_after_first_sweep()
     write(cluster, range(30))

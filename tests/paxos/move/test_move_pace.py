@@ -43,7 +43,6 @@ def step_disk(cluster, number, due):
     return has_worked
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("dead", [(), (3,)])
 def test_the_pace_holds_when_the_sources_pages_end_at_different_keys(dead):
     assert move_s(3, dead) == pytest.approx(move_s(0, dead), rel=0.25)

@@ -296,7 +296,6 @@ def test_moves_continue_from_a_map_that_another_release_encoded(fields):
     assert cluster.map(2).ids == (2,)
 
 
-@pytest.mark.extended
 def test_simulated_moves_under_faults_break_no_invariant():
     totals = Totals()
     for seed in range(12):

@@ -121,7 +121,6 @@ def test_anti_entropy_waits_for_a_page_that_is_queued_on_its_link():
     assert cluster.engine(2).status()["engine"]["audits"] == 1
 
 
-@pytest.mark.extended
 def test_a_dispute_whose_value_needs_longer_than_its_timeout_is_resolved():
     cluster = MovingCluster(sync_grace_s=1.0)
     cluster.put(ABC, b"old")

@@ -54,7 +54,6 @@ def build(request: tuple[int, int, int | None, int | None]) -> Operation:
     return Operation(kind, KEY, value, condition, LATER, None, expiry)
 
 
-@pytest.mark.extended
 @settings(max_examples=60)
 @given(st.lists(REQUESTS, min_size=1, max_size=8))
 def test_proposals_and_results_match_the_general_path(
@@ -118,7 +117,6 @@ def run_schedule(seed: int, chained: bool) -> Iterator[object]:
         yield [(packet.target, packet.message) for packet in cluster.packets], [result for _, result in cluster.answers]
 
 
-@pytest.mark.extended
 def test_messages_match_the_general_path_under_faults() -> None:
     for seed in range(300):
         for without, chained in zip(run_schedule(seed, False), run_schedule(seed, True), strict=True):

@@ -393,7 +393,6 @@ def deliver_all(cluster: Cluster, kind: type) -> None:
         cluster.deliver(packet)
 
 
-@pytest.mark.extended
 def test_a_replica_that_only_votes_frees_its_sorted_scan_keys_at_a_checkpoint() -> None:
     """Such a replica requests no tick, so a timer cannot free them."""
     cluster = Cluster()

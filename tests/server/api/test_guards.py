@@ -21,7 +21,7 @@ from paxoskv.tools.local import launcher
 from paxoskv.tools.local.secure import SecureSetup
 
 OPTIONS = ["--api-host", "KV.example"]
-pytestmark = [pytest.mark.extended, pytest.mark.cluster(private=True, api=True, http=True, options=OPTIONS)]
+pytestmark = pytest.mark.cluster(private=True, api=True, http=True, options=OPTIONS)
 PUT = b"PUT /v1/kv/refused HTTP/1.1\r\nHost: localhost\r\n"
 
 

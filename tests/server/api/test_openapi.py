@@ -10,7 +10,7 @@ import pytest
 from paxoskv.server.api.schema import ROUTES
 from paxoskv.tools.local.launcher import LocalCluster, api_address
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster(private=True, nodes=1, api=True)]
+pytestmark = pytest.mark.cluster(private=True, nodes=1, api=True)
 
 EXCLUDED_CHECKS = {
     "positive_data_acceptance": "a schema cannot say that wait needs changed_from, or that ttl excludes keep_ttl",

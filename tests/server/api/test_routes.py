@@ -9,7 +9,7 @@ from harness.waiting import eventually
 
 from paxoskv.core.limits import Retention
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos", "raft", "sharded", private=True, api=True)]
+pytestmark = pytest.mark.cluster("paxos", "raft", "sharded", private=True, api=True)
 
 
 def new_id(api):

@@ -20,7 +20,7 @@ from harness.waiting import eventually_async
 from paxoskv.check import Call, Recorder, Verdict, assert_linearizable, check
 from paxoskv.tools.local.launcher import LocalCluster, api_address
 
-pytestmark = [pytest.mark.extended, pytest.mark.cluster("paxos", "raft", "sharded", private=True, api=True)]
+pytestmark = pytest.mark.cluster("paxos", "raft", "sharded", private=True, api=True)
 
 CLIENTS = 6
 ATTEMPTS = 6

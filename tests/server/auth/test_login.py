@@ -168,7 +168,6 @@ async def test_a_full_queue_admits_known_passwords_but_gives_no_free_guesses(log
         await logins.attempt(b"pw")
 
 
-@pytest.mark.extended
 def test_a_busy_node_gives_native_and_redis_clients_a_retryable_error(tmp_path, monkeypatch):
     with node_in_thread(tmp_path) as (_, address), NativeConnection(address) as native:
         native.call(users.ADD, users.UserChange("root", "pw", Rights(admin=True)))

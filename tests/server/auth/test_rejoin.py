@@ -263,8 +263,7 @@ def lose_volume(cluster, number):
     cluster.start(number)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp_path, mode):
     async with cluster_with_users(tmp_path, mode, has_tls=True) as (cluster, kv):
         expected = await write_keys(kv, 10)
@@ -280,7 +279,6 @@ async def test_one_certificate_serves_through_two_lost_volumes_and_a_restart(tmp
         assert await read_keys(kv) == expected
 
 
-@pytest.mark.extended
 async def test_a_refused_node_is_admitted_once_its_certificate_is_corrected(tmp_path):
     async with cluster_with_users(tmp_path, "paxos", has_tls=True) as (cluster, kv):
         own, authority = cluster.config.node(3), Authority(tmp_path / "certs")
@@ -293,7 +291,6 @@ async def test_a_refused_node_is_admitted_once_its_certificate_is_corrected(tmp_
         await settled(kv, 1, 2, 4)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 async def test_an_empty_node_that_its_peers_refuse_does_not_claim_that_there_are_no_users(tmp_path, mode):
     """A client would give up on its credentials, and `paxoskv health` would blame them."""
@@ -316,7 +313,6 @@ async def test_an_empty_node_that_its_peers_refuse_does_not_claim_that_there_are
                     await client.ping()
 
 
-@pytest.mark.extended
 async def test_without_tls_a_rejoin_needs_an_admin(tmp_path, monkeypatch):
     async with cluster_with_users(tmp_path, "paxos", has_tls=False) as (cluster, kv):
         lose_volume(cluster, 3)

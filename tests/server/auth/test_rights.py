@@ -53,7 +53,6 @@ NON_ADMIN_CALLS = {
 }
 
 
-@pytest.mark.extended
 def test_every_operation_needs_its_rights(connect):
     kinds = set(range(len(op.KIND_NAMES))) - {op.TRANSACTION, op.GUARD}  # See test_transaction_rights.py.
     expected = {None: set(), "reader": {op.GET}, "writer": {op.PUT, op.DELETE, op.EXPIRE}, "both": kinds}
@@ -101,7 +100,6 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
     assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True)).status == DENIED
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("change", "error"),
     [
@@ -155,7 +153,6 @@ def test_a_reused_write_id_reveals_no_value_without_the_read_right(connect):
     assert both.run(op.PUT, b"a/retry", b"", retry=b"short").status == errors.BadRequest.status
 
 
-@pytest.mark.extended
 def test_changes_apply_to_open_connections(connect):
     root, name, rights = connect("root"), secrets.token_hex(4), Rights(read=(b"k",))
     root.call(users.ADD, UserChange(name, "pw"))
@@ -168,7 +165,6 @@ def test_changes_apply_to_open_connections(connect):
     assert user.run(op.GET, b"k").status == NO_LOGIN
 
 
-@pytest.mark.extended
 def test_a_resent_change_succeeds_and_is_not_applied_again(connect):
     root, added, removed = connect("root"), UserChange("once", "pw"), UserChange("once")
     for call, change in ((users.ADD, added), (users.REMOVE, removed), (users.REMOVE, removed), (users.ADD, added)):
@@ -176,7 +172,6 @@ def test_a_resent_change_succeeds_and_is_not_applied_again(connect):
     assert "once" not in root.call(users.LIST)
 
 
-@pytest.mark.extended
 def test_users_may_change_only_their_own_password(connect):
     assert connect("both").try_call(users.SET_PASSWORD, UserChange("reader", "pw")).status == DENIED
     assert connect("both").try_call(users.SET_PASSWORD, UserChange("both", "pw")).status == op.OK
@@ -262,7 +257,6 @@ def test_a_large_redis_pipeline_may_follow_auth_at_once(connect):
     assert connection.input.read(10) == b"+OK\r\n+OK\r\n"
 
 
-@pytest.mark.extended
 def test_system_keys_work_and_stay_hidden_under_the_smallest_limits(tmp_path):
     limits = f"\n[limits]\nkey_bytes_max = 3\nvalue_bytes_max = {VALUE_LIMIT_MIN}\n"
     with node_in_thread(tmp_path, limits) as (_, address), NativeConnection(address) as root:

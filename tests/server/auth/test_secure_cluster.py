@@ -64,7 +64,6 @@ def variables(folder, monkeypatch):
     return exported
 
 
-@pytest.mark.extended
 async def test_all_clients_connect_with_client_env(folder, variables):
     assert (folder / "client.env").stat().st_mode & 0o777 == 0o600
     endpoints, value = variables["PAXOSKV_ENDPOINTS"].split(","), bytes(range(256)) * 4096
@@ -78,7 +77,6 @@ async def test_all_clients_connect_with_client_env(folder, variables):
             assert client.get("large") == value
 
 
-@pytest.mark.extended
 def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
     shop = {"PAXOSKV_USER": "shop", "PAXOSKV_PASSWORD": "first-secret"}
     assert run("user add shop --read shop/", "first-secret\n").output == "added user shop\n"
@@ -99,7 +97,6 @@ def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
     assert variables["PAXOSKV_PASSWORD"] not in published
 
 
-@pytest.mark.extended
 def test_connection_errors_name_their_cause(folder, variables, tmp_path):
     anonymous = {"PAXOSKV_USER": None, "PAXOSKV_PASSWORD": None}
     assert "authentication required" in run("get k", **anonymous).output
@@ -112,7 +109,6 @@ def test_connection_errors_name_their_cause(folder, variables, tmp_path):
         assert plain.input.readline().startswith(b"-ERR this port requires TLS")
 
 
-@pytest.mark.slow
 def test_a_joining_node_needs_its_own_certificate_and_inherits_the_users(folder, variables):
     first = config.load(folder / "cluster.toml").node(1)
     client, peer = (Address(host, port + 3) for host, port in (first.client, first.peer))
@@ -134,7 +130,6 @@ def test_a_joining_node_needs_its_own_certificate_and_inherits_the_users(folder,
         assert node.wait(60) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
     def connect(node):
@@ -167,7 +162,6 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
             eventually(lambda: alone.run(operations.PUT, b"k", b"v").status == operations.OK)
 
 
-@pytest.mark.extended
 def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monkeypatch):
     root = {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "pw"}
     with node_in_thread(tmp_path) as (_, address), NativeConnection(address) as anonymous:
@@ -187,7 +181,6 @@ def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monk
         assert json.loads(run("user list --json", **root).stdout)["login_required"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["no reply", "resend refused"])
 def test_an_applied_change_never_reports_a_definite_error(tmp_path, monkeypatch, fault):
     async def update_then_fail(store, change):
@@ -204,7 +197,6 @@ def test_an_applied_change_never_reports_a_definite_error(tmp_path, monkeypatch,
         assert "outcome-unknown" in run("user add root --admin --json --timeout 2", "pw").output
 
 
-@pytest.mark.slow
 def test_other_shards_serve_while_the_replica_set_of_the_users_is_down(tmp_path):
     with running_cluster(tmp_path, 2, replicas=1) as cluster:
         with NativeConnection(cluster.config.node(1).client) as first:
@@ -222,7 +214,6 @@ def test_other_shards_serve_while_the_replica_set_of_the_users_is_down(tmp_path)
         assert "authentication required" in run(put).output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_traces_contain_no_password_hash(tmp_path, mode):
     traces = tmp_path / "traces"
@@ -236,7 +227,6 @@ def test_traces_contain_no_password_hash(tmp_path, mode):
     assert events.count('"password"') == events.count('"password":[redacted,') > 0
 
 
-@pytest.mark.extended
 def test_a_lock_needs_rights_and_names_a_changed_password_as_the_cause_of_its_loss(variables):
     assert run("user add locker --read mine/ --write mine/ --read seen/", "first-secret\n").exit_code == 0
     endpoints = variables["PAXOSKV_ENDPOINTS"]

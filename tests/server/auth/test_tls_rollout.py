@@ -29,7 +29,6 @@ def fetch(address, path, ca=None):
         return reply.status, reply.read().decode()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
     def convert(number, *options):
@@ -75,7 +74,6 @@ def test_tls_can_be_enabled_one_node_at_a_time(tmp_path, mode):
         assert "certificates reloaded" not in log(1)
 
 
-@pytest.mark.extended
 def test_https_without_a_certificate_is_refused_before_joining(tmp_path):
     command = [sys.executable, "-m", "paxoskv", "serve", "--join", "127.0.0.1:1", "--data", str(tmp_path / "data")]
     command += ["--listen-client", "127.0.0.1:2", "--listen-peer", "127.0.0.1:3", "--listen-http", "127.0.0.1:4"]

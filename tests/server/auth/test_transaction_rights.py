@@ -16,7 +16,6 @@ from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 from paxoskv.wire.users import UserChange
 
-pytestmark = pytest.mark.extended
 BAD = errors.BadRequest.status
 MODULE, IMPORTERS = "paxoskv.server.clients.transactions", ("paxoskv.server.dispatcher",)
 

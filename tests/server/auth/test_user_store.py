@@ -51,14 +51,12 @@ async def hang(store):
     await asyncio.Event().wait()
 
 
-@pytest.mark.extended
 def test_the_first_user_can_log_in_at_once(served):
     _, connection = served
     connection.call(users.ADD, ROOT)
     assert connection.try_call(users.LOGIN, ("root", "pw")).status == operations.OK
 
 
-@pytest.mark.extended
 def test_a_change_applies_before_it_is_acknowledged_even_if_polls_hang(served, monkeypatch):
     _, connection = served
     monkeypatch.setattr(session, "_REFRESH_WAIT_S", 0)
@@ -70,7 +68,6 @@ def test_a_change_applies_before_it_is_acknowledged_even_if_polls_hang(served, m
     assert connection.run(operations.GET, b"k").status == NO_LOGIN
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_mutant", [False, pytest.param(True, marks=pytest.mark.interpreted)])
 def test_a_slow_poll_does_not_undo_a_change(served, monkeypatch, is_mutant):
     node, connection = served
@@ -103,7 +100,6 @@ def test_a_slow_poll_does_not_undo_a_change(served, monkeypatch, is_mutant):
     assert connection.run(operations.GET, b"k").status == (operations.OK if is_mutant else NO_LOGIN)
 
 
-@pytest.mark.extended
 def test_a_login_sees_the_first_user_that_another_node_added(served, monkeypatch):
     node, connection = served
     monkeypatch.setattr(session, "_REFRESH_WAIT_S", 60)

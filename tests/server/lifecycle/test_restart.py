@@ -10,8 +10,9 @@ from harness.waiting import eventually_async
 
 import paxoskv
 
+pytestmark = pytest.mark.real_start
 
-@pytest.mark.slow
+
 async def test_a_rolling_restart_leaves_no_outcome_unknown(tmp_path: Path) -> None:
     counts: Counter[str] = Counter()
     done = asyncio.Event()

@@ -5,12 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from harness.processes import running_cluster
 from harness.waiting import eventually
 
 
-@pytest.mark.slow
 def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_path: Path) -> None:
     def status() -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "paxoskv", "status", "--endpoints", ",".join(cluster.endpoints)]

@@ -83,7 +83,6 @@ async def read_frame(reader: asyncio.StreamReader, kind: int) -> tuple[Any, ...]
                 return body
 
 
-@pytest.mark.extended
 async def test_a_new_cluster_gets_one_durable_id(cluster: Cluster) -> None:
     nodes = await asyncio.gather(*map(cluster.start, (1, 2, 3)))
     await eventually_async(lambda: all(node.cluster.has_stored_id for node in nodes))
@@ -92,7 +91,6 @@ async def test_a_new_cluster_gets_one_durable_id(cluster: Cluster) -> None:
     assert (await cluster.start(2)).status()["cluster_id"] == cluster_id
 
 
-@pytest.mark.extended
 async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster: Cluster) -> None:
     for number in (1, 2, 3):
         await cluster.create_voter(number)
@@ -103,7 +101,6 @@ async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster:
     await eventually_async(lambda: one.cluster.id == two.cluster.id == three.cluster.id)
 
 
-@pytest.mark.slow
 async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_accepted(cluster: Cluster) -> None:
     await cluster.create_voter(1, cluster_id_vote='[257, 257, "chosen"]')
     await cluster.create_voter(2)
@@ -118,7 +115,6 @@ async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_acc
     assert new.cluster.id == "chosen"
 
 
-@pytest.mark.extended
 async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -> None:
     for number, cluster_id in ((1, "ours"), (2, "ours"), (3, "theirs")):
         await cluster.create_voter(number, cluster_id=cluster_id)
@@ -128,7 +124,6 @@ async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -
     assert "cluster id theirs" in nodes[2].status()["refusal"]
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cluster, monkeypatch) -> None:
     node = await cluster.start(1)
@@ -153,7 +148,6 @@ async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cl
     assert b"k" not in [operation.key for operation in submitted]
 
 
-@pytest.mark.extended
 async def test_a_feature_needs_all_members_and_then_stays_on(cluster: Cluster) -> None:
     nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
     await eventually_async(lambda: all(node.cluster.features for node in nodes))
@@ -175,7 +169,6 @@ async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) ->
     assert "upgrade paxoskv on node 2" in old.peers.refusal()
 
 
-@pytest.mark.extended
 async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypatch):
     for number in (1, 2, 3):
         await cluster.create_voter(number, cluster_id="ours")
@@ -210,7 +203,6 @@ CHANGES_BY_RESTART = MethodMutant(
 )
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_mutated", [False, True])
 async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutant(cluster, is_mutated):
     for number in (1, 2):
@@ -225,7 +217,6 @@ async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutan
     assert one.peers.has_quorum() != is_mutated
 
 
-@pytest.mark.extended
 async def test_a_node_that_is_about_to_take_another_list_learns_no_map_of_its_own_list(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours")
@@ -242,7 +233,6 @@ async def test_a_node_that_is_about_to_take_another_list_learns_no_map_of_its_ow
     assert one.driver.engine.cluster_map.epoch == 0
 
 
-@pytest.mark.extended
 async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours")
@@ -255,7 +245,6 @@ async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     assert one.driver.engine.cluster_map.epoch == 0
 
 
-@pytest.mark.extended
 async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
     for number in (1, 2, 3):
         await cluster.create_voter(number, cluster_id="ours", features="cluster-map")
@@ -268,7 +257,6 @@ async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
     assert move_plan.from_file(joint.finish_move(), cluster.config.as_change(), {4: "disk"}, (1, 2, 3)) is None
 
 
-@pytest.mark.extended
 async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours", features="cluster-map")
@@ -279,7 +267,6 @@ async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(clust
     assert one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
 
 
-@pytest.mark.extended
 async def test_a_founder_stores_the_common_features_before_it_votes(cluster, monkeypatch):
     stored, remember = [], SqliteStorage.remember
 
@@ -303,7 +290,6 @@ async def test_an_empty_directory_assumes_only_the_features_of_the_oldest_peer(c
     assert node.dispatcher.policy.check_transactions() is not None
 
 
-@pytest.mark.extended
 async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_removed(cluster):
     nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
     await eventually_async(
@@ -322,7 +308,6 @@ async def test_an_older_member_that_is_down_keeps_a_feature_off_until_it_is_remo
     assert "stop node 3" in removed.peers.refusal()
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 async def test_a_peer_without_transactions_is_sent_no_notes(cluster, monkeypatch):
     one, *_ = await asyncio.gather(

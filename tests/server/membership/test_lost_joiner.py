@@ -34,7 +34,6 @@ from paxoskv.wire.members import CHANGE, Abort, Candidate, ChangeRequest, Remove
 from paxoskv.wire.security.users import Rights
 
 
-@pytest.mark.extended
 async def test_a_single_node_is_not_ready_until_it_aborts_the_join_of_a_lost_node(tmp_path):
     with growable_cluster(tmp_path, 1, http=True) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
@@ -54,7 +53,6 @@ async def is_refused_for_unconfirmed_users(kv):
     return "confirm users" in str(refusal.value)
 
 
-@pytest.mark.slow
 async def test_only_an_admin_aborts_while_the_users_cannot_be_confirmed(tmp_path):
     with growable_cluster(tmp_path, 1) as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:

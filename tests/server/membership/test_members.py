@@ -52,7 +52,6 @@ async def test_a_dry_run_waits_for_a_late_heartbeat_but_not_for_a_move(monkeypat
         await members.begin_change(None, Remove((1,)), dry_run=True)
 
 
-@pytest.mark.extended
 async def test_a_single_node_grows_to_three_and_is_removed(tmp_path):
     with growable_cluster(tmp_path, 1) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
@@ -86,7 +85,6 @@ async def test_a_single_node_grows_to_three_and_is_removed(tmp_path):
             assert await read_keys(kv) == expected
 
 
-@pytest.mark.slow
 async def test_a_lost_disk_is_replaced_at_the_same_address(tmp_path):
     with growable_cluster(tmp_path, 3) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
@@ -112,7 +110,6 @@ async def test_a_lost_disk_is_replaced_at_the_same_address(tmp_path):
     assert list(prepare(tmp_path, None, None, None).nodes) == [1], "the launcher starts no node that was replaced"
 
 
-@pytest.mark.slow
 async def test_a_join_resumes_although_logins_need_the_joining_node(tmp_path, monkeypatch):
     with growable_cluster(tmp_path, 1) as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:
@@ -129,7 +126,6 @@ async def test_a_join_resumes_although_logins_need_the_joining_node(tmp_path, mo
             await settled(kv, 1, 2)
 
 
-@pytest.mark.slow
 async def test_the_launcher_replaces_a_lost_node_of_a_sharded_cluster(tmp_path):
     with growable_cluster(tmp_path, 4, replicas=3) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:

@@ -9,7 +9,6 @@ from harness.members import edit_members, growable_cluster, read_keys, restart, 
 import paxoskv
 
 
-@pytest.mark.extended
 async def test_an_edit_replaces_a_node_and_the_previous_file_is_then_refused(tmp_path):
     with growable_cluster(tmp_path, 3, "paxos") as cluster:
         old_file = cluster.config.path.read_text()

@@ -19,8 +19,6 @@ from harness.waiting import until_status
 import paxoskv
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
-pytestmark = pytest.mark.slow
-
 # The first step of a member command in the latest release, and all that remains if the command is interrupted.
 PIN = """
 import asyncio, pathlib, sys
@@ -79,7 +77,6 @@ async def check_members(cluster, expected, without):
         return found
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos"])
 async def test_a_dead_node_is_replaced_by_an_edit_after_an_interrupted_member_command(release, cluster, expected):
     interrupt_member_command(release, cluster, 1)
@@ -88,7 +85,6 @@ async def test_a_dead_node_is_replaced_by_an_edit_after_an_interrupted_member_co
     await check_members(cluster, expected, without=[2])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("mode", "edit"), [("paxos", {"adding": 1}), ("raft", {"replacing": [3]})], ids=["paxos-add", "raft-replace"]
 )
@@ -104,7 +100,6 @@ async def test_directories_that_the_release_has_stranded_come_back(release, clus
     await check_members(cluster, expected, without=[2])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("mode", "release"), [("raft", FIRST)], indirect=["release"])
 async def test_a_dead_node_is_replaced_in_the_restart_that_upgrades(release, cluster, expected):
     edit_members(cluster, replacing=[3])
@@ -112,7 +107,6 @@ async def test_a_dead_node_is_replaced_in_the_restart_that_upgrades(release, clu
     await check_members(cluster, expected, without=[1])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["raft"])
 async def test_one_upgraded_node_applies_an_edit_while_the_others_run_the_release(release, cluster, expected):
     start_released(release, cluster, 2, 3)
@@ -126,7 +120,6 @@ async def test_one_upgraded_node_applies_an_edit_while_the_others_run_the_releas
     await check_members(cluster, expected, without=[1])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("cluster", [5], indirect=True)
 @pytest.mark.parametrize(("mode", "is_pinned"), [("raft", False), ("paxos", True)], ids=["unpinned", "pinned"])
 async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluster, expected, is_pinned):
@@ -141,7 +134,6 @@ async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluste
     assert (await check_members(cluster, expected, without=[2, 3])).epoch == 0
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos"])
 async def test_a_node_that_was_copying_finishes_before_the_next_edit_is_applied(release, cluster, expected):
     edit_members(cluster, replacing=[3])

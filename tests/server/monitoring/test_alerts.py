@@ -52,8 +52,6 @@ OWN_RULES = {
     "time-unknown": ("TimeUnknown", {"time_known": 0}),
 }
 
-pytestmark = pytest.mark.extended
-
 
 def promtool(*arguments):
     program = require_program("promtool", "prometheus")

@@ -65,7 +65,6 @@ def open_dashboard(page, address):
     wait_for_banner(page, "healthy")
 
 
-@pytest.mark.extended
 def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
     with running_cluster(tmp_path, 4, replicas=3, http=True) as cluster:
         open_dashboard(page, http_address(cluster, 1))
@@ -101,7 +100,6 @@ def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
         wait_for_banner(page, "no quorum")
 
 
-@pytest.mark.extended
 def test_dashboard_probes_and_health_work_on_a_secured_cluster(page, tmp_path):
     base = free_base_port(3)
     address = f"127.0.0.1:{base + 201}"
@@ -188,7 +186,6 @@ def show(page, cluster):
     assert page.complaints == []
 
 
-@pytest.mark.extended
 def test_fast_failures_do_not_look_like_an_improvement(page, show):
     nodes, figures = [member(1), member(2), member(3)], "#throughput, #errors, #error-note, #latency-note"
     show(overview_of(nodes, load={"requests_per_s": 100.0, "p50_ms": 5.0}))
@@ -205,7 +202,6 @@ def test_fast_failures_do_not_look_like_an_improvement(page, show):
     assert texts(page, "#errors, #error-note") == [MISSING, "No data from nodes 1, 2 and 3"]
 
 
-@pytest.mark.extended
 def test_a_lost_copy_is_told_apart_from_unavailable_keys(page, show):
     def shards(*down):
         return overview_of([member(n, DOWN if n in down else READY) for n in range(1, 7)], [(1, 2, 3), (4, 5, 6)])
@@ -234,7 +230,6 @@ def test_a_lost_copy_is_told_apart_from_unavailable_keys(page, show):
     assert texts(page, "#impact") == ["All 16,384 slots are unavailable, as seen by node 1."]
 
 
-@pytest.mark.extended
 def test_it_shows_every_finding_and_each_nodes_condition(page, show):
     show(overview_of([member(1)]))
     assert not page.run("document.querySelector('#findings').checkVisibility()")
@@ -264,7 +259,6 @@ def test_it_shows_every_finding_and_each_nodes_condition(page, show):
     assert page.run("document.activeElement.parentElement.open"), "an update keeps the focus, and the list open"
 
 
-@pytest.mark.extended
 def test_the_figures_stay_in_view_on_a_phone(page, show):
     overview = many_findings()
     overview["members"][0] |= {"client": "paxoskv-0.paxoskv.production.svc.cluster.local:7401", "zone": "eu-central-1a"}
@@ -282,7 +276,6 @@ def test_the_figures_stay_in_view_on_a_phone(page, show):
         assert (roles["table"], roles["rowheader"], roles["columnheader"]) == (2, 14, 15)
 
 
-@pytest.mark.extended
 def test_it_shows_a_move_and_keeps_names_as_text(page, show):
     name = "<em>x</em>"
     overview = overview_of([member(1), member(2, JOINING, release=name)], [(1,)], is_moving=True)

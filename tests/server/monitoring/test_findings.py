@@ -17,8 +17,6 @@ from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import backup
 from paxoskv.wire.security.certificates import Authority
 
-pytestmark = pytest.mark.extended
-
 
 def health(cluster, *arguments):
     variables = {

@@ -32,7 +32,7 @@ PAXOS_ONLY = {"prepare_retries_total", "read_retries_total", "repaired_keys_tota
 TLS_ONLY = {"certificate_expiry_timestamp_seconds"}
 
 
-@pytest.fixture(scope="module", params=["paxos", pytest.param("raft", marks=pytest.mark.extended)])
+@pytest.fixture(scope="module", params=["paxos", "raft"])
 def http_cluster(request, tmp_path_factory):
     with running_cluster(
         tmp_path_factory.mktemp("http"), 3, "--fault-injection", mode=request.param, http=True
@@ -83,7 +83,6 @@ def promtool(*arguments, text=""):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.smoke
 def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     def total(name, **labels):
         return sum(metric(cluster, name, node, **labels) for node in (1, 2, 3))
@@ -107,7 +106,6 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     assert "secret" not in get(cluster, "/metrics")[1] + get(cluster, "/overview.json")[1]
 
 
-@pytest.mark.extended
 def test_a_native_transaction_is_one_request_and_one_commit(cluster):
     def totals():
         names = [("requests_total", {"operation": name}) for name in ("transaction", "put", "guard")]
@@ -123,14 +121,12 @@ def test_a_native_transaction_is_one_request_and_one_commit(cluster):
     assert {f"transactions.{name}" for name in counters} <= {path for _, path, _ in SCALARS}
 
 
-@pytest.mark.extended
 def test_metrics_report_every_members_clock(cluster):
     offset = re.compile(r"^paxoskv_(?:peer_)?clock_offset_seconds", re.MULTILINE)
     eventually(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)
     eventually(lambda: metric(cluster, "time_known", 1) == 1)
 
 
-@pytest.mark.extended
 def test_metrics_pass_promtool_and_include_all_that_alerts_use(cluster):
     text = get(cluster, "/metrics")[1]
     expected = {name for name, _, _ in SCALARS} | set(
@@ -143,7 +139,6 @@ def test_metrics_pass_promtool_and_include_all_that_alerts_use(cluster):
     promtool("check", "metrics", text=text)
 
 
-@pytest.mark.extended
 def test_bad_requests_and_idle_connections_do_not_block_probes(cluster):
     address = http_address(cluster, 1)
     assert fetch(address, "/metrics", "POST")[0] == 405
@@ -160,7 +155,6 @@ def test_bad_requests_and_idle_connections_do_not_block_probes(cluster):
     assert "Traceback" not in cluster.config.path.with_name("node-1.log").read_text()
 
 
-@pytest.mark.extended
 def test_one_endpoint_finds_all_members(cluster):
     def healthy_reports():
         [node] = json.loads(run(status, cluster, "--json").stdout)
@@ -181,7 +175,6 @@ def test_one_endpoint_finds_all_members(cluster):
     assert reports[0]["summary"] == reports[1]["summary"]
 
 
-@pytest.mark.extended
 async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
     await stall_disk(cluster, 3, True)
     try:
@@ -200,7 +193,6 @@ async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
         await stall_disk(cluster, 3, False)
 
 
-@pytest.mark.extended
 def test_with_two_nodes_paused_the_third_is_live_but_not_ready(cluster):
     for node in (2, 3):
         cluster.signal(node, signal.SIGSTOP)
@@ -219,7 +211,6 @@ def test_with_two_nodes_paused_the_third_is_live_but_not_ready(cluster):
             cluster.signal(node, signal.SIGCONT)
 
 
-@pytest.mark.slow
 def test_prometheus_scrapes_a_node(tmp_path):
     program = require_program("prometheus", "prometheus")
     with running_cluster(tmp_path / "cluster", 1, http=True) as cluster:

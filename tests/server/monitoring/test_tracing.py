@@ -21,7 +21,6 @@ from paxoskv.wire.trace import merging, reading
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.slow
 def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
     traces = tmp_path / "traces"
     traces.mkdir()
@@ -68,7 +67,6 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
         assert {"Prepare", "Promised", "Accept", "Accepted"} <= kinds
 
 
-@pytest.mark.extended
 def test_redis_commands_are_traced(tmp_path: Path) -> None:
     with (
         running_cluster(tmp_path / "cluster", 1, "--trace", str(tmp_path)) as cluster,
@@ -85,8 +83,7 @@ def test_redis_commands_are_traced(tmp_path: Path) -> None:
     assert kinds == ["put", "incr", "get", "get", "scan"]
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 async def test_transactions_are_traced_as_clients_see_them_and_step_by_step(tmp_path: Path, mode: str) -> None:
     (traces := tmp_path / "traces").mkdir()
     with running_cluster(tmp_path / "cluster", 2, "--trace", str(traces), mode=mode) as cluster:
@@ -124,7 +121,6 @@ async def test_transactions_are_traced_as_clients_see_them_and_step_by_step(tmp_
     assert guards >= {"locked by node 1 as anchor, committed", "locked by node 1 under anchor a"}
 
 
-@pytest.mark.extended
 def test_injected_faults_are_traced(tmp_path: Path) -> None:
     from paxoskv.client.nodes.dialing import open_connection
 
@@ -148,7 +144,6 @@ def test_injected_faults_are_traced(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.extended
 def test_an_unwritable_trace_is_refused_by_name(tmp_path: Path) -> None:
     from paxoskv.core.errors import ConfigurationError
 
@@ -209,7 +204,6 @@ def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixtur
     assert "the trace ends" in capfd.readouterr().err
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 def test_nothing_is_traced_unless_asked(tmp_path: Path) -> None:
     script = f"""

@@ -94,7 +94,6 @@ def test_a_node_waits_for_the_time_when_it_first_hears_an_older_release():
     assert clocks.knows_time()
 
 
-@pytest.mark.extended
 def test_a_wrong_system_clock_changes_no_ttl_and_is_reported(tmp_path, monkeypatch):
     set_clock = adjustable_clocks(tmp_path, monkeypatch)
     with running_cluster(tmp_path / "cluster") as cluster:

@@ -232,8 +232,7 @@ def run_seed(seed, sizes=(3, 3, 4, 5, 6, 7)):
     assert set(network.errors()) == {0}, seed
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 200), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [range(15), range(15, 200)])
 def test_a_minority_of_wrong_clocks_never_moves_the_time(seeds):
     for seed in seeds:
         run_seed(seed)
@@ -329,22 +328,19 @@ def run_drifting_seed(seed, sizes=(3, 3, 4, 5)):
     assert set(network.errors()) == {0}, seed
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 100), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [range(4), range(4, 100)])
 def test_a_minority_of_drifting_clocks_cuts_no_ttl_short(seeds):
     for seed in seeds:
         run_drifting_seed(seed)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("run", [run_seed, run_drifting_seed])
-@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 15), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [range(1), range(1, 15)])
 def test_wrong_clocks_cut_no_ttl_short_in_a_cluster_that_defers_readings(run, seeds):
     for seed in seeds:
         run(seed, sizes=(9, 13))
 
 
-@pytest.mark.extended
 def test_a_large_cluster_does_not_repeat_the_estimate_for_every_heartbeat(monkeypatch):
     network, updated, update = Network(*[0] * 24), [], ClusterTime._update
     network.run(1000)
@@ -714,8 +710,7 @@ def run_colluding_seed(seed):
     assert network.earliest + network.shortest < EARLY_MS_MAX, seed
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 60), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", [range(4), range(4, 60)])
 def test_a_minority_of_clocks_that_are_wrong_in_unison_cuts_no_ttl_short(seeds):
     for seed in seeds:
         run_colluding_seed(seed)

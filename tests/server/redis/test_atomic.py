@@ -33,7 +33,6 @@ def patient_executor(server, monkeypatch):
     monkeypatch.setattr(batch, "_GRACE_S", 100.0)
 
 
-@pytest.mark.extended
 async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
     for script, message in [
         ("while true do end", "instruction limit"),
@@ -52,7 +51,6 @@ async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
         assert not server.host.values, script
 
 
-@pytest.mark.extended
 async def test_a_script_stuck_in_pattern_matching_fails_alone_while_the_node_serves(server, client):
     stuck = asyncio.create_task(client.eval(WRITE + "return ('a'):rep(99):find(('.-'):rep(30) .. 'b')", 1, "k"))
     await eventually_async(lambda: server.host.submitted == 1)
@@ -139,7 +137,6 @@ async def test_an_oversized_transaction_is_refused_and_freed(server):
     assert not server.host.submitted
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("fault", "status"), [("os.kill(os.getpid(), 11)", -11), ("1 / 0", 1)], ids=["signal", "exception"]
 )

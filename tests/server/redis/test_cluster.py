@@ -80,7 +80,6 @@ def test_a_cluster_client_routes_to_all_nodes(port, protocol):
         assert client.dbsize() == 0
 
 
-@pytest.mark.extended
 def test_redis_benchmark_runs_in_cluster_mode(port, redis_cli):
     command = [Path(redis_cli).with_name("redis-benchmark"), "-h", "127.0.0.1", "-p", str(port), "--cluster"]
     done = subprocess.run([*command, "-t", "incr", "-n", "200", "-c", "4"], capture_output=True, timeout=60, check=True)
@@ -89,7 +88,6 @@ def test_redis_benchmark_runs_in_cluster_mode(port, redis_cli):
         assert sum(map(int, client.mget(client.keys()))) >= 200
 
 
-@pytest.mark.extended
 def test_a_dead_node_is_not_offered_as_a_primary(tmp_path):
     with running_cluster(tmp_path) as cluster:
         port = cluster.config.node(1).client.port

@@ -378,7 +378,6 @@ async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
 
 
 @pytest.mark.parametrize("half_closes", [False, True])
-@pytest.mark.slow
 async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(server: Server, half_closes: bool) -> None:
     """redis-py does this. Pausing reads too early would deadlock until it resends."""
     reader, writer = await server.connect()
@@ -398,7 +397,6 @@ LARGE = b"x" * 1024 * 1024
 LARGE_ANSWER_BYTES = len(b"$1048576\r\n") + len(LARGE) + 2
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 async def test_unread_large_replies_stop_commands_and_close_the_connection(
     server: Server, monkeypatch: pytest.MonkeyPatch
@@ -411,7 +409,6 @@ async def test_unread_large_replies_stop_commands_and_close_the_connection(
     assert server.host.submitted <= 256
 
 
-@pytest.mark.extended
 async def test_a_reading_client_receives_many_large_replies(server: Server) -> None:
     server.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(20)}
     reader, writer = await server.connect()
@@ -422,7 +419,6 @@ async def test_a_reading_client_receives_many_large_replies(server: Server) -> N
             assert await reader.readexactly(len(answer)) == answer
 
 
-@pytest.mark.extended
 async def test_a_burst_of_large_replies_is_delivered(server: Server) -> None:
     """100 MB of replies become ready before the client can read any."""
     answers = [b"%03d" % number + LARGE[3:] for number in range(100)]
@@ -603,7 +599,6 @@ def encoded(*arguments: bytes) -> bytes:
     return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", [b"EXISTS", b"DEL", b"MGET", b"MSET"])
 async def test_a_long_command_yields_to_other_clients(server: Server, name: bytes) -> None:
     """Operations are built one window at a time."""
@@ -656,7 +651,6 @@ async def test_a_refused_long_command_is_not_mistaken_for_http(server: Server) -
     assert await reader.readline() == b"+PONG\r\n"
 
 
-@pytest.mark.extended
 async def test_an_oversized_reply_is_refused(server: Server) -> None:
     server.host.values[b"k"] = (LARGE, 1, 0)
     reader, writer = await server.connect()
@@ -729,7 +723,6 @@ async def test_finished_calls_leave_no_reference_cycles(server: Server) -> None:
         gc.enable()
 
 
-@pytest.mark.extended
 async def test_a_pipeline_can_be_sent_whole_while_its_first_commands_wait(server: Server) -> None:
     """redis.asyncio resends a pipeline if sending takes five seconds, which would repeat its writes."""
     server.host.held_keys.add(b"k")
@@ -809,7 +802,6 @@ async def test_a_time_to_live_does_not_run_while_its_command_waits(
     assert host.values[b"k"][2] == expires_at
 
 
-@pytest.mark.extended
 async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
     """Without a shared limit, operations in a busy cluster would time out with UNKNOWN."""
     host = server.host
@@ -875,7 +867,6 @@ async def test_reads_that_wait_for_one_key_share_an_operation(server: Server) ->
     assert server.host.submitted == 4
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("serial", [False, True])
 @pytest.mark.parametrize("seed", range(10))
 async def test_replies_match_serial_execution_for_any_completion_order(server: Server, seed: int, serial: bool) -> None:

@@ -33,7 +33,6 @@ async def repeat(action, until):
     return results
 
 
-@pytest.mark.extended
 @both_modes
 def test_scripts_and_plain_writers_on_one_key_do_not_starve_each_other(mode):
     async def script(stage, *clients):
@@ -50,7 +49,6 @@ def test_scripts_and_plain_writers_on_one_key_do_not_starve_each_other(mode):
     run_with_clients(script, mode, (1, 2, 3) * 2)
 
 
-@pytest.mark.extended
 @both_modes
 def test_pipelined_writes_keep_their_order_on_a_key_that_transactions_lock(mode):
     async def script(stage, writer, *lockers):
@@ -150,7 +148,6 @@ def test_an_interrupted_exec_leaves_no_lock_or_task(mode, interruption):
     run_with_clients(script, mode)
 
 
-@pytest.mark.extended
 @both_modes
 def test_mset_is_atomic(mode):
     keys = [f"k{number}" for number in range(8)]
@@ -168,7 +165,6 @@ def test_mset_is_atomic(mode):
     run_with_clients(script, mode, (1, 2, 3, 3), **({"nodes": 5, "replicas": 3} if mode == "paxos" else {}))
 
 
-@pytest.mark.extended
 def test_only_mset_works_beyond_the_limits():
     async def script(stage, client):
         counters = node_of(stage, 1).driver.transactions.counters
@@ -282,7 +278,6 @@ def test_msets_that_wait_for_transactions_in_vain_set_their_keys_in_time(monkeyp
     run_with_clients(script, via=(1,) * 6)
 
 
-@pytest.mark.extended
 @both_modes
 @pytest.mark.interpreted
 def test_a_deadline_that_passes_under_contention_is_not_reported_as_a_lost_quorum(mode, monkeypatch):

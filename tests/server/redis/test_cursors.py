@@ -33,7 +33,6 @@ async def round_robin_proxy(ports):
         await asyncio.gather(*[writer.wait_closed() for writer in writers])
 
 
-@pytest.mark.extended
 async def test_threaded_scans_through_a_round_robin_proxy_return_each_key_once(ports, redis_client):
     keys = [b"p" * 500 + b"%03d" % number for number in range(100)]
     redis_client.mset(dict.fromkeys(keys, 1))

@@ -1,6 +1,5 @@
 """Glob matching: agreement with a backtracking reference, and worst-case patterns."""
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,7 +19,6 @@ def strings_of(letters: bytes) -> st.SearchStrategy[bytes]:
     return st.lists(st.sampled_from(letters), max_size=10).map(bytes)
 
 
-@pytest.mark.extended
 @given(members=strings_of(b"abc-^"), key=strings_of(b"abcd-^"))
 def test_a_character_class_matches_its_bytes(members: bytes, key: bytes) -> None:
     negated, named = members[:1] == b"^", members.removeprefix(b"^")

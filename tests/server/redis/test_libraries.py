@@ -29,7 +29,6 @@ def through_all_nodes(ports, function, clients_per_node=3):
         return [each for results in pool.map(run, ports * clients_per_node) for each in results]
 
 
-@pytest.mark.extended
 def test_contended_transactions_are_atomic_and_run_once(ports, redis_client):
     pairs = through_all_nodes(
         ports, lambda client: [client.pipeline().incr("n").incr("n").execute() for _ in range(15)]
@@ -98,7 +97,6 @@ async def test_pipelines_and_transactions_of_redis_py_span_keys_with_asyncio(por
     assert redis_client.mget("a", "b") == [b"2", b"1"]
 
 
-@pytest.mark.extended
 def test_a_default_pipeline_holds_a_thousand_keys_and_names_the_remedy_for_more(redis_client):
     def fill(count, value):
         pipeline = redis_client.pipeline()
@@ -121,7 +119,6 @@ def assert_all_expire(client, count):
     assert all(0 < seconds <= 300 + TTL_EXCESS_S for seconds in lifetimes)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("backend", ["django.core.cache.backends.redis.RedisCache", "django_redis.cache.RedisCache"])
 def test_django_caches_set_many(ports, redis_client, backend):
     """Django's settings are global, so it gets its own process."""

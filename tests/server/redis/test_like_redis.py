@@ -201,7 +201,6 @@ COMMANDS = st.one_of(
 )
 
 
-@pytest.mark.extended
 @settings(suppress_health_check=list(HealthCheck))
 @given(commands=st.lists(COMMANDS, max_size=40), protocol=st.sampled_from([b"2", b"3"]), at_once=st.booleans())
 def test_replies_to_random_commands_match_redis(
@@ -225,7 +224,6 @@ def can_be_queued(command: list[bytes]) -> bool:
     return b"" not in command and command[0].lower() not in (b"keys", b"dbsize", b"scan", b"flushall", *TIMES)
 
 
-@pytest.mark.extended
 @settings(suppress_health_check=list(HealthCheck), max_examples=30)
 @given(transactions=st.lists(st.lists(COMMANDS.filter(can_be_queued), max_size=6), max_size=5))
 def test_random_transactions_match_redis(
@@ -293,7 +291,6 @@ def test_getex_persist_aborts_an_exec_only_if_it_removes_a_ttl(ports, port_of_7_
     assert abort_differences(ports, port_of_7_0, FORMS, ["GETEX k PERSIST"]) == []
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("form", ["alone", "in a script"])
 def test_a_command_aborts_an_exec_exactly_if_it_does_in_redis(ports, port_of_7_0, form):
     assert abort_differences(ports, port_of_7_0, [form], NO_OPS) == []
@@ -303,7 +300,6 @@ NAMED = st.lists(st.sampled_from(b"ab-^]*"), min_size=1, max_size=4).map(bytes)
 GLOBS = st.lists(st.sampled_from((b"a", b"b", b"-", b"^", b"]", b"[", b"*", b"?", b"\\", b"[^", b"[a-b]")), max_size=8)
 
 
-@pytest.mark.extended
 @settings(suppress_health_check=list(HealthCheck))
 @given(keys=st.lists(NAMED, min_size=1, max_size=8), pattern=GLOBS.map(b"".join))
 def test_any_pattern_matches_the_same_keys_as_in_redis(

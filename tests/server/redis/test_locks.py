@@ -149,7 +149,6 @@ def test_a_former_holder_cannot_change_the_lock(ports: list[int], redis_client: 
         theirs.release()
 
 
-@pytest.mark.extended
 def test_a_lock_is_exclusive_across_nodes(ports: list[int], redis_client: redis.Redis) -> None:
     """Each client increments a counter with a separate read and write."""
     redis_client.set("n", 0)
@@ -176,7 +175,6 @@ async def test_the_lock_of_the_asyncio_client_works(ports: list[int], redis_clie
         assert not redis_client.exists("lock")
 
 
-@pytest.mark.extended
 def test_concurrent_extensions_all_take_effect(ports: list[int], redis_client: redis.Redis) -> None:
     """Each extension adds to the TTL that it reads."""
     redis_client.set("lock", "token", px=100_000)

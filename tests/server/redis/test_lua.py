@@ -53,7 +53,6 @@ DOCUMENTS = st.recursive(
 FRAGMENTS = st.sampled_from([*'{}[],:"\\ \0-+.01exXpu', "true", "null", "inf", "nan", "\\ud83d", "\\ude00", '"a"'])
 
 
-@pytest.mark.extended
 @given(text=DOCUMENTS.map(json.dumps) | st.lists(FRAGMENTS, max_size=8).map("".join))
 def test_any_json_is_decoded_and_encoded_as_by_redis(port_of_7_0, text):
     for ending in (b"", b"\0"):  # Python's parser is not given a text with a NUL.
@@ -218,9 +217,9 @@ LARGEST = [([script("return 1", bytes(64 * MIB))], NO_MEMORY), *[(steps, None) f
 @pytest.mark.parametrize(
     ("cases", "mib_max"),
     [
-        pytest.param([(steps, None) for steps in LITTER], 160, id="small tables", marks=pytest.mark.extended),
-        pytest.param(REFUSED, 160, id="refused", marks=pytest.mark.extended),
-        pytest.param(REFUSED + LARGEST, 320, id="as in the sizing rule", marks=pytest.mark.slow),
+        pytest.param([(steps, None) for steps in LITTER], 160, id="small tables"),
+        pytest.param(REFUSED, 160, id="refused"),
+        pytest.param(REFUSED + LARGEST, 320, id="as in the sizing rule"),
     ],
 )
 @pytest.mark.interpreted

@@ -76,7 +76,6 @@ async def test_scripts_reach_only_the_reviewed_functions(evaluate):
     assert set(reply[1:].split()) == {f"{each}.{name}" for each, names in REACHABLE.items() for name in names.split()}
 
 
-@pytest.mark.extended
 async def test_bad_input_is_a_script_error(evaluate):
     for source, messages in BAD_INPUT.items():
         reply = await evaluate(source)
@@ -84,7 +83,6 @@ async def test_bad_input_is_a_script_error(evaluate):
         assert any(message in reply for message in messages.split("|")), (source[:200], reply[:200])
 
 
-@pytest.mark.extended
 async def test_every_function_survives_extreme_arguments(evaluate):
     # These two can only run into the CPU or memory limit: they count up to their argument.
     skipped = ("string.rep", "table.insert")

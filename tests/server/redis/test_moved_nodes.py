@@ -16,7 +16,6 @@ async def ask(server, command):
         return await reader.read()
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_every_node_lists_the_announced_addresses(mode):

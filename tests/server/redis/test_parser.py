@@ -109,7 +109,6 @@ PIECES = st.one_of(
 )  # fmt: skip
 
 
-@pytest.mark.extended
 @given(st.lists(PIECES, max_size=8), st.lists(st.integers(0, 120), max_size=5))
 def test_fast_and_general_parsing_agree_at_every_split(parts: list[bytes], cuts: list[int]) -> None:
     data = b"".join(parts)
@@ -120,7 +119,6 @@ def test_fast_and_general_parsing_agree_at_every_split(parts: list[bytes], cuts:
     assert outcome(Parser(1024), pieces) == whole
 
 
-@pytest.mark.extended
 @given(
     st.lists(st.lists(st.binary(max_size=30) | st.just(b"\r\nPING\r\n"), min_size=1, max_size=5), max_size=6),
     st.lists(st.tuples(st.integers(1, 25), st.booleans()), min_size=1),

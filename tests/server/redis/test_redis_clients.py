@@ -21,7 +21,6 @@ from harness.waiting import until_status
 import paxoskv.sync
 
 
-@pytest.mark.extended
 def test_a_pipeline_sees_its_own_writes_in_their_order(redis_client: redis.Redis) -> None:
     pipeline = redis_client.pipeline(transaction=False)
     for number in range(300):
@@ -318,7 +317,6 @@ class CountingRelay:
         self._listener.close()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
 def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
@@ -355,7 +353,6 @@ def few_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", str(limited))
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("few_files")
 @pytest.mark.parametrize("name", ["client", "peer"])
 def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
@@ -379,7 +376,6 @@ async def get_once_refused(endpoint: str) -> None:
         await kv.get("k", timeout=0.01)
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("few_files")
 def test_only_connections_over_the_file_limit_are_refused(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", nodes=1) as cluster, contextlib.ExitStack() as stack:

@@ -67,7 +67,6 @@ def real_cluster_port(port_of_7_0, tmp_path):
             process.terminate()
 
 
-@pytest.mark.extended
 def test_cluster_replies_have_the_fields_of_redis(ports, real_cluster_port):
     with raw_client(port=ports[0]) as ours, raw_client(port=real_cluster_port) as theirs:
         theirs("CLUSTER ADDSLOTSRANGE 0 16383")

@@ -63,13 +63,11 @@ def not_refused(address, root, login, specs, code):
     return {spec.name for spec, reply in zip(specs, replies, strict=True) if reply != code}
 
 
-@pytest.mark.extended
 def test_every_command_needs_a_login(address, root):
     specs = [spec for spec in COMMANDS if spec.name not in ("auth", "reset", "quit")]
     assert not not_refused(address, root, "AUTH root wrong", specs, "-NOAUTH")
 
 
-@pytest.mark.extended
 def test_every_key_command_needs_its_rights(address, root):
     keyed = [spec for spec in COMMANDS if spec.first_key]
     writes = [spec for spec in keyed if "readonly" not in spec.flags and spec.name != "watch"]
@@ -151,7 +149,6 @@ def test_scripts_that_wait_for_one_key_keep_their_own_rights(address, root):
     assert root.get("k") == b"47"
 
 
-@pytest.mark.extended
 def test_another_users_cursor_shows_only_readable_keys(address, root):
     root.mset({"a1": 1, "a2": 1, "z": 1})
     cursor, _ = root.scan(0, count=1)

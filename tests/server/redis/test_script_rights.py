@@ -71,7 +71,6 @@ async def change(stage, name, request):
         await call(kv, name, request, type(None), is_write=True)
 
 
-@pytest.mark.extended
 @both_modes
 def test_a_denial_applies_to_open_connections_and_queued_scripts_and_survives_other_changes(mode):
     async def script(stage, kv):
@@ -99,7 +98,6 @@ def test_a_denial_applies_to_open_connections_and_queued_scripts_and_survives_ot
     run(script, mode)
 
 
-@pytest.mark.extended
 @both_modes
 def test_a_node_that_could_have_missed_a_denial_runs_no_script(mode):
     async def script(stage, kv):
@@ -141,7 +139,6 @@ def deny_during_upgrade(monkeypatch, mode):
     return accepted
 
 
-@pytest.mark.extended
 @both_modes
 def test_a_denial_is_refused_until_every_node_would_honour_it(monkeypatch, mode):
     before, after = deny_during_upgrade(monkeypatch, mode)
@@ -149,13 +146,11 @@ def test_a_denial_is_refused_until_every_node_would_honour_it(monkeypatch, mode)
     assert after == "accepted"
 
 
-@pytest.mark.extended
 def test_a_mutant_accepts_a_denial_too_early(monkeypatch):
     with planted(IGNORES_OLDER_NODES):
         assert deny_during_upgrade(monkeypatch, "paxos")[0] == "accepted"
 
 
-@pytest.mark.extended
 @both_modes
 def test_only_a_denial_with_all_nodes_up_enables_the_feature(mode):
     def enabled(stage):
@@ -198,7 +193,6 @@ def test_an_empty_node_says_nothing_about_users_until_it_has_met_its_cluster(mod
     run(script, mode, is_formed=False)
 
 
-@pytest.mark.extended
 def test_an_operator_denies_scripts_to_a_user_and_turns_them_off_on_a_node(tmp_path, monkeypatch):
     def user(*words):
         result = CliRunner().invoke(user_commands, [*words, "--endpoints", cluster.endpoints[0]], input="pw\n")

@@ -23,7 +23,6 @@ def pipelined(port: int, *commands: str) -> list[bytes]:
             return replies.read().splitlines()[:-1]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL", "SET k other", "GET k", "DEL k"])
 def test_redis_cli_with_another_database_leaves_database_0_alone(
     redis_cli: str, ports: list[int], redis_client: redis.Redis, command: str

@@ -37,13 +37,11 @@ async def check_that_a_seen_value_fails_exec(_stage, client, other, _):
         assert await client.transact("SET result 1") is None, f"EXEC has committed after {command}"
 
 
-@pytest.mark.extended
 @both_modes
 def test_exec_fails_if_its_connection_has_seen_the_key_with_a_value(mode):
     run_with_clients(check_that_a_seen_value_fails_exec, mode)
 
 
-@pytest.mark.extended
 @both_modes
 def test_exec_succeeds_if_its_connection_has_only_seen_the_key_absent(mode):
     async def script(_stage, client, other, _):

@@ -22,7 +22,6 @@ async def refused_nodes(stage):
         return [each.node for each in assess(await kv.status()).findings if each.kind == "node-refused"]
 
 
-@pytest.mark.extended
 def test_two_empty_disks_of_three_do_not_form_a_new_cluster(mode):
     """This happens when volumes fail to mount after a power cut."""
 
@@ -62,7 +61,6 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 def test_a_cluster_forms_although_two_nodes_cannot_reach_each_other(mode):
     async def script(stage, _):
         with stage.cut_link(2, 3):
@@ -77,7 +75,6 @@ def test_a_cluster_forms_although_two_nodes_cannot_reach_each_other(mode):
     run(script, mode, is_formed=False)
 
 
-@pytest.mark.extended
 def test_a_client_survives_a_restart_but_refuses_a_rebuilt_cluster(mode):
     async def script(stage, old):
         version = await old.put("lock", "first holder", if_version=0)

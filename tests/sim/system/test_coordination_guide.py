@@ -24,7 +24,6 @@ class Servers:
         await self._stage.start(*nodes)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("settings", [{"nodes": 4, "replicas": 3}, {"mode": "raft"}], ids=["sharded", "raft"])
 def test_the_examples_survive_a_kill_a_pause_and_an_outage(settings):
     async def script(stage, kv):
@@ -34,7 +33,6 @@ def test_the_examples_survive_a_kill_a_pause_and_an_outage(settings):
     run(script, **settings)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("mode", "faults"), [("paxos", False), ("raft", False), ("paxos", True)])
 def test_the_long_lived_examples_go_on_after_outages_when_the_job_uses_the_store(mode, faults):
     recipes = {}

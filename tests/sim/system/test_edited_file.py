@@ -10,7 +10,6 @@ from paxoskv.wire.members import Remove
 from sim.system.changes import KEPT, edit_settings, read_kept, settled, write_kept
 from sim.system.scripted import run
 
-pytestmark = pytest.mark.extended
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 

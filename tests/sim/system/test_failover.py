@@ -78,9 +78,8 @@ FAULTS = {
 }
 
 
-@pytest.mark.extended
 @MODES
-@pytest.mark.parametrize("keys", [pytest.param(1000, marks=pytest.mark.extended), 1], ids=["random keys", "hot key"])
+@pytest.mark.parametrize("keys", [1000, 1], ids=["random keys", "hot key"])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_every_task_continues_during_the_fault(mode, fault, keys):
     async def script(stage, kv):
@@ -98,7 +97,6 @@ def test_every_task_continues_during_the_fault(mode, fault, keys):
     run(script, mode)
 
 
-@pytest.mark.extended
 @MODES
 def test_a_rolling_restart_leaves_no_outcome_unknown(mode):
     async def script(stage, kv):

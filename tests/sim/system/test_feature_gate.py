@@ -9,7 +9,7 @@ from paxoskv.core import features
 from paxoskv.server.membership.cluster_state import ClusterState
 from sim.system.scripted import run
 
-pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 
 IGNORES_CAPABILITIES = Mutant(
     "feature enabled without a peer's support",

@@ -16,7 +16,6 @@ from paxoskv.wire.members import Remove, Replace, SetReplicas
 from sim.system.scripted import run
 from sim.system.test_lagging import ask
 
-pytestmark = pytest.mark.extended
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 VALUES = {b"k%d" % number: bytes(100_000) for number in range(3)}
 # Longer than a move waits for a node that is unreachable, or reachable, if it drops no live replica.

@@ -37,9 +37,8 @@ def test_all_reports_agree_on_a_broken_link(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 @MODES
-@pytest.mark.parametrize("seed", [0, *[pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8)]])
+@pytest.mark.parametrize("seed", range(8))
 def test_the_cluster_serves_after_every_stop_that_is_called_safe(mode, seed):
     rng, nodes = random.Random(seed), (1, 2, 3, 4, 5) if seed else (1, 2, 3)
     links = rng.sample(list(itertools.combinations(nodes, 2)), rng.randint(1, len(nodes) - 2))
@@ -63,7 +62,6 @@ def test_the_cluster_serves_after_every_stop_that_is_called_safe(mode, seed):
     run(script, mode, len(nodes))
 
 
-@pytest.mark.extended
 def test_a_lost_shard_fails_the_cluster_probe_but_not_the_node_probe():
     async def script(stage, kv):
         # The shard of the system keys is the hardest one to lose.
@@ -89,7 +87,6 @@ def test_only_the_isolated_node_fails_the_node_probe(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 def test_no_stop_is_safe_while_a_raft_follower_catches_up():
     async def script(stage, kv):
         leader = leader_of(stage)
@@ -112,7 +109,6 @@ def test_no_stop_is_safe_while_a_raft_follower_catches_up():
     run(script, "raft")
 
 
-@pytest.mark.extended
 def test_a_raft_follower_that_reaches_only_its_leader_has_a_quorum():
     async def script(stage, kv):
         lonely, *others = {1, 2, 3, 4, 5} - {leader_of(stage)}
@@ -124,7 +120,6 @@ def test_a_raft_follower_that_reaches_only_its_leader_has_a_quorum():
     run(script, "raft", 5)
 
 
-@pytest.mark.extended
 @MODES
 def test_a_full_disk_fails_the_node_probe_unless_all_are_full(mode):
     async def script(stage, kv):
@@ -186,7 +181,6 @@ def test_nodes_that_have_just_hung_are_not_vouched_for():
     run(script)
 
 
-@pytest.mark.extended
 def test_hung_nodes_are_not_vouched_for_by_a_peer_that_notices_later():
     async def script(stage, kv):
         with stage.killed(1):  # Its liveness checks then run out of phase with those of node 2.
@@ -200,7 +194,6 @@ def test_hung_nodes_are_not_vouched_for_by_a_peer_that_notices_later():
     run(script, nodes=5)
 
 
-@pytest.mark.extended
 def test_a_raft_follower_that_reaches_only_its_leader_confirms_the_quorum():
     async def script(stage, kv):
         lonely, *others = {1, 2, 3, 4, 5} - {leader_of(stage)}

@@ -24,7 +24,6 @@ def buy(kv, order, keys):
     return kv.transact(take, keys=["stock", order or "stock"] if keys else (), timeout=30)
 
 
-@pytest.mark.extended
 @MODES
 @pytest.mark.parametrize("names_keys", [True, False], ids=["keys", "no keys"])
 @pytest.mark.parametrize("prefix", ["", "order/", "ticket/"], ids=["one key", "smaller key", "larger key"])

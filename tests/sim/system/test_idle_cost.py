@@ -3,8 +3,6 @@
 import asyncio
 from collections import Counter
 
-import pytest
-
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.peers.outgoing import Outgoing
 from paxoskv.server.peers.path_mtu import _PADDING
@@ -21,7 +19,6 @@ def test_heartbeats_do_not_each_compare_the_capabilities_of_all_members(monkeypa
     run(script)
 
 
-@pytest.mark.extended
 def test_only_replicas_of_the_same_keys_send_each_other_padding_every_few_seconds(monkeypatch):
     padded, write = Counter(), Outgoing.write
 

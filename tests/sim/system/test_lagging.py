@@ -18,7 +18,6 @@ from paxoskv.server.monitoring.survey import view_of
 from sim.system.faults import leader_of, probe, seen_by
 from sim.system.scripted import run
 
-pytestmark = pytest.mark.extended
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 KEYS = [b"key/%04d" % number for number in range(600)]
 DETECTION_S = 4

@@ -15,7 +15,6 @@ from paxoskv.client.leases.store import CALLS_PER_SHARD_MAX
 from paxoskv.client.nodes.connection import features
 from sim.system.scripted import run
 
-pytestmark = pytest.mark.extended
 TTL = 3
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 with_and_without_resends = pytest.mark.parametrize("retry_writes", [True, False])

@@ -18,7 +18,7 @@ from paxoskv.sim.system.world import new_client
 from paxoskv.wire import client as wire
 from sim.system import scripted
 
-pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 LAYOUTS = {"paxos": ("paxos", 3, 0), "raft": ("raft", 3, 0), "sharded": ("paxos", 5, 3)}
 every_layout = pytest.mark.parametrize("layout", LAYOUTS)
 DAY = 86_400

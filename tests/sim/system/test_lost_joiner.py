@@ -59,7 +59,6 @@ def test_a_lost_joiner_is_removed_or_replaced(mode):
     run(script, mode, nodes=1)
 
 
-@pytest.mark.extended
 def test_a_degraded_cluster_aborts_a_join_and_then_admits_only_a_replacement(mode):
     async def script(stage, kv):
         await write_kept(kv)

@@ -22,7 +22,6 @@ from paxoskv.wire import framing, peer
 from sim.system.scripted import run
 from sim.system.test_lagging import ask
 
-pytestmark = pytest.mark.extended
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 KEYS = [f"k{number}" for number in range(10)]
 STORED_S = 2

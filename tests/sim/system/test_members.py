@@ -32,7 +32,6 @@ async def until_removed(stage, *nodes):
     assert {stage.server(node).exit_reason for node in nodes} == {"it was removed"}
 
 
-@pytest.mark.extended
 @MODES
 def test_a_single_node_grows_to_three_and_is_removed(mode):
     async def script(stage, kv):
@@ -62,7 +61,6 @@ def test_a_single_node_grows_to_three_and_is_removed(mode):
     run(script, mode, nodes=1)
 
 
-@pytest.mark.extended
 @MODES
 def test_a_node_with_rejoin_replaces_each_disk_that_it_loses(mode):
     async def script(stage, kv):
@@ -86,7 +84,6 @@ def test_a_node_with_rejoin_replaces_each_disk_that_it_loses(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 @MODES
 def test_a_joiner_at_the_address_of_a_lost_node_waits_for_the_command_that_replaces_it(mode):
     async def script(stage, kv):
@@ -113,7 +110,6 @@ def test_an_aborted_join_removes_the_new_node(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 @MODES
 def test_a_node_with_rejoin_that_loses_its_disk_right_after_its_admission_ends_that_move_itself(mode):
     async def script(stage, kv):
@@ -123,7 +119,6 @@ def test_a_node_with_rejoin_that_loses_its_disk_right_after_its_admission_ends_t
     run(script, mode)
 
 
-@pytest.mark.extended
 @MODES
 def test_status_shows_a_new_node_as_joining_until_its_move_ends(mode):
     async def script(stage, kv):
@@ -141,7 +136,6 @@ def test_status_shows_a_new_node_as_joining_until_its_move_ends(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 @MODES
 def test_a_node_that_knows_no_current_member_catches_up(mode):
     async def script(stage, kv):
@@ -192,7 +186,6 @@ def test_a_joined_node_publishes_its_new_address():
     run(script, nodes=1)
 
 
-@pytest.mark.extended
 @MODES
 def test_clients_see_no_error_from_1_to_3_6_9_and_4_nodes(mode):
     async def script(stage, kv):

@@ -14,7 +14,7 @@ from paxoskv.sim.system.world import new_client
 from paxoskv.wire.members import Remove
 from sim.system import scripted
 
-pytestmark = [pytest.mark.extended, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 both_sources = pytest.mark.parametrize("source", ["file", "stored map"])
 

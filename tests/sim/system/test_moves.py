@@ -15,7 +15,6 @@ from paxoskv.sim.system.world import new_client
 from paxoskv.wire.members import Remove, Replace, SetReplicas
 from sim.system.scripted import run
 
-pytestmark = pytest.mark.extended
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 KEYS, VALUE = [b"k%d" % number for number in range(3)], bytes(300_000)
 

@@ -28,7 +28,7 @@ from paxoskv.sim.system.scenario import Scenario
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = pytest.mark.interpreted
 RUNS_MAX = 40
 FIRST_SEEDS = {
     "a node keeps a silent connection to a peer": 404,

@@ -78,7 +78,6 @@ def test_a_failed_node_delays_no_call_for_long(call, node, bound_s, fault):
     assert slowest_call_s(call, fault, node) < bound_s
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["pause", "cut off from its peers"])
 def test_calls_beyond_the_hedging_budget_leave_a_failed_node_too(fault, monkeypatch):
     async def script(stage, kv):

@@ -46,7 +46,6 @@ def forget_peer_connections(stage):
         stage.forget_connections(node, other)
 
 
-@pytest.mark.extended
 @catches("progress", "no second dial", f"{LINK}_wait_until_lost", "not connection.has_receipts", "True", "paxos", 0, [])
 @MODES
 @pytest.mark.parametrize("idle_s", [0.0, 0.3])
@@ -123,7 +122,6 @@ def test_a_node_without_receipts_is_sent_none_and_is_still_reconnected(monkeypat
     run(script)
 
 
-@pytest.mark.extended
 @MODES
 def test_large_writes_cross_a_thin_link_once(mode, warnings):
     values, size = 3, 500_000
@@ -148,7 +146,6 @@ def test_large_writes_cross_a_thin_link_once(mode, warnings):
     run(script, mode)
 
 
-@pytest.mark.extended
 def test_a_raft_leader_probes_a_reconnected_follower_with_one_copy_of_a_large_entry():
     async def script(stage, kv):
         follower = leader_of(stage) % 3 + 1
@@ -185,7 +182,6 @@ class BlackHole:
         self._routes = set()
 
 
-@pytest.mark.extended
 @MODES
 def test_an_idle_cluster_finds_an_mtu_black_hole_and_its_repair(mode, monkeypatch, warnings):
     hole = BlackHole(monkeypatch)

@@ -65,7 +65,6 @@ async def apply(kv, change, dry_run=False):
         assert members.is_applied(change, reply, await members.wait_for_move(kv, reply.epoch))
 
 
-@pytest.mark.extended
 @DRY_RUNS
 @pytest.mark.parametrize(
     ("mode", "replicas", "restarted", "change"),
@@ -86,7 +85,6 @@ def test_a_change_is_accepted_as_soon_as_a_restarted_node_is_ready(mode, replica
     run(script, mode, replicas)
 
 
-@pytest.mark.extended
 def test_a_node_is_replaced_as_soon_as_it_is_ready_after_a_restart():
     async def script(cluster, kv):
         standby = cluster.add_joiner(standby=True)
@@ -97,7 +95,6 @@ def test_a_node_is_replaced_as_soon_as_it_is_ready_after_a_restart():
     run(script, replicas=1)
 
 
-@pytest.mark.extended
 def test_a_standby_that_stops_during_the_wait_is_not_admitted():
     async def script(cluster, kv):
         standby = cluster.add_joiner(standby=True)
@@ -124,7 +121,6 @@ def test_the_wait_ends_with_a_quorum_although_another_node_stays_down():
     run(script)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seconds", [14, 15, 16, 17, 18])
 def test_a_change_is_accepted_as_soon_as_a_long_partition_has_healed(seconds):
     """The links have reached their longest backoff, which the command cuts short wherever the partition ends."""
@@ -162,7 +158,6 @@ def test_a_dry_run_does_not_take_a_restarted_joiner_for_lost():
     run(script, replicas=1)
 
 
-@pytest.mark.extended
 def test_a_lost_joiner_is_replaced_while_another_member_reconnects():
     async def script(cluster, kv):
         await add_joiner_and_kill_it(cluster)
@@ -174,7 +169,6 @@ def test_a_lost_joiner_is_replaced_while_another_member_reconnects():
     run(script, replicas=1)
 
 
-@pytest.mark.extended
 @DRY_RUNS
 def test_a_change_that_needs_a_dead_node_is_refused_after_a_short_wait(dry_run):
     async def script(cluster, kv):

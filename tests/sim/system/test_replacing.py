@@ -11,7 +11,7 @@ from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.wire.members import Abort, Remove, Replace
 from sim.system.scripted import run
 
-pytestmark = [pytest.mark.extended, pytest.mark.parametrize("mode", ["paxos", "raft"])]
+pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
 
 
 async def apply(kv, change):

@@ -31,7 +31,7 @@ FIRST_SEEDS = {
 }
 
 
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_run_passes_and_answers_calls(mode):
     result = CliRunner().invoke(
         main, ["simulate", "--system", "--no-transactions", "--mode", mode, "--seeds", "1:3", "--jobs", "1", "--json"]
@@ -41,7 +41,6 @@ def test_a_run_passes_and_answers_calls(mode):
     assert summary["outcomes"]["ok"] > 50
 
 
-@pytest.mark.extended
 @both_modes
 def test_runs_with_only_transactions_pass_and_commit(mode):
     arguments = f"simulate --system --transactions --mode {mode} --seeds 0:3 --jobs 1 --json"
@@ -52,7 +51,6 @@ def test_runs_with_only_transactions_pass_and_commit(mode):
     assert not summary["marks"]["lock acquired"]
 
 
-@pytest.mark.extended
 def test_some_default_seeds_add_transactions_to_the_other_workloads():
     simulations = SystemSimulations("raft")
     seeds = [seed for seed in range(100) if simulations.configuration(seed).has_transactions]
@@ -62,7 +60,6 @@ def test_some_default_seeds_add_transactions_to_the_other_workloads():
     assert report.marks["transaction commits"] > 1
 
 
-@pytest.mark.extended
 @both_modes
 @pytest.mark.parametrize("trial", TRIALS)
 def test_the_first_default_seed_with_each_trial_passes(mode, trial):
@@ -72,7 +69,6 @@ def test_the_first_default_seed_with_each_trial_passes(mode, trial):
     assert report.marks[f"trial {trial}"]
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("text", [INJECTED_FAILURE, "unexpected failure"])
 def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure(monkeypatch, text):
@@ -86,7 +82,6 @@ def test_a_node_may_exit_when_any_task_meets_an_injected_disk_failure(monkeypatc
     assert (report.failure is None) == (text == INJECTED_FAILURE), report.failure
 
 
-@pytest.mark.slow
 @both_modes
 @pytest.mark.parametrize("flag", ["--no-transactions", "--transactions"])
 def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
@@ -107,7 +102,6 @@ def test_random_seeds_pass_and_reach_every_rare_branch(mode, flag):
     assert totals.undecided <= totals.runs // 20
 
 
-@pytest.mark.slow
 @both_modes
 @pytest.mark.parametrize("flag", ["--no-transactions", "--transactions"])
 def test_a_seed_replays_exactly_in_another_process(mode, flag, tmp_path):
@@ -122,7 +116,6 @@ def test_a_seed_replays_exactly_in_another_process(mode, flag, tmp_path):
     assert len(logs[0]) > 100
 
 
-@pytest.mark.slow
 @both_modes
 def test_service_returns_after_an_outage_of_an_hour(mode):
     faults = (Fault("kill-all", 1, 4 * 3600, 0),)
@@ -155,7 +148,6 @@ def test_invalid_options_are_refused(arguments, message, tmp_path, monkeypatch):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.extended
 def test_a_node_whose_write_fails_as_the_faults_end_is_restarted(monkeypatch):
     heal = Nemesis.heal
 
@@ -168,7 +160,6 @@ def test_a_node_whose_write_fails_as_the_faults_end_is_restarted(monkeypatch):
     assert simulate(replace(draw(0, "paxos", nodes=3), faults=(), ambush=0.0, duration_s=0.5)).failure is None
 
 
-@pytest.mark.extended
 def test_a_sole_founder_that_returns_empty_is_stopped_and_replaced():
     report = SystemSimulations("raft").simulate(739)
     assert report.failure is None

@@ -42,7 +42,6 @@ async def finish(stage, nodes, cursor):
     return found
 
 
-@pytest.mark.extended
 def test_a_cursor_outlives_its_node_and_a_rolling_restart(mode):
     async def script(stage, kv):
         cursor = await begin(stage, kv)
@@ -55,7 +54,6 @@ def test_a_cursor_outlives_its_node_and_a_rolling_restart(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 def test_a_scan_ends_between_two_nodes_without_a_link(mode):
     async def script(stage, kv):
         first, second = [server.host.address for server in stage.cluster.servers[:2]]
@@ -66,7 +64,6 @@ def test_a_scan_ends_between_two_nodes_without_a_link(mode):
     run(script, mode)
 
 
-@pytest.mark.extended
 def test_a_lost_cursor_is_invalid_only_once_its_node_says_so(mode):
     async def script(stage, kv):
         cursor = await begin(stage, kv)

@@ -14,7 +14,6 @@ def quorum_events(stage):
     return re.findall(r'event="([\w ]*majority[\w ]*)"', stage.log(1))
 
 
-@pytest.mark.extended
 def test_a_node_with_silent_peers_fails_fast_until_they_respond(mode):
     async def script(stage, _):
         async with stage.through(1) as kv:

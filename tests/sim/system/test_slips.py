@@ -131,7 +131,6 @@ def test_contended_does_not_deny_the_writes_of_the_function():
     run(script)
 
 
-@pytest.mark.extended
 def test_every_waiter_for_a_key_with_data_warns_once_and_keeps_waiting(caplog):
     async def script(stage, kv):
         await kv.put("data", "5")

@@ -18,7 +18,6 @@ from .scripted import run
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 TTL_S = 3.0
 EARLY_S_MAX = 0.2
-pytestmark = pytest.mark.extended
 
 
 def through(stage, node):

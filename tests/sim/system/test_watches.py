@@ -140,7 +140,6 @@ def fast_network(monkeypatch):
     monkeypatch.setattr(scripted, "ROOMY", scripted.ROOMY | {"latency_s": 2e-5, "disk_s": 2e-5})
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("fast_network")
 @key_and_prefix
 @pytest.mark.parametrize("phase", ["first state", "change", "stale event"])
@@ -257,7 +256,6 @@ async def consume_slowly(kv, events, after_each):
     raise AssertionError(f"the watcher has seen only {sorted(seen)}, and the deletes of {deleted}")
 
 
-@pytest.mark.extended
 @catches("W5", POLLS + "_next_batch", "cursor=batch.cursor", "", mode="paxos")
 @both_modes
 def test_a_slow_watcher_reaches_the_last_key_although_its_node_keeps_changing(mode):
@@ -275,7 +273,6 @@ def test_a_slow_watcher_reaches_the_last_key_although_its_node_keeps_changing(mo
     run(script, mode)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("client", ["current", "released"])
 @catches("W5", "server.clients.watches:Watches._open", "cursor or bookmark", "cursor", client="released")
 def test_a_watcher_that_its_node_forgets_after_each_page_reaches_the_last_key(client, monkeypatch):
@@ -288,7 +285,6 @@ def test_a_watcher_that_its_node_forgets_after_each_page_reaches_the_last_key(cl
     run(script)
 
 
-@pytest.mark.extended
 @both_modes
 @catches("W8", READER + "_step", "self._is_scan_overdue and", "False and", mode="paxos")
 def test_a_slow_watcher_gets_every_change_although_keys_are_added_faster_than_it_takes_them(mode):
@@ -309,7 +305,6 @@ def test_a_slow_watcher_gets_every_change_although_keys_are_added_faster_than_it
     run(script, mode)
 
 
-@pytest.mark.extended
 @catches("W8", BACKLOG + "add_names", "value is None or", "True or")
 @catches("W8", BACKLOG + "add_names", "self._view.postpone(key)", "pass")
 @catches("W8", BACKLOG + "add", " and not self._postponed", "")
@@ -347,7 +342,6 @@ def hung(stage, *nodes):
     yield
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", [killed, paused, isolated, hung])
 @catches("W6", "core.watch.view:View.apply", " if not is_in_slots(key, self._unread)", "", fault=killed)
 @catches("W6", "core.watch.view:View.apply", "self._never_read &= self._unread", "self._never_read = 0", fault=killed)
@@ -384,7 +378,6 @@ def test_a_shard_without_a_quorum_silences_only_its_own_keys(fault):
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W6", "core.scan:PageBuilder._skip", "operation.unread |=", "operation.unread &=")
 def test_a_key_whose_write_is_stuck_silences_no_other():
     """Two of its replicas answer scans, but a read cannot complete the write while one's journal hangs."""
@@ -426,7 +419,6 @@ async def count_prompt_events(kv, watch, key, writes):
     return prompt
 
 
-@pytest.mark.extended
 @catches("W6", "core.scan:PageBuilder.advance", "elif not is_in_slots(key, operation.unread):", "else:")
 @catches("W6", "paxos.read.scanner:Scanner._proceed", "self._shard_of", "lambda key: 1")
 @catches("W6", HUB + "_probe_unread", "watch.stuck or ", "")
@@ -458,7 +450,6 @@ def far_away(stage, *nodes):
     yield
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("endpoints", ["one", "all"])
 @catches("W6", HUB + "_begin_scan", "2 * watch.timeout_s", "watch.timeout_s", endpoints="one")
 @catches("W6", HUB + "tick", "if probe_at <= now", "if False", endpoints="one")
@@ -476,7 +467,6 @@ def test_a_slow_shard_is_watched(endpoints):
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W6", POLLS + "next_batch", "if self._pick(unread) else", "if True else")
 def test_a_watch_settles_once_no_node_reaches_a_shard():
     async def script(stage, kv):
@@ -499,7 +489,6 @@ def test_a_watch_settles_once_no_node_reaches_a_shard():
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W9", REREADS + "readable", "not self._failed or", "True or")
 @catches("W9", READER + "_record_reads", "not has_answer and self._key_to_check()", "False")
 def test_events_of_a_lost_shard_neither_delay_the_others_nor_disconnect_the_watch(monkeypatch):
@@ -524,7 +513,6 @@ def test_events_of_a_lost_shard_neither_delay_the_others_nor_disconnect_the_watc
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W7", READER + "_poll", "self._is_served &=", "self._is_served =")
 def test_a_failed_poll_never_reconnects_a_watch_that_lacks_a_shard():
     async def script(stage, kv):
@@ -548,7 +536,6 @@ def test_a_failed_poll_never_reconnects_a_watch_that_lacks_a_shard():
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W8", BACKLOG + "add_postponed", "self._view.give_up(key)", "pass")
 @catches("W8", READER + "_poll", "self._polls.close()", "pass")
 def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach_for_a_while():
@@ -575,7 +562,6 @@ def test_keys_that_a_scan_has_passed_arrive_although_their_shard_is_out_of_reach
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W6", "server.clients.watches:Watches._wait_while_partial", "not watch.unread or", "True or")
 def test_a_released_client_is_sent_away_by_a_node_that_lacks_a_shard():
     async def script(stage, kv):
@@ -588,7 +574,6 @@ def test_a_released_client_is_sent_away_by_a_node_that_lacks_a_shard():
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W6", "server.clients.watches:Watches._poll", " and not outcome.unread", "")
 def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
     async def script(stage, kv):
@@ -610,7 +595,6 @@ def test_a_released_client_gets_the_reachable_keys_and_no_false_deletes():
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 @catches("W6", POLLS + "next_batch", "if self._pick(unread) else", "if False else")
 def test_a_watch_leaves_a_node_that_alone_cannot_reach_a_shard():
     async def script(stage, kv):
@@ -630,7 +614,6 @@ def test_a_watch_leaves_a_node_that_alone_cannot_reach_a_shard():
 # Status.
 
 
-@pytest.mark.extended
 @both_modes
 @key_and_prefix
 @pytest.mark.parametrize("fault", [killed, paused, isolated])
@@ -660,7 +643,6 @@ def test_the_status_follows_the_quorum_while_nothing_changes_and_nobody_waits(mo
     run(script, mode)
 
 
-@pytest.mark.extended
 @both_modes
 @pytest.mark.parametrize("fault", [isolated, paused])
 def test_a_watch_whose_only_node_is_cut_off_is_not_current(mode, fault):
@@ -692,7 +674,6 @@ def test_the_error_stays_that_of_the_nodes_that_answer():
     run(script)
 
 
-@pytest.mark.extended
 @catches("W7", HUB + "_serve", "watch.is_current and", "False and")
 def test_a_watch_with_a_long_read_timeout_stops_being_current_as_soon_as_any_other():
     async def script(stage, kv):
@@ -709,7 +690,6 @@ def test_a_watch_with_a_long_read_timeout_stops_being_current_as_soon_as_any_oth
     run(script)
 
 
-@pytest.mark.extended
 @catches("W7", READER + "_still_holds", " and link.health.has_contact", "")
 @catches("W7", READER + "_poll", " and link.health.has_contact", "")
 def test_a_watcher_that_resumes_from_a_pause_does_not_claim_to_be_current():
@@ -769,7 +749,6 @@ def test_another_call_after_a_pause_does_not_make_an_old_batch_look_current():
     run(script)
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize(("test", "arguments", "mutant"), MUTANTS)
 def test_the_script_catches_its_mutant(test, arguments, mutant, monkeypatch):
@@ -779,7 +758,6 @@ def test_the_script_catches_its_mutant(test, arguments, mutant, monkeypatch):
         test(**arguments)
 
 
-@pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("where", "old", "new"),
@@ -799,7 +777,6 @@ def test_the_random_workload_catches_its_mutant(where, old, new):
         assert any(failure is not None and failure.kind in ("watch", "illegal") for failure in failures)
 
 
-@pytest.mark.extended
 def test_a_delete_that_a_scan_has_inferred_is_read_again_before_its_delivery():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -820,7 +797,6 @@ def test_a_delete_that_a_scan_has_inferred_is_read_again_before_its_delivery():
     run(script)
 
 
-@pytest.mark.extended
 def test_an_outage_of_a_shard_does_not_make_later_ones_delay_events_longer():
     async def script(stage, kv):
         await kv.put_many(dict.fromkeys(KEYS, "old"))
@@ -835,7 +811,6 @@ def test_an_outage_of_a_shard_does_not_make_later_ones_delay_events_longer():
     run(script, nodes=5, replicas=3)
 
 
-@pytest.mark.extended
 def test_a_prefix_with_a_hash_tag_depends_only_on_its_own_shard():
     async def script(stage, kv):
         prefixes = [b"{%d}/" % number for number in range(40)]

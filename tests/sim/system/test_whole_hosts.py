@@ -14,7 +14,6 @@ from paxoskv.server.lifecycle.startup import Startup
 from sim.system.changes import KEPT, apply, edit_settings, read_kept, settled, write_kept
 from sim.system.scripted import run
 
-pytestmark = pytest.mark.extended
 FOUNDERS = dict(enumerate("aaabbbccc", 1))
 
 

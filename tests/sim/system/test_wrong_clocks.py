@@ -21,7 +21,6 @@ async def set_clock(stage, node, error_s):
         await eventually_async(has_measured_it, timeout_s=3, interval_s=0.1)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("mode", "nodes", "replicas"), [("paxos", 3, 0), ("raft", 3, 0), ("paxos", 5, 3)])
 def test_one_wrong_clock_changes_no_ttl(mode, nodes, replicas):
     async def script(stage, _):

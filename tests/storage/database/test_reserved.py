@@ -30,7 +30,6 @@ async def test_reserved_records_are_counted_across_a_restart(tmp_path):
     assert counts == [(5, 3)] * 2
 
 
-@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_status_counts_only_the_keys_of_clients(mode):

@@ -53,7 +53,6 @@ async def test_a_newer_format_that_is_only_in_the_wal_is_refused_untouched(sqlit
     assert {path: path.read_bytes() for path in before} == before
 
 
-@pytest.mark.extended
 async def test_storage_does_not_open_until_the_header_has_the_new_format(sqlite_kit, monkeypatch):
     await (await sqlite_kit.open()).close()
     path = sqlite_kit.folder / datafile.FILE

@@ -113,7 +113,6 @@ def run_random_crashes(path: Path, seed: int) -> int:
 
 
 @pytest.mark.interpreted
-@pytest.mark.extended
 def test_acknowledged_groups_survive_random_crashes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
     monkeypatch.setattr(journal, "PART_BYTES", 5 * BLOCK_BYTES)
@@ -295,7 +294,6 @@ async def test_a_rejected_submission_can_be_retried(tmp_path: Path, lock: int) -
     file.close()
 
 
-@pytest.mark.extended
 async def test_the_buffer_of_an_abandoned_write_is_kept(tmp_path: Path, lock: int) -> None:
     """The kernel may still read from it."""
     path = tmp_path / "journal"

@@ -125,7 +125,6 @@ def test_nine_nodes_are_three_hosts_of_three_and_each_row_spans_the_hosts(tmp_pa
     assert [len({nodes[number].zone for number in row.nodes}) for row in system.rows()] == [3, 3, 3]
 
 
-@pytest.mark.extended
 def test_a_real_cluster_is_estimated_from_loads_that_each_stay_on_their_row(run):
     class Checked(Leaderless):
         def start(self, layout):
@@ -142,7 +141,6 @@ def test_a_real_cluster_is_estimated_from_loads_that_each_stay_on_their_row(run)
     assert data["estimated_ops_per_s"] == pytest.approx(sum(rates))
 
 
-@pytest.mark.extended
 def test_a_real_cluster_is_measured_from_a_load_process_per_node(run):
     results, [section] = run(6, [Leaderless], (3,))
     [data] = [each["data"] for each in results.records]

@@ -14,8 +14,6 @@ from paxoskv.tools.film.scenarios import SCENARIOS, perform
 from paxoskv.wire.trace import reading
 from paxoskv.wire.trace.reading import Event
 
-pytestmark = pytest.mark.extended
-
 Show = Callable[..., None]
 
 READY = """new Promise((done) => {

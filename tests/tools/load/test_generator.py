@@ -292,7 +292,6 @@ async def test_sequential_visits_every_key_of_its_part_once_before_any_twice(
     assert keys[: 2 * len(mine)] == mine * 2
 
 
-@pytest.mark.extended
 async def test_zipf_has_a_hot_key_and_uniform_does_not(nodes: list[FakeNode]) -> None:
     share = {}
     for distribution in ("zipf", "uniform"):
@@ -490,7 +489,6 @@ async def test_an_unreachable_cluster_raises_not_reached(closed_port: int) -> No
 
 
 @pytest.mark.parametrize("processes", [1, 2])
-@pytest.mark.extended
 def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: ThreadedNodes, processes: int) -> None:
     plan = Plan(threaded.endpoints.split(","), clients=5, duration_s=60.0, keys=20, op="incr")
     shown: list[int] = []
@@ -508,7 +506,6 @@ def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: Threade
     assert outcome.operations + outcome.late >= shown[-1], "progress includes replies that arrive after the end"
 
 
-@pytest.mark.extended
 def test_a_worker_failure_stops_all_workers_and_is_reported(closed_port: int) -> None:
     plan = Plan([f"127.0.0.1:{closed_port}"], clients=5, load=False)
     with pytest.raises(paxoskv.NotReached, match="Connection refused"):
@@ -516,7 +513,6 @@ def test_a_worker_failure_stops_all_workers_and_is_reported(closed_port: int) ->
 
 
 @pytest.mark.parametrize("retry_writes", [False, True])
-@pytest.mark.extended
 def test_the_client_driver_sends_operation_ids_only_with_retries(threaded: ThreadedNodes, retry_writes: bool) -> None:
     threaded.do(lambda node: setattr(node, "capabilities", (features.RETRYABLE_WRITES,)))
     options = ["--endpoints", threaded.endpoints, "--driver", "client", "--op", "incr", "--no-load", "--json"]
@@ -596,7 +592,6 @@ def enable_scans(nodes: list[FakeNode], page_keys: int = 1000) -> None:
         node.page_keys = page_keys
 
 
-@pytest.mark.extended
 async def test_a_scan_load_mixes_inserts_with_scans_of_random_start_and_length(nodes: list[FakeNode]) -> None:
     enable_scans(nodes)
     plan = plan_for(nodes, op="scan", read_ratio=0.9, keys=500, scan_length=10, load=True)
@@ -643,7 +638,6 @@ async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -
 
 
 @pytest.mark.parametrize("rate", [0.0, 500.0])
-@pytest.mark.extended
 async def test_a_failed_scan_is_counted_once_and_never_as_unknown(nodes: list[FakeNode], rate: float) -> None:
     enable_scans(nodes, page_keys=3)
     async with running(plan_for(nodes, op="scan", read_ratio=1.0, load=True, rate=rate)) as generator:

@@ -22,6 +22,8 @@ from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.tools.local import launcher
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
+pytestmark = pytest.mark.real_start
+
 
 def refusal(folder: Path, nodes: int | None = None, base_port: int | None = None) -> str:
     with pytest.raises(ConfigurationError) as refused:
@@ -73,7 +75,6 @@ def test_an_unrelated_directory_is_left_unchanged(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.tex"]
 
 
-@pytest.mark.extended
 def test_creation_can_be_retried_after_a_full_disk(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         fill(disk / "filler")
@@ -149,7 +150,6 @@ def test_a_relative_folder_may_begin_like_a_uri(tmp_path: Path, monkeypatch: pyt
     assert [path.name for path in tmp_path.iterdir()] == ["file:y"]
 
 
-@pytest.mark.extended
 def test_a_power_cut_while_a_node_is_replaced_leaves_the_old_configuration_or_the_new(tmp_path: Path) -> None:
     root = tmp_path / "disk"
     path = with_data(root, 3, 1, 3).path
@@ -212,7 +212,6 @@ def test_an_impossible_replacement_changes_nothing(tmp_path: Path) -> None:
     assert "node 3 cannot be replaced" in objection(3)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("offset", "what"), [(2, "the client port of node 2"), (launcher.PEER_PORT_OFFSET + 3, "peer")]
 )
@@ -234,7 +233,6 @@ def test_a_foreign_address_is_not_reported_as_in_use(tmp_path: Path) -> None:
         LocalCluster(config.load(path)).check_ports()
 
 
-@pytest.mark.extended
 def test_a_failed_start_shows_the_log_and_stops_the_other_nodes(tmp_path: Path) -> None:
     cluster = LocalCluster(prepare(tmp_path, 2, free_base_port(2), None))
     damaged = cluster.config.node(2).data
@@ -245,7 +243,6 @@ def test_a_failed_start_shows_the_log_and_stops_the_other_nodes(tmp_path: Path) 
     assert all(node.process.poll() is not None for node in cluster.nodes.values())
 
 
-@pytest.mark.extended
 def test_nodes_do_not_inherit_per_node_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = LocalCluster(prepare(tmp_path / "cluster", 1, free_base_port(1), None))
     monkeypatch.setenv("PAXOSKV_DATA", str(tmp_path / "elsewhere"))
@@ -261,7 +258,6 @@ def test_nodes_do_not_inherit_per_node_variables(tmp_path: Path, monkeypatch: py
     assert not (tmp_path / "one trace for all").exists()
 
 
-@pytest.mark.extended
 def test_waiting_for_a_node_can_be_cancelled_once_all_nodes_have_data(tmp_path: Path) -> None:
     """A cluster that is stopped earlier would appear to have lost a node's data."""
     cluster = LocalCluster(prepare(tmp_path, 2, free_base_port(2), None))
@@ -293,7 +289,6 @@ def test_a_fresh_volume_counts_as_empty(tmp_path: Path) -> None:
     assert list(launcher.prepare(tmp_path, 1, None, None).nodes) == [1]
 
 
-@pytest.mark.extended
 def test_the_cluster_directory_and_its_files_are_private(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "kv", 1):
         assert (tmp_path / "kv").stat().st_mode & 0o777 == 0o700
@@ -311,7 +306,6 @@ def test_parallel_test_workers_never_share_a_port(workers, monkeypatch):
         highest = bases[-1] + launcher.API_PORT_OFFSET + 99
 
 
-@pytest.mark.extended
 def test_a_command_that_a_test_runs_chooses_among_the_ports_of_its_worker(monkeypatch):
     monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "16")
     monkeypatch.setenv("PYTEST_XDIST_WORKER", "gw5")

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 from harness.manual import read_page
 from harness.processes import running_cluster, started
-from harness.waiting import eventually, eventually_async
+from harness.waiting import eventually, eventually_async, lengthening
 
 import paxoskv
 from paxoskv.cli import main
@@ -30,7 +30,6 @@ VERIFY = (sys.executable, "-m", "paxoskv", "verify")
 SHORT = ("--duration", "2", "--clients", "3", "--no-locks")
 RECORD = 'echo "{} $FAULT_HOST:$FAULT_PORT" >> calls'
 START, HEAL = RECORD.format("start"), RECORD.format("heal")
-extended = pytest.mark.extended
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +61,6 @@ def keys_under(kv, prefix):
     return [found.key for found in kv.scan(prefix)]
 
 
-@extended
 def test_overlapping_runs_pass_and_delete_only_their_own_keys(endpoints, kv):
     kv.put("both/a", "mine")
     # Each run's fault lasts until the other's has begun.
@@ -77,9 +75,11 @@ def test_overlapping_runs_pass_and_delete_only_their_own_keys(endpoints, kv):
     assert keys_under(kv, "both/") == [b"both/a"]
 
 
-@extended
 def test_a_run_without_faults_claims_none(verify, cluster):
-    done, summary = verify()
+    for seconds in lengthening(2, Path("verify")):
+        done, summary = verify("--duration", str(seconds))
+        if summary["writes_acknowledged"] or summary["violations"]:
+            break
     assert done.exit_code == 0
     assert "faults: none caused\n" in done.stdout
     assert "healed" not in done.output
@@ -87,14 +87,12 @@ def test_a_run_without_faults_claims_none(verify, cluster):
     assert summary["writes_acknowledged"] > 0
 
 
-@extended
 def test_a_long_garbage_collection_does_not_shorten_the_load(verify, monkeypatch):
     monkeypatch.setattr(collector.gc, "collect", lambda *generation: time.sleep(2.1))
     _, summary = verify()
     assert summary["writes_acknowledged"] > 0
 
 
-@extended
 @pytest.mark.parametrize("options", [(), ("--transactions",)])
 def test_a_node_that_is_down_is_not_said_to_have_answered(verify, endpoints, closed_port, monkeypatch, options):
     async def refuse(*arguments, **options):
@@ -117,7 +115,6 @@ def test_a_node_that_is_down_is_not_said_to_have_answered(verify, endpoints, clo
     assert f"<li>{down} missed" in Path(summary["report"]).read_text()
 
 
-@extended
 def test_a_run_without_an_acknowledged_write_is_undecided(verify, monkeypatch):
     async def refuse(*arguments, **options):
         raise paxoskv.Unavailable("no majority")
@@ -128,7 +125,6 @@ def test_a_run_without_an_acknowledged_write_is_undecided(verify, monkeypatch):
     assert "linearizable" not in done.stdout
 
 
-@extended
 def test_keys_that_remain_are_reported_with_a_command_that_deletes_them(verify, kv, monkeypatch):
     async def refuse(*arguments, **options):
         raise paxoskv.Unavailable("no majority")
@@ -142,7 +138,6 @@ def test_keys_that_remain_are_reported_with_a_command_that_deletes_them(verify, 
     assert not keys_under(kv, "-it's")
 
 
-@extended
 def test_an_error_still_heals_and_deletes(verify, kv, monkeypatch):
     async def fail(self, until, pace):
         await asyncio.to_thread(kv.put, self.workload.keys[0], "1")
@@ -156,7 +151,6 @@ def test_an_error_still_heals_and_deletes(verify, kv, monkeypatch):
     assert not keys_under(kv, "error/")
 
 
-@extended
 def test_faults_take_turns_and_are_healed_on_the_node_that_they_struck(verify):
     faults = ("--fault-command", "one", START, HEAL, "--fault-command", "two", START, HEAL)
     done, summary = verify(*faults)
@@ -168,14 +162,12 @@ def test_faults_take_turns_and_are_healed_on_the_node_that_they_struck(verify):
     assert summary["availability"]["one"]["calls_succeeded"] > 0
 
 
-@extended
 def test_a_fault_that_never_ran_is_not_a_pass(verify):
     done, _ = verify("--fault-command", "cut", START, HEAL, "--fault-duration", "5", "--duration", "0.5")
     assert (done.exit_code, read_calls()) == (3, [])
     assert "no time for cut" in done.stdout
 
 
-@extended
 @pytest.mark.parametrize(("ending", "words"), [("exit 7", "exit code 7"), ("sleep 600 & wait", "did not finish")])
 def test_a_start_that_fails_or_hangs_is_healed_and_is_the_last(verify, ending, words):
     os.mkfifo("alive")
@@ -189,7 +181,6 @@ def test_a_start_that_fails_or_hangs_is_healed_and_is_the_last(verify, ending, w
     assert summary["availability"] == {}
 
 
-@extended
 async def test_the_background_processes_of_a_finished_command_keep_running():
     shell = Shell("never-dialed:1", Path("no such directory/faults.log"), timeout_s=60)
     assert await shell.run(f"(until test -e go; do sleep 0.05; done; {HEAL}) &") == ""
@@ -197,7 +188,6 @@ async def test_the_background_processes_of_a_finished_command_keep_running():
     await eventually_async(lambda: read_calls() == ["heal never-dialed:1"])
 
 
-@extended
 async def test_a_fault_command_gets_the_environment_without_the_login(monkeypatch):
     for name in ("PAXOSKV_USER", "PAXOSKV_PASSWORD", "KUBECONFIG"):
         monkeypatch.setenv(name, f"the {name}")
@@ -207,7 +197,6 @@ async def test_a_fault_command_gets_the_environment_without_the_login(monkeypatc
     assert (await asyncio.to_thread(log.read_text)).splitlines()[-1] == ",,the KUBECONFIG"
 
 
-@extended
 def test_the_reference_names_every_key_of_the_summary(verify):
     def keys_in(value):
         if isinstance(value, list):
@@ -223,7 +212,6 @@ def test_the_reference_names_every_key_of_the_summary(verify):
     assert [key for key in keys_in(summary) if f"`{key}`" not in page] == []
 
 
-@extended
 def test_a_failed_heal_is_reported_with_a_command_that_repeats_it(verify):
     done, summary = verify("--fault-command", "cut", START, f"test -e 'it works' && {HEAL}", "--json")
     [fault], [command] = summary["faults"], summary["heal_commands"]
@@ -238,7 +226,6 @@ def test_a_failed_heal_is_reported_with_a_command_that_repeats_it(verify):
     assert heal == start.replace("start", "heal")
 
 
-@extended
 @pytest.mark.parametrize(
     "numbers", [[signal.SIGINT], [signal.SIGTERM], [signal.SIGHUP], [signal.SIGINT, signal.SIGINT]], ids=str
 )
@@ -264,7 +251,6 @@ def test_a_signal_lets_start_finish_and_then_heals_and_deletes(endpoints, kv, nu
         assert (summary["interrupted"], summary["final_reads"], summary["faults"][0]["healed"]) == (True, {}, True)
 
 
-@extended
 def test_repeated_interrupts_during_heal_are_answered_and_print_the_cleanup(endpoints, kv):
     # This command outlives `verify`, so it must end even if the test's directory is deleted first.
     heal = "touch began; while test -e began; do sleep 0.05; done"
@@ -299,7 +285,6 @@ def test_the_advice_fits_the_reason_for_too_few_calls(capsys, interrupted, rate,
     assert f"after the load{advice}\n" in capsys.readouterr().out
 
 
-@extended
 def test_a_user_needs_rights_only_for_the_prefix(tmp_path):
     def run_as(user, *arguments):
         login = ["--user", user] if user else []
@@ -316,13 +301,15 @@ def test_a_user_needs_rights_only_for_the_prefix(tmp_path):
         assert (done.returncode, read_summary()["keys_deleted"]) == (0, True), done.stderr
 
 
-@extended
 @pytest.mark.parametrize("options", [(), ("--transactions",)])
 def test_the_rate_limits_all_clients_together(verify, options):
-    _, summary = verify("--duration", "0.5", "--rate", "10", "--locks", *options)
-    calls = [sum(counts.values()) for kind, counts in summary["outcomes"].items() if kind not in ("get", "final read")]
-    acquires = [summary["locks"][kind]["during_faults"] for kind in ("lock", "semaphore")]
-    assert 0 < sum(calls + acquires) <= 5
+    for seconds in lengthening(0.5, Path("verify")):
+        _, summary = verify("--duration", str(seconds), "--rate", "10", "--locks", *options)
+        calls = [sum(each.values()) for kind, each in summary["outcomes"].items() if kind not in ("get", "final read")]
+        calls += [summary["locks"][kind]["during_faults"] for kind in ("lock", "semaphore")]
+        assert sum(calls) <= 10 * seconds
+        if sum(calls):
+            break
 
 
 async def test_turns_are_evenly_spaced_and_unused_ones_are_not_saved(monkeypatch):

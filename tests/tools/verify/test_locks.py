@@ -13,7 +13,7 @@ from collections import Counter
 
 import pytest
 from click.testing import CliRunner
-from harness.waiting import eventually_async
+from harness.waiting import eventually_async, lengthening
 
 import paxoskv
 from paxoskv.cli import main
@@ -103,7 +103,6 @@ def overfull(clients):
     return {kind.encode() for kind, count in holders.items() if count > LIMITS[kind]}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("plant", "caught", "overlaps"),
     [
@@ -137,7 +136,6 @@ async def test_planted_faults_are_caught(cluster, plant, caught, overlaps, monke
     assert report.verdict.value == ("illegal" if caught else "ok")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("overstays", "verdict"), [(False, "ok"), (True, "illegal")])
 async def test_a_holder_that_is_cut_off_must_stop_before_the_next_begins(
     cluster, overstays, verdict, monkeypatch, tmp_path
@@ -174,10 +172,13 @@ main(sys.argv[1:])
 """
 
 
-@pytest.mark.extended
 def test_a_broken_lock_fails_the_run_and_can_be_checked_again(cluster, tmp_path):
-    options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "2", "--clients", "1", "--out", str(tmp_path)]
-    done = subprocess.run([sys.executable, "-c", BROKEN_LOCK, "verify", *options], capture_output=True, text=True)
+    options = ["--endpoints", ",".join(cluster.endpoints), "--clients", "1", "--out", str(tmp_path)]
+    for seconds in lengthening(2, tmp_path):
+        command = [sys.executable, "-c", BROKEN_LOCK, "verify", *options, "--duration", str(seconds)]
+        done = subprocess.run(command, capture_output=True, text=True)
+        if done.returncode or json.loads((tmp_path / "summary.json").read_text())["locks"]["lock"]["acquired"] > 30:
+            break
     assert done.returncode == 1, done.stdout + done.stderr
     assert "acquisitions: NOT safe" in done.stdout
     summary = json.loads((tmp_path / "summary.json").read_text())
@@ -193,7 +194,6 @@ def test_a_broken_lock_fails_the_run_and_can_be_checked_again(cluster, tmp_path)
     assert violation.removeprefix("lock: ") in " ".join(again.stdout.split())
 
 
-@pytest.mark.extended
 def test_no_locks_leaves_them_out(cluster, tmp_path):
     options = ["--endpoints", ",".join(cluster.endpoints), "--duration", "2", "--out", str(tmp_path), "--no-locks"]
     done = subprocess.run([sys.executable, "-m", "paxoskv", "verify", *options], capture_output=True, text=True)

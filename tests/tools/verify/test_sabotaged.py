@@ -24,7 +24,6 @@ print(getattr(getattr(importlib.import_module(module), owner), name).__code__.co
 
 @pytest.mark.parametrize(("mutant", "place"), list(zip(MUTANTS, TARGETS, strict=True)))
 @pytest.mark.parametrize("command", ["serve", "status"])
-@pytest.mark.extended
 def test_a_mutant_affects_only_node_processes(mutant: str, place: str, command: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", PRINT_SOURCE_FILE, command, place],

@@ -51,7 +51,6 @@ def read_history(part):
         return check.read_transactions(file)
 
 
-@pytest.mark.extended
 def test_a_correct_store_passes_with_failed_and_unanswered_calls(verify):
     store = memory_store.Unreliable()
     store.values[b"mine"] = b"kept"
@@ -66,7 +65,6 @@ def test_a_correct_store_passes_with_failed_and_unanswered_calls(verify):
     assert store.values == {b"mine": b"kept"}
 
 
-@pytest.mark.extended
 def test_lists_are_retired_and_all_are_read_at_the_end(verify):
     _, summary = verify(memory_store.Store())
     *calls, final = read_history(summary["transactions"]["list-append"])
@@ -75,7 +73,6 @@ def test_lists_are_retired_and_all_are_read_at_the_end(verify):
     assert max(len(elements or ()) for _, _, elements in final.steps) == 32
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("store", "anomalies"),
     [
@@ -100,7 +97,6 @@ def test_a_broken_store_fails_the_run_and_can_be_checked_again(verify, store, an
         assert sentence in " ".join(again.stdout.split())
 
 
-@pytest.mark.extended
 def test_writes_that_are_lost_after_the_last_call_show_in_the_final_read(verify):
     store = memory_store.Store()
 
@@ -116,7 +112,6 @@ def test_writes_that_are_lost_after_the_last_call_show_in_the_final_read(verify)
     assert [part["verdict"] for part in summary["transactions"].values()] == ["illegal", "illegal"]
 
 
-@pytest.mark.extended
 def test_a_run_that_commits_almost_nothing_is_undecided(verify):
     done, summary = verify(memory_store.RefusesAlmostEverything())
     assert (done.exit_code, summary["verdict"], summary["violations"]) == (3, "unknown", [])
@@ -134,7 +129,6 @@ def test_a_run_does_not_start_if_its_accounts_may_not_exist(verify, tmp_path):
     assert not tmp_path.exists()
 
 
-@pytest.mark.extended
 def test_a_run_whose_final_read_fails_is_undecided(verify):
     store = memory_store.Store()
 
@@ -149,7 +143,6 @@ def test_a_run_whose_final_read_fails_is_undecided(verify):
     assert "not every key" in done.stdout
 
 
-@pytest.mark.extended
 def test_a_search_that_gives_up_is_not_called_serializable(verify, monkeypatch):
     monkeypatch.setattr(check, "check_transactions", functools.partial(check.check_transactions, budget=1))
     done, summary = verify(memory_store.Unreliable())
@@ -176,7 +169,6 @@ class Hangs(memory_store.Store):
         return results
 
 
-@pytest.mark.extended
 def test_an_interrupted_run_records_open_calls_as_unanswered(verify):
     done, summary = verify(Hangs())
     assert (done.exit_code, summary["interrupted"]) == (0, True)
@@ -185,7 +177,6 @@ def test_an_interrupted_run_records_open_calls_as_unanswered(verify):
     assert "ended before the final read" in done.stdout
 
 
-@pytest.mark.extended
 def test_an_interrupted_check_names_both_histories_and_keeps_them(verify, monkeypatch, tmp_path):
     def interrupt(*arguments, **options):
         raise KeyboardInterrupt
@@ -220,7 +211,6 @@ def verify_in_a_process(out, *options):
     return summary
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_transactions_under_faults_are_strictly_serializable(tmp_path, mode):
     summary = verify_in_a_process(tmp_path, "--mode", mode, "--duration", "3", "--seed", "3", "--trace")
@@ -235,7 +225,6 @@ def test_transactions_under_faults_are_strictly_serializable(tmp_path, mode):
         assert (tmp_path / f"{model}.html").stat().st_size
 
 
-@pytest.mark.extended
 def test_an_external_cluster_keeps_the_keys_of_others(shared_cluster, tmp_path):
     endpoints = shared_cluster("raft").endpoints
     with paxoskv.sync.connect(endpoints, timeout=30) as kv:

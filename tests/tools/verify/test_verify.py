@@ -11,7 +11,7 @@ import pytest
 from check import reading_reports
 from click.testing import CliRunner
 from harness.processes import running_cluster, started
-from harness.waiting import eventually
+from harness.waiting import eventually, lengthening
 
 import paxoskv.sync
 from paxoskv.cli import main
@@ -31,20 +31,21 @@ def verify(*options: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-@pytest.mark.slow
 def test_the_history_under_all_faults_is_linearizable(tmp_path: Path) -> None:
-    done = verify("--duration", "5", "--seed", "3", "--out", str(tmp_path / "out"), "--trace", "--json")
-    assert done.returncode == 0, done.stderr
-    summary = json.loads(done.stdout)
+    for seconds in lengthening(5, tmp_path / "out"):
+        done = verify("--duration", str(seconds), "--seed", "3", "--out", str(tmp_path / "out"), "--trace", "--json")
+        assert done.returncode == 0, done.stderr
+        summary = json.loads(done.stdout)
+        locks = [summary["locks"][kind] for kind in ("lock", "semaphore")]
+        if summary["operations"] > 100 and all(each["timed_out"] + each["cancelled"] for each in locks):
+            break
     assert summary == json.loads((tmp_path / "out" / "summary.json").read_text())
     assert summary["verdict"] == "ok"
-    assert summary["operations"] > 100
     assert summary["faults"]
     assert summary["unread"] == 0
     assert summary["locks"]["verdict"] == "ok"
     for kind in ("lock", "semaphore"):
         assert summary["locks"][kind]["acquired"] >= 6, "three before the faults and three after them"
-        assert summary["locks"][kind]["timed_out"] + summary["locks"][kind]["cancelled"]
     assert CliRunner().invoke(main, ["check", "--model", "semaphore", summary["locks"]["history"]]).exit_code == 0
     lines = (tmp_path / "out" / "history.jsonl").read_text().splitlines()
     assert len(lines) == summary["operations"] + len(summary["faults"])
@@ -70,7 +71,6 @@ def _is_under_load(path: Path) -> bool:
         return False
 
 
-@pytest.mark.extended
 def test_sigterm_writes_and_checks_the_partial_history(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "paxoskv", "verify", "--duration", "600", "--out", str(tmp_path / "out"), "--json"]
     with started([*command, "--faults", "pause"], stdout=subprocess.PIPE) as process:
@@ -134,7 +134,6 @@ def signalled(out: Path, number: int, when: str) -> str:
         (signal.SIGINT, "signal_in(LocalCluster, 'stop_all')"),
     ],
 )
-@pytest.mark.slow
 def test_an_interrupted_check_can_be_rerun_from_the_history(tmp_path: Path, number: int, when: str) -> None:
     history = tmp_path / "out" / run.HISTORY_NAME
     assert f"paxoskv check {history}" in signalled(tmp_path / "out", number, when)
@@ -142,7 +141,6 @@ def test_an_interrupted_check_can_be_rerun_from_the_history(tmp_path: Path, numb
     assert (tmp_path / "out" / run.TRACE_NAME).stat().st_size
 
 
-@pytest.mark.extended
 def test_a_truncated_history_is_never_left_behind(tmp_path: Path) -> None:
     """A truncated history could lack writes that its reads observed, and so appear not to be linearizable."""
     assert "paxoskv check" not in signalled(tmp_path / "out", signal.SIGINT, "signal_in(jsonl, 'write', 2)")
@@ -150,7 +148,6 @@ def test_a_truncated_history_is_never_left_behind(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("left", "is_external"), [("cluster", False), ("history.jsonl", True)])
-@pytest.mark.extended
 def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, is_external: bool, closed_port: int) -> None:
     options = ["--endpoints", f"127.0.0.1:{closed_port}"] if is_external else []
     (tmp_path / left).touch()
@@ -159,7 +156,6 @@ def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, is_externa
     assert "earlier run" in done.stderr
 
 
-@pytest.mark.slow
 def test_a_failed_start_leaves_no_directory(tmp_path: Path, closed_port: int) -> None:
     out = tmp_path / "verify"
     base_port = launcher.free_base_port(3)
@@ -186,7 +182,6 @@ def test_process_faults_are_refused_for_an_external_cluster(closed_port: int) ->
     assert "cannot be given kill" in done.stderr
 
 
-@pytest.mark.extended
 def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 1) as cluster:
         arguments = ("--endpoints", cluster.endpoints[0], "--duration", "2", "--out", str(tmp_path / "out"))
@@ -197,7 +192,6 @@ def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) ->
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_an_external_cluster_can_be_verified_twice_and_keeps_its_other_keys(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 3, "--fault-injection") as cluster:
         with paxoskv.sync.connect(cluster.endpoints) as kv:
@@ -216,7 +210,6 @@ def test_an_external_cluster_can_be_verified_twice_and_keeps_its_other_keys(tmp_
             assert "left in place" in done.stdout or "none caused" in done.stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [("--nodes", "4", "--replicas", "3"), ("--mode", "raft")], ids=["paxos", "raft"])
 def test_membership_changes_under_faults_are_linearizable(tmp_path, options):
     faults = "membership,kill,pause,partition"

@@ -183,7 +183,6 @@ async def test_files_may_be_copied_one_at_a_time(tmp_path, monkeypatch):
     reloading.cancel()
 
 
-@pytest.mark.extended
 async def test_a_certificate_is_accepted_once_it_becomes_valid(tmp_path):
     running, valid_from = start(install(tmp_path, leaf())), datetime.now(UTC) + timedelta(seconds=2)
     booted = start(install(tmp_path, leaf(start=valid_from, end=day(200))))
@@ -302,7 +301,6 @@ async def pair(tmp_path, monkeypatch):
 BOTH = (CA, OTHER_CA)
 
 
-@pytest.mark.extended
 async def test_the_old_ca_is_dropped_only_after_the_peers_have_left_it(pair):
     own, node = leaf(OTHER_CA), pair.nodes[0]
     assert await pair.give(1, leaf(), BOTH)
@@ -315,7 +313,6 @@ async def test_the_old_ca_is_dropped_only_after_the_peers_have_left_it(pair):
     assert len(node.dial_context.get_ca_certs()) == 1
 
 
-@pytest.mark.extended
 async def test_a_certificate_waits_until_the_peers_trust_its_ca(pair):
     own = leaf(OTHER_CA)
     assert await pair.give(0, leaf(), BOTH)
@@ -373,7 +370,6 @@ async def test_a_swap_stops_waiting_for_an_address_that_is_no_longer_dialed(pair
     assert pair.nodes[0].reload_error == ""
 
 
-@pytest.mark.extended
 async def test_held_files_are_built_once_and_probed_ever_less_often(pair, monkeypatch):
     monkeypatch.setattr(reload, "NodeCertificate", build := Mock(wraps=NodeCertificate))
     assert not await pair.give(0, leaf(OTHER_CA), BOTH)

@@ -127,7 +127,6 @@ async def test_a_certificate_is_bound_to_its_cluster_and_node(issue):
                     dialer.check_peer(transport, *claim)
 
 
-@pytest.mark.extended
 async def test_flow_control_and_half_close_work_through_tls(issue):
     node, data = NodeTls(issue(), Mock()), random.Random(1).randbytes(24 << 20)
     async with listening(lambda: node.accept_peer(EchoAtEnd)) as port:

@@ -67,7 +67,6 @@ def test_missing_files_and_directories_are_rejected(tmp_path: Path) -> None:
             list(reading.read(path))
 
 
-@pytest.mark.extended
 def test_progress_is_reported_for_long_files() -> None:
     progress: list[int] = []
     list(reading.parse([BEGIN, *[START] * 25_000], "here", progress.append))
