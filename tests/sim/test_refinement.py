@@ -212,3 +212,7 @@ def test_a_restart_does_not_legitimise_a_refused_vote():
     acceptors.restart([tree], lambda _: (higher, 0, b""), NO_BALLOT)
     with pytest.raises(RefinementError, match="the reference never held"):
         acceptors.restart([tree], lambda _: (higher, packed, encoded), NO_BALLOT)
+
+
+def test_the_only_replica_may_journal_a_step_after_a_later_one() -> None:
+    assert run.Simulations("paxos", None, 100, replicas=3, moves=True).simulate(1792).failure is None

@@ -108,6 +108,8 @@ class Acceptors:
                 self._take_over(tree, packed, offer)
             else:
                 if version not in tree.proposals and tree.is_alone(self._node, self._epoch):
+                    if version < before.version and tree.is_overtaken(self._node, self._epoch, version):
+                        continue  # The acceptor keeps its later vote.
                     promises = {self._node: self._own_promise(tree, version.ballot)}
                     tree.propose(self._node, self._epoch, packed, encoded, promises)
                 acceptor.accept(tree.vote_for(packed, encoded))

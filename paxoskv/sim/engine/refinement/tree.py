@@ -104,12 +104,22 @@ class Tree:
         """Whether the node is the key's only replica."""
         return self._placements[epoch].replicas(self.key).nodes == (node,)
 
+    def is_overtaken(self, node: int, epoch: int, version: Version) -> bool:
+        """Whether a later step of the ballot has reached the only replica's acceptor first.
+
+        Such a node sends no Accepts, so its steps appear in the order of its journal, not of their proposal. The later
+        step's check has covered this one's writes.
+        """
+        tail = self._tails.get(version.ballot)
+        is_late = tail is not None and version < tail.vote.version
+        return is_late and version.ballot.node == node and self.is_alone(node, epoch)
+
     def is_new_proposal(self, node: int, epoch: int, version: Version) -> bool:
         """Whether an Accept of this version adds a proposal. A take-over is added by the vote that confirms it."""
         first = Version(version.ballot, 1)
         if version.ballot in self._taken_over and version.ballot not in self._tails:
             self._drop_superseded_offer(first, epoch)
-        if version in self.proposals or version in self.offers:
+        if version in self.proposals or version in self.offers or self.is_overtaken(node, epoch, version):
             return False
         if version.ballot in self._taken_over and not any(self._votes[version.ballot].values()):
             raise self.error(f"(P4) node {node} proposes {show(version)} before a peer has voted for {show(first)}")
