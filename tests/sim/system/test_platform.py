@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from paxoskv.sim.system.loop import DeviceDelay
+from paxoskv.sim.system.network import _UNSENT_LIMIT
 from paxoskv.sim.system.scenario import draw
 from paxoskv.sim.system.world import World
 from paxoskv.wire.net.machine import current_machine
@@ -279,7 +280,7 @@ def test_a_thin_link_carries_a_large_write_gradually_and_lets_small_ones_pass(wo
     async def client(loop):
         (reader, writer), (small_reader, small_writer) = await dial(world), await dial(world)
         network.limit_bandwidth(thin_host, 2e6)
-        writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 100_000)
+        writer.get_extra_info("socket").setsockopt(*_UNSENT_LIMIT, 100_000)
         began = loop.time()
         writer.write(data)
         writer.write_eof()
