@@ -215,4 +215,6 @@ def test_a_restart_does_not_legitimise_a_refused_vote():
 
 
 def test_the_only_replica_may_journal_a_step_after_a_later_one() -> None:
-    assert run.Simulations("paxos", None, 100, replicas=3, moves=True).simulate(1792).failure is None
+    report = run.Simulations("paxos", None, 100, replicas=3, moves=True).simulate(1792)
+    assert report.failure is None
+    assert any(name.endswith("exempt: overtaken steps") for name in report.marks)

@@ -109,6 +109,7 @@ class Acceptors:
             else:
                 if version not in tree.proposals and tree.is_alone(self._node, self._epoch):
                     if version < before.version and tree.is_overtaken(self._node, self._epoch, version):
+                        self._counts["exempt: overtaken steps"] += 1
                         continue  # The acceptor keeps its later vote.
                     promises = {self._node: self._own_promise(tree, version.ballot)}
                     tree.propose(self._node, self._epoch, packed, encoded, promises)
