@@ -60,6 +60,7 @@ help:
 	@echo "make test-machine  follow the systemd guide and cut the power on an emulated machine; needs root and qemu"
 	@echo "make docs          build the manual as a searchable site; open site/index.html"
 	@echo "make test-docs     build the site, then check its links and its search in a browser"
+	@echo "make lint-js       lint the dashboard; needs Node.js"
 	@echo "make fuzz          fuzz each parser for ten minutes"
 	@echo "make sim           run 2,000 simulations with faults, on all cores"
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"

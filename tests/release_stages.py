@@ -128,10 +128,10 @@ def main():
     try:
         failed = run(names or [*known], lambda name: _current_stages()[name])
     except KeyboardInterrupt:
-        print("\ninterrupted; `make test-release` resumes with this stage", file=sys.stderr)
+        print("\ninterrupted; run the same command again to resume with this stage", file=sys.stderr)
         return 130
     pending = [name for name, stage in _current_stages().items() if not has_passed(stage)]
-    print(f"not passed on the present files: {', '.join(pending)}" if pending else "every stage has passed")
+    print(f"stages still to pass: {', '.join(pending)}" if pending else "every stage has passed")
     return 1 if failed else 0
 
 

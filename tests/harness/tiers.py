@@ -179,6 +179,9 @@ class _Summary:
             say(f"the quick tests used {total_s:.0f} CPU seconds, which is {verdict} their budget of {QUICK_BUDGET_S}")
             new = [name for name in costs.keys() - listed if long_cases.is_long(costs[name], _UNLISTED_FACTOR)]
             for name in sorted(new, key=lambda name: -costs[name].cpu_s)[:_UNLISTED_SHOWN]:
-                say(f"long, but not listed ({costs[name].cpu_s:.1f} CPU seconds): {name}")
+                reason = (
+                    "needs a process or a costly fixture" if costs[name].is_heavy else f"{costs[name].wall_s:.1f} s"
+                )
+                say(f"long, but not listed ({reason}): {name}")
             if new or total_s > QUICK_BUDGET_S:
-                say("unless this machine is slow or busy, run `make record-times` to move the long cases out")
+                say("to move long cases out of this tier, run `make record-times` on an idle machine")
