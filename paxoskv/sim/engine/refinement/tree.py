@@ -107,8 +107,8 @@ class Tree:
     def is_overtaken(self, node: int, epoch: int, version: Version) -> bool:
         """Whether a later step of the ballot has reached the only replica's acceptor first.
 
-        Such a node sends no Accepts, so its steps appear in the order of its journal, not of their proposal. If the later
-        step lacks this one's writes, the check of their answers fails.
+        Such a node sends no Accepts, so its steps appear in the order of its journal, not of their proposal. If the
+        later step lacks this one's writes, the check of their answers fails.
         """
         tail = self._tails.get(version.ballot)
         is_late = tail is not None and version < tail.vote.version
