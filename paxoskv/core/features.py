@@ -3,6 +3,7 @@
 from typing import Final
 
 CLUSTER_MAP: Final = "cluster-map"
+GROUPED_RESENDS: Final = "grouped-resends"
 RETRYABLE_WRITES: Final = "retryable-writes"
 SCRIPT_RIGHTS: Final = "script-rights"
 TAKE_OVER: Final = "take-over"
@@ -13,7 +14,7 @@ WATCH: Final = "watch"
 
 BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 """The features of the oldest release that can be a peer."""
-ALL: Final = (*BASELINE, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS)
+ALL: Final = (*BASELINE, GROUPED_RESENDS, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS)
 """The features that turn on by themselves."""
 ON_DEMAND: Final = (SCRIPT_RIGHTS,)
 """These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""

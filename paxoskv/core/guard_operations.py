@@ -14,6 +14,7 @@ from paxoskv.core.message import Key
 
 Version = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 NodeId = Annotated[int, Meta(gt=0, lt=256)]
+_RETRY_HEADER_BYTES: Final = 17  # `core.retry` depends on this module, and so cannot be imported.
 
 
 class Write(Struct, frozen=True, gc=False, array_like=True):
@@ -28,7 +29,7 @@ class Write(Struct, frozen=True, gc=False, array_like=True):
 class Receipt(Struct, frozen=True, gc=False, array_like=True):
     """The outcome of a group's member, on its way to the result table of that member's own anchor (X25)."""
 
-    retry: Annotated[bytes, Meta(min_length=17)]
+    retry: Annotated[bytes, Meta(min_length=_RETRY_HEADER_BYTES)]
     """The member's `Operation.retry`."""
     has_written: bool
     outcome: bytes
@@ -56,6 +57,8 @@ class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=0):
     """Whether a refusal queues the node."""
     ids: tuple[bytes, ...] = ()
     """The operation ids of a group's members whose own anchor is this key (X24)."""
+    reports_used_ids: bool = False
+    """Each id is followed by its `resent` byte, and is checked by itself. It needs `features.GROUPED_RESENDS`."""
 
 
 class Commit(Struct, frozen=True, gc=False, array_like=True, tag=1):
@@ -119,6 +122,8 @@ def try_decode(argument: object) -> GuardOperation | None:
         request = _DECODER.decode(argument) if type(argument) is bytes else None
         if type(request) is Commit:
             check_decision(request.decision)
+        elif type(request) is Acquire and request.reports_used_ids and {*map(len, request.ids)} - {_RETRY_HEADER_BYTES}:
+            return None
     except (msgspec.DecodeError, RecursionError):
         return None
     return request

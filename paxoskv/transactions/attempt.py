@@ -8,7 +8,7 @@ from bisect import insort
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from paxoskv.core import guard, guard_operations
+from paxoskv.core import guard, guard_operations, receipts
 from paxoskv.core.guard import Decision
 from paxoskv.core.guard_operations import Acquire, Commit, GuardOperation, Release, Reserve
 from paxoskv.core.operations import GET, GUARD, ID_USED, LOCKED, OK, Operation
@@ -38,6 +38,7 @@ class GroupNeeds(NamedTuple):
     """The operation ids to check (X24)."""
     spare_versions: Mapping[bytes, int]
     """How many versions to reserve beyond the lock's name (X26)."""
+    reports_used_ids: bool = False
 
 
 _NO_NEEDS: Final = GroupNeeds({}, {})
@@ -65,7 +66,8 @@ class Attempt:
         """The locked keys. Between the rounds of `lock_all` they are a prefix of the transaction's keys."""
         self.reserved: dict[bytes, list[int]] = {}
         """The ascending versions that were reserved under a key's lock."""
-        self.keys_with_used_ids: set[bytes] = set()
+        self.used_ids: dict[bytes, Mapping[bytes, Result | None]] = {}
+        """By key: the ids that must not commit here. Their results are None without `reports_used_ids`."""
         self.refused: set[bytes] = set()
         """The keys that `try_lock_all` has asked for in vain."""
         self.read_bytes = 0
@@ -156,7 +158,7 @@ class Attempt:
 
     def _acquire(self, keys: list[bytes], waits: bool) -> Routine[Result | None]:
         """Run one round of Acquires, and return any error. With `waits`, a refusal of the first key queues the node."""
-        services, (ids, spare_versions) = self._services, self._needs
+        services, (ids, spare_versions, reports) = self._services, self._needs
         work = services.probes.work
         anchor, anchor_name = (self._anchor, self.name) if self.states else (b"", 0)
         reads, deadline = self._transaction.reads, self._transaction.operation.deadline
@@ -164,7 +166,7 @@ class Attempt:
         for key in keys:
             is_first = not operations
             request = Acquire(
-                anchor, anchor_name, self._task.attempt, key in reads, waits and is_first, ids.get(key, ())
+                anchor, anchor_name, self._task.attempt, key in reads, waits and is_first, ids.get(key, ()), reports
             )
             operations.append(Operation(GUARD, key, guard_operations.encode(request), None, deadline))
             work[key, UNNAMED] = self._task
@@ -190,12 +192,14 @@ class Attempt:
         return failure
 
     def _record_lock(self, key: bytes, result: Result) -> None:
+        if result.status == ID_USED and self._needs.reports_used_ids:
+            result, self.used_ids[key] = receipts.split_report(result)
+        elif result.status == ID_USED:
+            self.used_ids[key] = dict.fromkeys(self._needs.ids[key])
         name, value = guard.granted(result)
         self.states[key] = KeyState(value, result.version, result.expires_at, name)
         self.read_bytes += len(value or b"")
         self._services.probes.work[key, name] = self._task
-        if result.status == ID_USED:
-            self.keys_with_used_ids.add(key)
 
     def _await_turn(self, key: bytes) -> Routine[Result | None]:
         services = self._services

@@ -65,7 +65,7 @@ class Committer:
             result = yield from attempt.commit(request, retry, self._transaction.operation.deadline)
             if result.status in (COMMITTED, UNCHANGED, VALUE_UNAVAILABLE):
                 if result.version != request.name:
-                    return Verdict(self._result_of_other_copy(result))
+                    return Verdict(result_of_other_copy(self._transaction, result))
                 if retry and not resends and not self._is_clients:
                     services.ids.acknowledge(anchor, retry)
                 services.probes.announce_turn(result.expires_at, anchor)
@@ -113,16 +113,17 @@ class Committer:
         stored = self._transaction.stored_form(outcome) if self._is_clients else b""
         return outcome, decision, Commit(attempt.name, write, encoded, stored)
 
-    def _result_of_other_copy(self, result: Result) -> Result:
-        """Return the client's result, given what another copy of the transaction has stored (X10)."""
-        (_FINDS_OTHER_COPY if result.version else _FINDS_RECEIPT).hit()
-        digest, stored = self._transaction.digest, result.value
-        assert type(stored) is bytes
-        if result.status == VALUE_UNAVAILABLE:
-            if stored[0] not in (COMMITTED, UNCHANGED):
-                return ID_REUSED
-            # The client may issue a transaction that has changed nothing again.
-            return Result(VALUE_UNAVAILABLE, bytes((OK if stored[0] == COMMITTED else CONDITION_FAILED,)), 0)
-        if len(stored) <= len(digest) or not stored.startswith(digest):
+
+def result_of_other_copy(transaction: Transaction, result: Result) -> Result:
+    """Return the client's result, given what another copy of the transaction has stored (X10)."""
+    (_FINDS_OTHER_COPY if result.version else _FINDS_RECEIPT).hit()
+    digest, stored = transaction.digest, result.value
+    assert type(stored) is bytes
+    if result.status == VALUE_UNAVAILABLE:
+        if stored[0] not in (COMMITTED, UNCHANGED):
             return ID_REUSED
-        return Result(stored[len(digest)], stored[len(digest) + 1 :], 0)
+        # The client may issue a transaction that has changed nothing again.
+        return Result(VALUE_UNAVAILABLE, bytes((OK if stored[0] == COMMITTED else CONDITION_FAILED,)), 0)
+    if len(stored) <= len(digest) or not stored.startswith(digest):
+        return ID_REUSED
+    return Result(stored[len(digest)], stored[len(digest) + 1 :], 0)

@@ -9,14 +9,14 @@ from typing import Final
 
 from paxoskv.core import transaction as requests
 from paxoskv.core.guard_operations import Receipt, Write
-from paxoskv.core.operations import OK, TRANSACTION, Operation
+from paxoskv.core.operations import COMMITTED, OK, TRANSACTION, UNCHANGED, Operation
 from paxoskv.core.probes import Probe
 from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
-from paxoskv.core.retry import ID_BYTES, TIMESTAMP_BYTES
+from paxoskv.core.retry import HEADER_BYTES, ID_BYTES, REFUSED, TIMESTAMP_BYTES, VALUE_UNAVAILABLE, refusal
 from paxoskv.core.transaction import READ_BYTES_MAX
 from paxoskv.transactions.attempt import Attempt, GroupNeeds
-from paxoskv.transactions.committer import Committer, Verdict
+from paxoskv.transactions.committer import Committer, Verdict, result_of_other_copy
 from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.queue import Queue
 from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, UNANSWERED, is_in_doubt
@@ -88,15 +88,16 @@ class GroupCommit:
         for member in self._group.members:
             transaction = member.transaction
             if retry := _id_of(transaction):
-                anchor, operation_id = transaction.keys[0], retry[:ID_BYTES]
-                # The Commit of a lone transaction refuses an id from the future (R13), and deduplicates a repeated one.
-                if retry[:TIMESTAMP_BYTES] > latest or operation_id in ids.get(anchor, ()):
+                # The Commit of a lone transaction refuses an id from the future (R13).
+                if retry[:TIMESTAMP_BYTES] > latest:
                     self._return(member, is_alone=True)
                     continue
-                ids[anchor] = (*ids.get(anchor, ()), operation_id)
+                anchor = transaction.keys[0]
+                ids[anchor] = (*ids.get(anchor, ()), retry[:HEADER_BYTES])
             for key in transaction.writes:
                 writers[key] = writers.get(key, 0) + 1
-        return GroupNeeds(ids, {key: count - 1 for key, count in writers.items() if count > 1})
+        spare_versions = {key: count - 1 for key, count in writers.items() if count > 1}
+        return GroupNeeds(ids, spare_versions, self._queue.groups_resends)
 
     def _combine(self) -> Transaction:
         """Return the group as one transaction without an id. It lasts as long as any member."""
@@ -121,10 +122,30 @@ class GroupCommit:
                 _MEETS_LOCK.hit()
                 member.is_contended = True
                 self._return(member)
-            elif keys[0] in attempt.keys_with_used_ids and _id_of(member.transaction):
-                _MEETS_COPY.hit()
-                self._return(member, is_alone=True)
+        self._remove_duplicates(attempt)
         return bool(self._members)
+
+    def _remove_duplicates(self, attempt: Attempt) -> None:
+        """Keep only the members whose ids are unused, and one copy of each (X24)."""
+        kept: set[tuple[bytes, bytes]] = set()
+        for member in [each for each in self._members if _id_of(each.transaction)]:
+            anchor, copy = member.transaction.keys[0], _id_of(member.transaction)[:HEADER_BYTES]
+            if copy in (used := attempt.used_ids.get(anchor, {})):
+                _MEETS_COPY.hit()
+                self._finish_duplicate(member, used[copy])
+            elif (anchor, copy[:ID_BYTES]) in kept:
+                self._return(member)  # The next group will find the other copy's receipt.
+            else:
+                kept.add((anchor, copy[:ID_BYTES]))
+
+    def _finish_duplicate(self, member: Member, found: Result | None) -> None:
+        """Answer a member with what its anchor's result table has for it."""
+        if found is not None and found.status in (COMMITTED, UNCHANGED, VALUE_UNAVAILABLE):
+            self._finish(member, result_of_other_copy(member.transaction, found))
+        elif found is not None and found.status == REFUSED:
+            self._finish(member, refusal(self._scheduler.wall_ms, found.version))
+        else:
+            self._return(member, is_alone=True)  # Its own Commit will tell (X10).
 
     def _evaluate(self, attempt: Attempt) -> Routine[Outcome]:
         """Evaluate the members in order. Those whose outcomes come later are evaluated at the same time."""

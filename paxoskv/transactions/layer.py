@@ -106,6 +106,7 @@ class TransactionLayer:
     def use_features(self, enabled: Collection[str]) -> None:
         """Take the cluster's durably enabled features, at startup and when they change."""
         self._coordinator.queue.allows_groups = features.TRANSACTION_GROUPS in enabled
+        self._coordinator.queue.groups_resends = features.GROUPED_RESENDS in enabled
 
     def use_map(self, cluster_map: ClusterMap) -> None:
         """Take the current map, by which transactions are grouped. An old one is safe."""

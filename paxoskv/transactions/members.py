@@ -2,7 +2,6 @@
 
 from collections.abc import Hashable
 
-from paxoskv.core.retry import ID_BYTES
 from paxoskv.transactions.scheduler import Task
 from paxoskv.transactions.transaction import Grouping, Transaction
 
@@ -25,7 +24,6 @@ class Member:
     )
 
     def __init__(self, transaction: Transaction) -> None:
-        retry = transaction.operation.retry
         self.transaction = transaction
         self.number = 0
         """Orders the members by their first arrival in the queue."""
@@ -34,8 +32,7 @@ class Member:
         """How many groups have failed to commit it, for any reason but a key that was in use."""
         self.is_contended = False
         """Whether it has found a key in use. Its group then waits for locks, so it must not delay unrelated ones."""
-        self.may_share = transaction.grouping is not Grouping.NEVER and not (retry and retry[ID_BYTES])
-        """A resend commits alone, so that at most one copy of a transaction is ever in a group (X24)."""
+        self.may_share = transaction.grouping is not Grouping.NEVER
         self.shards: Hashable = None
         """Equal for transactions that need the same shards."""
         self.ignores_other_shards = False

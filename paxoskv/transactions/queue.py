@@ -15,6 +15,7 @@ from typing import Final
 
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.results import Result
+from paxoskv.core.retry import ID_BYTES
 from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.results import KEY_BUSY
@@ -48,6 +49,8 @@ class Queue:
     ) -> None:
         """`run` commits a group, and may call its second argument to let the next one start early."""
         self.allows_groups = False
+        self.groups_resends = False
+        """Whether resends may join groups. A node of release 0.3.0 would check them like first copies (X24)."""
         self.placement: Placement | None = None
         """None means that all keys have the same replicas."""
         self._scheduler = scheduler
@@ -75,6 +78,8 @@ class Queue:
         """Queue a transaction. One that returns from a group keeps its seniority."""
         member.number = member.number or next(self._numbers)
         member.may_share &= self.allows_groups and member.attempts < _GROUP_ATTEMPTS_MAX
+        if (retry := member.transaction.operation.retry) and retry[ID_BYTES]:
+            member.may_share &= self.groups_resends
         if self.placement is not None and len(self.placement.groups) > 1:
             shards = [self.placement.replicas(key) for key in member.transaction.keys]
             # The anchor's shard counts separately, because its failure also keeps the other keys locked (X7).
