@@ -41,6 +41,13 @@ class _Duel(NamedTuple):
     """A preemption after this time starts a new duel."""
 
 
+class _OtherWrite(NamedTuple):
+    """The latest write of a forwarded key that came from another node."""
+
+    version: int
+    next_check_at: float
+
+
 class SenderHost(Protocol):
     """The part of the proposer that the sender uses."""
 
@@ -80,6 +87,7 @@ class ForwardSender:
         """Ballot and operations of each abandoned request whose late reply could still be useful."""
         self.forward_until: dict[bytes, float] = {}
         """Keys that were recently forwarded successfully, and until when to keep forwarding them."""
+        self._other_writes: dict[bytes, _OtherWrite] = {}
         self._duels: dict[bytes, _Duel] = {}
 
     @property
@@ -177,12 +185,30 @@ class ForwardSender:
         del self._pending[state.forward_number]
         state.stop_forwarding(False)
         state.drop_answered()
-        if not self._was_slow(state):
+        if not self._was_slow(state) and self._has_other_writers(state):
             context = self._context
             self.forward_until.pop(state.key, None)
             _make_room(self.forward_until, lambda until: until <= context.now)
             self.forward_until[state.key] = context.now + context.timeout(context.timing.keep_forwarding_s)
         self._host.schedule_or_close(state)
+
+    def _has_other_writers(self, state: KeyState) -> bool:
+        """Whether another node has written the key lately. The register is decoded only once in each period.
+
+        Otherwise a busy key would stay with the node that took it during a fault, and cost an extra hop for good.
+        """
+        context, last = self._context, self._other_writes.get(state.key)
+        if state.record is None or (last is not None and context.now < last.next_check_at):
+            return True
+        lineage = registers.decode(state.record.register).lineage
+        version = max([version for node, (_, version) in lineage.items() if node != context.node], default=0)
+        period_s = context.timeout(context.timing.keep_forwarding_s)
+        self._other_writes.pop(state.key, None)
+        if last is not None and last.version == version:
+            return False
+        _make_room(self._other_writes, lambda each: each.next_check_at + period_s <= context.now)
+        self._other_writes[state.key] = _OtherWrite(version, context.now + period_s)
+        return True
 
     def _was_slow(self, state: KeyState) -> bool:
         """Whether the owner was much slower than this node would be, and should not keep setting the key's pace."""
