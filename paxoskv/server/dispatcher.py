@@ -27,6 +27,7 @@ from paxoskv.server.lifecycle.resources import clients_max
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.server.peers.peers import Peers
+from paxoskv.transactions.caller import Caller
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import client as wire
 from paxoskv.wire.lock_queue import LOCK_QUEUES
@@ -241,13 +242,14 @@ class Dispatcher:
             self._blind_retries.update([each for each in operations if each.retry and not session.may_read(each.key)])
         self._driver.submit(operations)
 
-    def submit_transaction(self, operation: Operation, session: Session) -> None:
+    def submit_transaction(self, operation: Operation, session: Session, caller: Caller | None = None) -> None:
         """Check and execute a TRANSACTION operation. The result is delivered as for `submit`."""
         assert operation.kind == TRANSACTION
         if self.stats is not None:
             self.stats.record_start([operation])
         admitted = admit_transaction(self._context, self.policy, operation, session)
         if isinstance(admitted, Transaction):
+            admitted.caller = caller
             self._driver.begin(admitted)
         else:
             answer: tuple[Operation, Result] = (operation, admitted)

@@ -1,13 +1,14 @@
 """Runs the transactions of this node's clients, from admission to the answer."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from paxoskv.core import errors
 from paxoskv.core.limits import Capacity
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import HOLD_MS_MAX, HOLD_MS_MIN, READ_BYTES_MAX
 from paxoskv.transactions.attempt import Attempt, round_keys_max
+from paxoskv.transactions.caller import Caller
 from paxoskv.transactions.committer import Committer, Verdict
 from paxoskv.transactions.group import GroupCommit
 from paxoskv.transactions.members import Group, Member
@@ -17,7 +18,7 @@ from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, definite, is_erro
 from paxoskv.transactions.scheduler import Routine, Task
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.snapshots import read_without_locks
-from paxoskv.transactions.transaction import Outcome, Transaction, too_large
+from paxoskv.transactions.transaction import Grouping, Outcome, Transaction, too_large
 
 
 @dataclass(eq=False, slots=True)
@@ -25,6 +26,7 @@ class _Hold:
     """Locks that wait for a client's next request."""
 
     task: Task
+    member: Member
     successor: Transaction | None = None
 
 
@@ -41,7 +43,7 @@ class Coordinator:
         self._capacity = capacity
         self._keys = 0
         self._bytes = 0
-        self._holds: dict[tuple[int, tuple[bytes, ...]], _Hold] = {}
+        self._holds: dict[int, _Hold] = {}
 
     def begin(self, transaction: Transaction) -> None:
         """Start a transaction, or refuse it if the node has too many."""
@@ -50,11 +52,14 @@ class Coordinator:
             self._scheduler.answer(transaction.operation, OVERLOADED)
             return
         self._count(transaction, 1)
-        hold = self._holds.pop((transaction.hold, transaction.keys), None) if transaction.hold else None
-        if hold is not None:
-            hold.successor = None if transaction.begins_hold else transaction
+        if (hold := self._holds.pop(transaction.hold, None)) is not None:
             self._scheduler.wake(hold.task)
         if hold is not None and not transaction.begins_hold:
+            if transaction.keys == hold.member.transaction.keys:
+                hold.successor = transaction
+            else:
+                # It needs other locks. At the end of the queue, it would find that its reads are out of date.
+                self.queue.add(Member(transaction, hold.member.number))
             return
         may_skip_hold = transaction.holds_only_if_needed and not self.queue.is_in_use(transaction.keys)
         if transaction.is_read_only and (may_skip_hold or not transaction.begins_hold):
@@ -85,6 +90,10 @@ class Coordinator:
     def _run(self, group: Group, release: Callable[[], None]) -> Routine[None]:
         if len(group.members) > 1:
             yield from GroupCommit(self._services, self.queue, group, self._answer_member).run(release)
+        elif self._has_lost_caller(transaction := group.members[0].transaction):
+            # To the client, this is a hold that has lapsed at once.
+            read = replace(transaction, hold=0, begins_hold=False, grouping=Grouping.IMMEDIATE)
+            self.queue.add(Member(read))
         else:
             yield from self._run_alone(group.members[0], release)
 
@@ -100,7 +109,7 @@ class Coordinator:
                 verdict = yield from self._evaluate_and_commit(transaction, attempt, committer)
             elif (held := (yield from self._read_held(transaction, attempt))) is None:
                 verdict = Verdict(None)
-            elif (successor := (yield from self._hold(transaction, held))) is None:
+            elif (successor := (yield from self._hold(member, held))) is None:
                 release()
                 yield from attempt.abort()
                 return
@@ -137,6 +146,11 @@ class Coordinator:
 
     # Holds.
 
+    def _has_lost_caller(self, transaction: Transaction) -> bool:
+        """Whether the transaction asks for a hold that its client is not there to use."""
+        caller = transaction.caller
+        return transaction.begins_hold and caller is not None and caller.holds_end_at <= self._scheduler.now
+
     def _read_held(self, transaction: Transaction, attempt: Attempt) -> Routine[Result | None]:
         """Return the answer to the request that begins a hold, or None if the attempt has been aborted."""
         is_intact = len(transaction.keys) == 1 or (yield from attempt.is_intact())
@@ -144,15 +158,20 @@ class Coordinator:
             return is_intact
         return result_of((yield from self._services.evaluate(transaction, attempt.states))) if is_intact else None
 
-    def _hold(self, transaction: Transaction, result: Result) -> Routine[Transaction | None]:
+    def _hold(self, member: Member, result: Result) -> Routine[Transaction | None]:
         """Answer the request that begins a hold, and return the one that takes it over, if that comes in time."""
+        scheduler, transaction = self._scheduler, member.transaction
+        name, caller = transaction.hold, transaction.caller or Caller()
         self._answer(transaction, result)
-        name = (transaction.hold, transaction.keys)
         if is_error(result) or name in self._holds:
             return None
         self._services.counters["holds"] += 1
-        hold = self._holds[name] = _Hold(self._scheduler.current)
-        until = self._scheduler.now + min(max(transaction.hold_s, HOLD_MS_MIN / 1000), HOLD_MS_MAX / 1000)
-        if not (yield from self._scheduler.wait(lambda: self._holds.get(name) is not hold, until)):
-            del self._holds[name]
+        hold = self._holds[name] = _Hold(scheduler.current, member)
+        caller.record_hold(scheduler.now)
+        until = scheduler.now + min(max(transaction.hold_s, HOLD_MS_MIN / 1000), HOLD_MS_MAX / 1000)
+        while self._holds.get(name) is hold:
+            if scheduler.now < (ends_at := min(until, caller.holds_end_at)):
+                yield ends_at
+            else:
+                del self._holds[name]
         return hold.successor

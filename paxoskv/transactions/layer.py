@@ -174,7 +174,7 @@ class TransactionLayer:
                 self._probes.receive(node, notes)
         scheduler.run()
         output = Output(scheduler.operations, self._probes.take_notes(), scheduler.answers)
-        scheduler.operations, scheduler.answers = [], []
+        scheduler.operations, scheduler.answers, scheduler.answer_bytes = [], [], 0
         self.is_active = scheduler.task_count > 0
         return output
 

@@ -23,9 +23,9 @@ class Member:
         "transaction",
     )
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, transaction: Transaction, number: int = 0) -> None:
         self.transaction = transaction
-        self.number = 0
+        self.number = number
         """Orders the members by their first arrival in the queue."""
         self.is_answered = False
         self.attempts = 0

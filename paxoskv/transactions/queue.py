@@ -34,6 +34,8 @@ _HEAD_START_ROUNDS: Final = 16
 _HEAD_START_S: Final = 0.025
 # It also ends once one result has taken this long, because operations that time out raise the average round.
 _STALL_S: Final = 0.25
+# Each further member adds another head start, up to this much.
+_EXTRA_HEAD_START_S_MAX: Final = 1.0
 
 
 class Queue:
@@ -139,19 +141,28 @@ class Queue:
 
     def _release_unclaimed(self) -> None:
         """A group may wait for a lock that those behind it do not need."""
-        claimed, now = self._claims.by_key, self._scheduler.now
-        since = now - max(_HEAD_START_S, _HEAD_START_ROUNDS * self._scheduler.latency_s)
-        for key in list(self._lines):
+        for key, line in list(self._lines.items()):
             group = self._users.get(key)
-            if group is None or group.task is None or group.task in claimed.get(key, ()):
+            if group is None or group.task is None or group.task in self._claims.by_key.get(key, ()):
                 continue
-            if group.formed_at <= since or group.task.stalled_since <= now - _STALL_S:
+            if any(self._is_stuck(group, member) for _, member in line):
                 del self._users[key]
                 for _, member in self._lines.pop(key):
                     member.ignores_other_shards = True
                     if member.shards != group.shards:
                         member.overtaken = _OVERTAKEN_MAX  # Each further stuck group would displace it again.
                     self._arrived.append(member)
+
+    def _is_stuck(self, group: Group, waiter: Member) -> bool:
+        """Whether a running group has used up its head start on a waiting member."""
+        assert group.task is not None
+        now = self._scheduler.now
+        head_start_s, stall_s = max(_HEAD_START_S, _HEAD_START_ROUNDS * self._scheduler.latency_s), _STALL_S
+        if waiter.shards == group.shards:
+            # Giving way splits the waiters into small groups, each of which needs its own turn among the nodes.
+            extra_s = min((len(group.members) - 1) * head_start_s, _EXTRA_HEAD_START_S_MAX)
+            head_start_s, stall_s = head_start_s + extra_s, stall_s + extra_s
+        return group.formed_at <= now - head_start_s or group.task.stalled_since <= now - stall_s
 
     def _form_groups(self) -> None:
         """Place the new members, and the oldest of those whose key has been freed."""
@@ -175,6 +186,8 @@ class Queue:
         met = {users[key]: key for key in keys if key in users}
         if member.ignores_other_shards:
             met = {group: key for group, key in met.items() if group.shards == member.shards}
+        if member.timer is not None and kind is not Grouping.NEVER:
+            met = {group: key for group, key in met.items() if not self._may_follow(group, member)}
         if not met and not member.is_contended and (unrelated := self._open.get((kind, member.shards))):
             if self._can_unite([unrelated], member, kind):
                 self._unite([unrelated], member)
@@ -192,6 +205,16 @@ class Queue:
         if kind is not Grouping.NEVER and not group.waits:
             self._open[kind, group.shards] = group
         self._unite([group], member)
+
+    def _may_follow(self, group: Group, member: Member) -> bool:
+        """Whether a member that has waited for one group may start although this one still runs on another key.
+
+        Otherwise small groups on different hot keys would keep overlapping in time, and never merge.
+        """
+        if group.task is None:
+            return False
+        is_alike = (group.kind, group.shards) == (member.transaction.grouping, member.shards)
+        return member.overtaken >= _OVERTAKEN_MAX or (is_alike and not self._is_stuck(group, member))
 
     def _can_unite(self, groups: list[Group], member: Member, kind: Grouping) -> bool:
         transaction, waits = member.transaction, groups[0].waits or member.is_contended

@@ -66,12 +66,14 @@ class Scheduler:
         """Operations for the engine, in order."""
         self.answers: list[tuple[Operation, Result]] = []
         """Results for clients."""
+        self.answer_bytes = 0
+        """The size of the values that the layer has added to `answers`."""
         self.ready: deque[Task] = deque()
         self.latency_s = 0.0
         """A moving average of the time that the engine needs for a batch."""
         self.task_count = 0
         self.read_bytes = 0
-        """The size of the values that all transactions have read and still need."""
+        """The size of the values that all transactions have read or computed, and still need."""
         self._current: Task | None = None
         self._timers: list[tuple[float, int, Task]] = []
         self._timer_number = 0
@@ -190,4 +192,5 @@ class Scheduler:
     def answer(self, operation: Operation, result: Result) -> None:
         """Answer a client's operation."""
         operation.done = True
+        self.answer_bytes += len(result.value) if type(result.value) is bytes else 0
         self.answers.append((operation, result))

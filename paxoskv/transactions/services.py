@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from paxoskv.core import errors
 from paxoskv.core.retry import WriteIds
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
@@ -14,6 +15,7 @@ from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
 
 _SMALL_BYTES: Final = 8 * 1024
+_NO_ROOM: Final = b"the node has no memory for the transaction's results; nothing was changed, retry later"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,11 @@ class Services:
                 self.wake_driver()
 
         transaction.evaluate(states, finish)
+        if outcomes and (size := len(outcomes[0].value)) > _SMALL_BYTES:
+            # A port can refuse a reply only once it has it, and one iteration may produce thousands.
+            if self.scheduler.read_bytes + self.scheduler.answer_bytes - task.read_bytes > self.read_bytes_max:
+                return [Outcome(errors.Overloaded.status, _NO_ROOM)]
+            self.scheduler.retain(task.read_bytes + size)
         return outcomes
 
     def await_evaluation(self, outcomes: list[Outcome], deadline: float) -> Routine[None]:

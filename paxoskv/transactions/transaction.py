@@ -9,6 +9,7 @@ from paxoskv.core import errors
 from paxoskv.core.guard_operations import Receipt, Write
 from paxoskv.core.operations import Operation
 from paxoskv.core.result_table import OUTCOME_BYTES_MAX
+from paxoskv.transactions.caller import Caller
 
 _SPLIT: Final = "split it into smaller ones"
 
@@ -85,6 +86,8 @@ class Transaction:
     grouping: Grouping = Grouping.NEVER
     writes: Collection[bytes] = ()
     """The keys that the evaluation may write, for which a group reserves versions."""
+    caller: Caller | None = None
+    """The connection of a native client."""
 
     def stored_form(self, outcome: Outcome) -> bytes:
         """Return what the result table keeps of an outcome (X10)."""

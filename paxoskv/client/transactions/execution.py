@@ -28,7 +28,7 @@ _RELEASE_S: Final = 1.0
 
 
 class Hold(NamedTuple):
-    """Keys that a node keeps locked for a moment, for this client's next transaction on the same keys (X17)."""
+    """Keys that a node keeps locked for a moment, for this client's next transaction (X17)."""
 
     number: int
     keys: tuple[bytes, ...]

@@ -19,6 +19,7 @@ from paxoskv.client.results import Entry
 from paxoskv.client.store import Owner
 from paxoskv.client.transactions.execution import Hold, begin_hold, check_counts, execute, read_snapshot, release_hold
 from paxoskv.client.transactions.workspace import Transaction, Workspace
+from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, ConditionFailed, Contended, OutOfLimits, PaxosKVError, PermissionDenied
 from paxoskv.core.transaction import CHECK, HOLD_MS_MAX, HOLD_MS_MIN, KEYS_MAX, READ_BYTES_MAX, Action
 from paxoskv.wire.net.machine import current_machine
@@ -182,8 +183,8 @@ class Transact:
             used = {action.key for action in actions}
             if used.issubset(self._hold.keys):
                 actions += [Action(CHECK, key) for key in self._hold.keys if key not in used]
-            else:
-                self._release_hold()
+            elif not self._client._router.has_feature(features.GROUPED_RESENDS):
+                self._release_hold()  # An earlier release passes a hold on only to a request with the same keys.
         hold, self._hold = self._hold, None
         try:
             await execute(self._client, actions, dict(enumerate(fences)), self._timeout, wants_results=False, hold=hold)

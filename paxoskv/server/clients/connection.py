@@ -19,6 +19,7 @@ from paxoskv.server.clients.call_runner import CallRunner
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.transactions.caller import Caller
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.client import Answer
@@ -67,6 +68,7 @@ class ClientConnection(asyncio.Protocol):
         self._node_hello: wire.NodeHello | None = None
         self._version = 0
         self._session = dispatcher.open_session("")
+        self._caller = Caller()
         self._gate = LoginGate(self._session, self._socket)
         self._calls = CallRunner(context, dispatcher, self._session, self._socket.write)
         self._stall_timer: asyncio.TimerHandle | None = None
@@ -91,6 +93,7 @@ class ClientConnection(asyncio.Protocol):
         self._on_closed(self)
         self._socket.detach()
         self._gate.cancel()
+        self._caller.record_close()
         self._calls.shut_down()
         if self._stall_timer is not None:
             self._stall_timer.cancel()
@@ -108,6 +111,7 @@ class ClientConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._gate.record_input(len(data), self._goodbye)
+        self._caller.record_input()
         try:
             for body in self._frames.feed(data):
                 self._receipt_at = 0.0
@@ -263,7 +267,7 @@ class ClientConnection(asyncio.Protocol):
             operations = [operation for operation in operations if operation.kind != TRANSACTION]
         self._dispatcher.submit(operations, self._session)
         for operation in transactions:
-            self._dispatcher.submit_transaction(operation, self._session)
+            self._dispatcher.submit_transaction(operation, self._session, self._caller)
         self._throttle()
 
     def _refuse_ttls(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:
