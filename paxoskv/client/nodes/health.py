@@ -3,7 +3,7 @@
 | State | Begins when | Ends when | New calls go to the node |
 | --- | --- | --- | --- |
 | UP | A handshake is verified | Another state begins | First |
-| SLOW | A hedge overtakes it, or it reports no quorum | A trial call is prompt | As trials, or if none is UP |
+| SLOW | A hedge overtakes it, or it has no quorum | `probation`, then a prompt call | As trials, or if none is UP |
 | | It is far slower than the others, and neither the leader nor the user's choice | The same | The same |
 | | A probe has waited _BACKLOG_S behind a transfer | The probe is answered | If none is UP |
 | SILENT | A probe or an overdue call gets no byte in answer | Any byte arrives | Reads, if none is UP or SLOW |
@@ -21,13 +21,13 @@ is extended by the slack of a transfer that was under way (see `probes`).
 | _SILENCE_S_MAX | The connection is closed. TCP does not report a host that has lost power |
 """
 
-import asyncio
 import enum
 import math
 from collections.abc import Callable
 from typing import Final
 
 from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.probation import Probation
 from paxoskv.wire.net.machine import Machine, current_machine
 
 CHECK_S: Final = 0.1
@@ -47,9 +47,6 @@ _SLOW_TIMES: Final = 3.0
 _SLOW_S: Final = 0.005
 # An idle node's latest sample stands for it this long.
 _TURN_S_MAX: Final = 60.0
-# The interval between trial calls doubles within these bounds.
-_TRIAL_S_MIN: Final = 0.05
-_TRIAL_S_MAX: Final = 1.0
 
 
 class State(enum.IntEnum):
@@ -65,7 +62,7 @@ class State(enum.IntEnum):
 class _Speed:
     """How one node serves reads, or writes."""
 
-    __slots__ = ("best_s", "is_on_trial", "last_at", "last_s", "slow_answers", "trial_at", "trial_s")
+    __slots__ = ("best_s", "is_on_trial", "last_at", "last_s", "probation", "slow_answers")
 
     def __init__(self) -> None:
         self.last_s = 0.0
@@ -74,9 +71,7 @@ class _Speed:
         self.best_s = math.inf
         self.is_on_trial = False
         self.slow_answers = 0
-        self.trial_s = 0.0
-        """The interval between trial calls while the node is SLOW, else 0."""
-        self.trial_at = 0.0
+        self.probation = Probation()
 
 
 class Health:
@@ -120,7 +115,7 @@ class Health:
 
     def is_slow(self, is_read: bool) -> bool:
         """Whether a node that is connected and not silent is SLOW."""
-        return self._is_backlogged or self._speeds[is_read].trial_s > 0
+        return self._is_backlogged or self._speeds[is_read].probation.is_active
 
     def is_stuck(self, is_read: bool, since: float) -> bool:
         """Whether the node is SLOW, and has given no call of this class its result since then.
@@ -252,31 +247,33 @@ class Health:
         speed.slow_answers = speed.slow_answers + 1 if is_slow else 0
 
     def record_answer(self, is_read: bool, now: float) -> None:
-        """Record that the node has answered before any hedge did. That ends SLOW, unless its latency says otherwise."""
+        """Record that the node has answered before any hedge did. That ends SLOW if it is steady and fast."""
         speed = self._speeds[is_read]
         if speed.is_on_trial:
             # A transaction or a large call has served as the trial, and its latency is not comparable.
             speed.is_on_trial, speed.slow_answers = False, 0
-        if speed.slow_answers < _SLOW_ANSWERS:
-            speed.trial_s = 0.0
-        else:
+        if speed.slow_answers >= _SLOW_ANSWERS:
             self.mark_slow(is_read, now)
+        else:
+            speed.probation.record_prompt_answer(now)
 
     def mark_slow(self, is_read: bool, now: float) -> None:
         """Route reads or writes around the node, except for trial calls."""
         speed = self._speeds[is_read]
         speed.is_on_trial = False
-        if not speed.trial_s:
-            speed.trial_s, speed.trial_at = _TRIAL_S_MIN, now + _TRIAL_S_MIN
+        speed.probation.begin(now)
 
-    def take_trial(self, is_read: bool) -> bool:
+    def take_trial(self, connection: Connection, is_read: bool, late_s: float) -> bool:
         """Return True if a SLOW node is due for a trial call, which the caller should then send."""
-        speed, now = self._speeds[is_read], asyncio.get_running_loop().time()
-        if self._is_backlogged or now < speed.trial_at:
+        speed = self._speeds[is_read]
+        if self._is_backlogged:
             return False
-        speed.trial_s = min(2 * speed.trial_s, _TRIAL_S_MAX)
-        speed.trial_at, speed.is_on_trial, self.samples[is_read] = now + speed.trial_s, True, True
-        return True
+        if speed.probation.take_trial(connection, late_s):
+            speed.is_on_trial = self.samples[is_read] = True
+            return True
+        if connection.probes.unanswered:
+            self.watch(connection)
+        return False
 
 
 def _slack_s(connection: Connection) -> float:

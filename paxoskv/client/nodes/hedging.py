@@ -1,5 +1,6 @@
 """When a slow request gets a second copy on another node, and how many such copies are allowed."""
 
+import math
 from typing import Final
 
 # Classes of request, which have separate latency estimates.
@@ -19,12 +20,19 @@ SAMPLE_EVERY: Final = 8
 _DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
 # The estimate before any reply, high enough not to hedge every first call across regions.
 _LATENCY_S_FIRST: Final = 0.05
+# The delay for one key is at most this many times the fastest of the recent samples. A node that stalls half of the time
+# would otherwise raise the delay above its stalls, and never be found SLOW.
+_RECENT_TIMES: Final = 12
+_RECENT_S: Final = 0.2
 # Enough for an application's calls in flight when a node fails. Under sustained overload, hedges add at most
 # _HEDGES_PER_REPLY to the load, plus a trickle that lets a stalled client recover. Hedges away from a stuck
 # node need no token (see `Health.is_stuck`).
 _BURST: Final = 512.0
 _HEDGES_PER_REPLY: Final = 0.05
 _HEDGES_PER_S: Final = 10.0
+_BACKOFF_TIMES: Final = 4
+_BACKOFF_S_MAX: Final = 4.0
+_BACKOFF_LASTS_S_MAX: Final = 1.0
 
 
 def transfer_s(size: int) -> float:
@@ -44,6 +52,10 @@ class Hedging:
         """The lowest latency of any class, which bounds the round trip to the nearest node. 0 before the first."""
         self._means = [_LATENCY_S_FIRST] * len(_DELAYS_S_MIN)
         self._deviations = [0.0] * len(_DELAYS_S_MIN)
+        self._recent_s = [math.inf, math.inf]
+        """For writes and reads: the fastest recent sample, which counts until `_recent_until`."""
+        self._recent_until = [0.0, 0.0]
+        self._backoff_s = self._backoff_until = 0.0
         self._tokens = _BURST
         self._credited = 0
         self._refilled_at = 0.0
@@ -53,14 +65,35 @@ class Hedging:
         """The time to allow for a probe's round trip. A hedge delay is at least twice a latency."""
         return max(min(self.delays_s) / 2, 1.5 * self.fastest_s, min(_DELAYS_S_MIN))
 
-    def record_latency(self, request_class: int, seconds: float) -> None:
+    def record_latency(self, request_class: int, seconds: float, now: float) -> None:
         """Add a sample. It is capped, so that one outage does not delay the reaction to the next."""
+        if self.backoff_s(now) and request_class != SCAN:
+            self.record_futile_hedge(seconds, now)  # This extends the backoff while the latency keeps rising.
         self.fastest_s = min(self.fastest_s or seconds, seconds)
         error = min(seconds, 2 * self.delays_s[request_class]) - self._means[request_class]
         self._means[request_class] += error / 8
         self._deviations[request_class] += (max(error, 0.0) - self._deviations[request_class]) / 8
         delay_s = 2 * self._means[request_class] + 8 * self._deviations[request_class]
+        if request_class in (WRITE, READ):
+            if seconds <= self._recent_s[request_class] or now > self._recent_until[request_class]:
+                self._recent_s[request_class], self._recent_until[request_class] = seconds, now + _RECENT_S
+            if not self.backoff_s(now):
+                delay_s = min(delay_s, _RECENT_TIMES * self._recent_s[request_class])
         self.delays_s[request_class] = max(delay_s, _DELAYS_S_MIN[request_class])
+        if (
+            request_class == WRITE
+        ):  # Under rising load, writes end, and so give their samples, long before transactions.
+            self.delays_s[TRANSACTION] = max(self.delays_s[TRANSACTION], delay_s)
+
+    def record_futile_hedge(self, waited_s: float, now: float) -> None:
+        """Record that a second node has not helped a call in this time. The whole cluster is then probably slow."""
+        backoff_s = min(_BACKOFF_TIMES * waited_s, _BACKOFF_S_MAX)
+        if backoff_s >= self.backoff_s(now):
+            self._backoff_s, self._backoff_until = backoff_s, now + min(2 * backoff_s, _BACKOFF_LASTS_S_MAX)
+
+    def backoff_s(self, now: float) -> float:
+        """Return how long any call must have waited for its next hedge. It is 0 unless hedges have been futile."""
+        return self._backoff_s if now < self._backoff_until else 0.0
 
     def take_token(self, now: float) -> bool:
         """Spend the budget for one hedge. Returns False if there is none."""

@@ -24,13 +24,13 @@ from paxoskv.client.nodes.connection import BATCH_CALLS, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.client.nodes.health import Health, State
-from paxoskv.client.nodes.hedging import READ, WRITE, Hedging
+from paxoskv.client.nodes.hedging import READ, SCAN, WRITE, Hedging
 from paxoskv.client.nodes.identity import ClusterPin, explain_unverified
 from paxoskv.client.nodes.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWindow
 from paxoskv.client.nodes.link import Hooks, Link
 from paxoskv.client.nodes.topology import Route, Topology
 from paxoskv.core.address import Address
-from paxoskv.core.cluster.quorum import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet, majority
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
 from paxoskv.core.retry import SEED_BITS, WriteIds
 from paxoskv.wire.net.machine import current_machine
@@ -222,6 +222,13 @@ class Router:
         """See `Topology.replicas`."""
         return self._topology.replicas(key)
 
+    def has_spare_replica(self, key: bytes) -> bool:
+        """Whether the key's replicas could lose another node. One that the client has never reached counts as up."""
+        if (replicas := self.replicas(key)) is None:
+            return True
+        up = [node for node in replicas.nodes if (link := self.link_to(node)) is None or link.usable]
+        return len(up) > majority(replicas.nodes)
+
     def has_feature(self, feature: str) -> bool:
         """See `Topology.has_feature`."""
         return self._topology.has_feature(feature)
@@ -265,21 +272,42 @@ class Router:
     def pick(self, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
         """Return the best verified link outside `avoid`, if there is one."""
         chosen = self._chosen_for(is_read)
-        if chosen is not None and chosen not in avoid and _is_due(chosen, chosen.state(is_read), is_read):
+        if chosen is not None and chosen not in avoid and self._is_due(chosen, chosen.state(is_read), is_read):
             return chosen
         route = self._topology.route(key)
         order = route.from_home(key) if is_read or not route.preferred else route.preferred
-        return first_available(order, avoid, is_read)
+        return self.first_available(order, avoid, is_read)
+
+    def first_available(self, links: Iterable[Link], avoid: Container[Link], is_read: bool) -> Link | None:
+        """Return the first link outside `avoid` that is in the best state, unless that is DOWN."""
+        best, best_state = None, State.DOWN
+        for link in links:
+            if link in avoid:
+                continue
+            if self._is_due(link, state := link.state(is_read), is_read):
+                return link
+            if state < best_state:
+                best, best_state = link, state
+        return best
+
+    def _is_due(self, link: Link, state: State, is_read: bool) -> bool:
+        """Whether a node gets the calls that it is first in line for."""
+        if state is not State.SLOW:
+            return state is State.UP
+        assert link.connection is not None
+        return link.health.take_trial(link.connection, is_read, self.hedging.delays_s[READ if is_read else WRITE] / 2)
 
     def _chosen_for(self, is_read: bool) -> Link | None:
         return self._chosen or (None if is_read else self._leader)
 
     def record_latency(self, link: Link, request_class: int, seconds: float, now: float) -> None:
         """Add a sample of a small request to the client's estimates, and to the node's if it wants one."""
-        self.hedging.record_latency(request_class, seconds)
+        is_read = request_class in (READ, SCAN)
+        # The stalls of a node that calls avoid would raise the delay until they were no longer hedged.
+        if not link.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in self.links]):
+            self.hedging.record_latency(request_class, seconds, now)
         if request_class not in (READ, WRITE):
             return
-        is_read = request_class == READ
         is_chosen = link is self._chosen_for(is_read)
         if self._topology.is_preferring and not is_chosen:
             link.health.record_turn(is_read, seconds, now)
@@ -391,24 +419,6 @@ class Router:
             link = self.link_to(leader)
             return link if link is not None and link.connection is not None else None
         return None
-
-
-def first_available(links: Iterable[Link], avoid: Container[Link], is_read: bool) -> Link | None:
-    """Return the first link outside `avoid` that is in the best state, unless that is DOWN."""
-    best, best_state = None, State.DOWN
-    for link in links:
-        if link in avoid:
-            continue
-        if _is_due(link, state := link.state(is_read), is_read):
-            return link
-        if state < best_state:
-            best, best_state = link, state
-    return best
-
-
-def _is_due(link: Link, state: State, is_read: bool) -> bool:
-    """Whether a node gets the calls that it is first in line for."""
-    return state is State.UP or (state is State.SLOW and link.health.take_trial(is_read))
 
 
 async def _wait(waiters: _Waiters, seconds: float) -> None:

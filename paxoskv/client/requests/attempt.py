@@ -27,6 +27,7 @@ from paxoskv.client.requests.kinds import Request
 
 # A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
 _UPLOAD_TIMES: Final = 3
+_PROBE_STEP_S_MAX: Final = 0.125
 
 
 class Limits(NamedTuple):
@@ -86,6 +87,8 @@ class Attempt:
             elif probe.answered_at < call_progress_at:
                 # Another copy's progress has postponed the next hedge. This one's queue may have resumed meanwhile.
                 self.probe, self._probe_at = None, now
+            if self.probe is None:
+                self._probe_at = _round_up(max(self._probe_at, now), (now - self.sent_at) / 4)
         if self.probe is None:
             if now < self._probe_at:
                 return self._probe_at
@@ -107,7 +110,7 @@ class Attempt:
     def on_overdue(self, now: float) -> None:
         """Mark a quiet node as silent. One that answers is asked again, since its queue may resume."""
         if self.probe is not None and self.probe.answered_at is not None:
-            self.probe = None
+            self.probe, self._probe_at = None, _round_up(now, (now - self.sent_at) / 4)
         elif now - self.connection.heard_at > (now - self.progress_at) / 2:
             self.link.health.mark_silent(self.connection)
 
@@ -153,3 +156,12 @@ class Attempt:
         if has_moved or request.is_large:
             since = (moved_at if has_moved else since) + probes.slack_s(moved_at)
         return since + self.limit_s / 2 + transfer_s(connection.incoming_bytes)
+
+
+def _round_up(time: float, step_s_max: float) -> float:
+    """Round the time of a further probe up to a multiple of a power of two.
+
+    Old attempts are thus probed rarely and together. Otherwise the probes for a long queue would keep its node busy.
+    """
+    step_s = min(math.ldexp(0.5, math.frexp(max(step_s_max, 0.001))[1]), _PROBE_STEP_S_MAX)
+    return math.ceil(time / step_s) * step_s

@@ -38,6 +38,7 @@ Reply = tuple[Any, ...]
 # A refused write is not retried with less time than this left.
 _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
+_BARE_QUORUM_PATIENCE_S: Final = 1.0
 # uvloop rounds timers to this, and would spin on a shorter one.
 _TICK_S: Final = 0.001
 # How long to wait for the copy that executed a write, when another reports only that it did.
@@ -51,6 +52,7 @@ class RetryingRequest:
     # Most calls never change these.
     _hedge_at = 0.0
     """The earliest time for the next hedge."""
+    _has_hedged_in_vain = False
     _error: PaxosKVError | None = None
     """The latest definite failure, raised if time runs out."""
     _stall: PaxosKVError | None = None
@@ -215,8 +217,11 @@ class RetryingRequest:
         self._doubt, self.answered_by = None, attempt.link
         if self._first and router.write_ids is not None and (self._copies is None or self._copies.may_acknowledge):
             router.write_ids.acknowledge(request.key, self._first)
-        if attempt is not self._attempts[0]:
+        # Nodes take turns on a contended key, so a copy may win by chance against one whose queue is moving.
+        if attempt is not self._attempts[0] and self._attempts[0].progress_at <= attempt.sent_at:
             self._attempts[0].link.health.mark_slow(self._is_read, self._loop.time())
+        if attempt is not self._attempts[-1] and not attempt.link.health.is_slow(self._is_read):
+            self._record_futile_hedge(self._loop.time())
         router.hedging.replies += 1
         attempt.link.health.answered_at[self._is_read] = attempt.connection.answered_at
         is_on_one_key = request.request_class in (READ, WRITE)
@@ -319,6 +324,9 @@ class RetryingRequest:
         if request.patience_s:
             # Contention raises the usual latency, but not that of a probe.
             limit_s, patience_s = 2 * hedging.probe_s + bytes_s, max(request.patience_s, limit_s)
+        if request.request_class == TRANSACTION and not self._router.has_spare_replica(request.key):
+            # Any other node would wait for the same replicas, and its copy would compete for the locks.
+            patience_s = max(patience_s, _BARE_QUORUM_PATIENCE_S)
         return Limits(_fit(limit_s, left), _fit(patience_s, left), _share_of(left) if request.is_large else 0.0)
 
     def _review(self, now: float) -> float:
@@ -328,14 +336,31 @@ class RetryingRequest:
             return self._deadline
         if len(router.links) == 1:
             return min(self._deadline, now + BACKOFF_S_MAX)  # The client may yet discover other nodes.
+        if now < (backoff_ends_at := self._backoff_ends_at(now)):
+            return min(backoff_ends_at, now + BACKOFF_S_MAX)
         times = self._review_attempts(now)
         if max(*times, self._hedge_at) <= now:
+            if len(attempts) > 1 and self._record_futile_hedge(now):
+                return self._review(now)
             self._hedge(now)
             # Further hedges come at growing intervals.
             wait_s = max(router.hedging.probe_s, min(now - attempts[0].progress_at, BACKOFF_S_MAX))
             self._hedge_at = now + min(wait_s, _share_of(self._deadline - now))
             times = self._review_attempts(now)
         return min([self._deadline, *[time for time in (*times, self._hedge_at) if time > now]])
+
+    def _backoff_ends_at(self, now: float) -> float:
+        """Return until when the call is neither probed nor hedged, because recent hedges have not helped."""
+        sent_at = self._attempts[-1].sent_at
+        return sent_at + _fit(self._router.hedging.backoff_s(now), self._deadline - sent_at)
+
+    def _record_futile_hedge(self, now: float) -> bool:
+        """Record, once for each small call, that its hedge has lost or is overdue. Returns whether it did so now."""
+        if self._has_hedged_in_vain or self._request.is_large or self._request.request_class == SCAN:
+            return False
+        self._has_hedged_in_vain = True
+        self._router.hedging.record_futile_hedge(now - self._attempts[0].progress_at, now)
+        return True
 
     def _review_attempts(self, now: float) -> list[float]:
         progress_at = max([attempt.progress_at for attempt in self._attempts])

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
 from paxoskv.client.nodes.link import Link
-from paxoskv.client.nodes.routing import Router, first_available
+from paxoskv.client.nodes.routing import Router
 from paxoskv.core import errors, operations
 from paxoskv.core.errors import NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import GET, PUT, Argument
@@ -129,7 +129,7 @@ class Sender:
     def _route(self, home: int | None, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
         if home is not None:
             links = self._router.links
-            return first_available(links[home:] + links[:home], avoid, is_read)
+            return self._router.first_available(links[home:] + links[:home], avoid, is_read)
         link = self._router.pick(key, avoid, is_read)
         if link is not None and not avoid and len(self._routes[is_read]) < _CACHED_ROUTES_MAX:
             self._routes[is_read][key] = link

@@ -1,0 +1,83 @@
+"""How long a SLOW node must be steady before the client returns to it.
+
+A throttled node answers most calls promptly, so one prompt call proves little. The client therefore probes the node
+while it routes calls around it, and returns only after a *period* without a late answer. All clients see the same
+stalls, so they stay away together. Probes cannot show every fault, so the period doubles after each relapse.
+
+After the period, the node gets *trial calls*, and the first prompt one ends the probation. All clients make them at the
+same moments of the nodes' time, because a hot key is slow for as long as its writers use different nodes.
+"""
+
+import math
+from typing import Final
+
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.probes import Probe
+
+_PERIOD_S_MIN: Final = 0.25
+_PERIOD_S_MAX: Final = 16.0
+# A node that becomes SLOW within this time of the client's return has relapsed.
+_RELAPSE_S: Final = 2.0
+_PROBE_INTERVAL_S: Final = 0.02
+# The first trial call and the later ones are due at multiples of these times.
+_FIRST_TRIAL_MS: Final = 250
+_LATER_TRIAL_MS: Final = 500
+
+
+class Probation:
+    """The probation of one node, for reads or for writes. Times are the event loop's."""
+
+    def __init__(self) -> None:
+        self.is_active = False
+        self._period_s = _PERIOD_S_MIN
+        self._trial_at = -math.inf
+        self._steady_since = self._ended_at = -math.inf
+        self._probe: Probe | None = None
+
+    def begin(self, now: float) -> None:
+        """Record that the node has become SLOW, unless it already is."""
+        if self.is_active:
+            return
+        is_relapse = now < self._ended_at + _RELAPSE_S
+        self._period_s = min(2 * self._period_s, _PERIOD_S_MAX) if is_relapse else _PERIOD_S_MIN
+        self.is_active, self._steady_since, self._probe, self._trial_at = True, now, None, now
+
+    def record_prompt_answer(self, now: float) -> None:
+        """End the probation if the node has been steady."""
+        if self.is_active and self._is_steady(now):
+            self.is_active, self._ended_at = False, now
+
+    def take_trial(self, connection: Connection, late_s: float) -> bool:
+        """Return True if a trial call is due. Until then, probe: an answer that is `late_s` overdue is a stall.
+
+        Each call that avoids the node asks this, so an idle client sends nothing, and probes never outnumber calls.
+        """
+        now = connection.loop.time()
+        self._observe(connection, late_s, now)
+        if not self._is_steady(now):
+            self._trial_at = _next_multiple(connection, self._steady_since + self._period_s, _FIRST_TRIAL_MS)
+        if now < self._trial_at:
+            return False
+        # The margin keeps a corrected estimate of the time from repeating this trial.
+        self._trial_at = _next_multiple(connection, now + _PROBE_INTERVAL_S, _LATER_TRIAL_MS)
+        return True
+
+    def _is_steady(self, now: float) -> bool:
+        """Whether no stall has been seen for a whole period."""
+        return now >= self._steady_since + self._period_s
+
+    def _observe(self, connection: Connection, late_s: float, now: float) -> None:
+        """Judge the last probe, and send the next when it is due."""
+        probe = self._probe
+        if probe is not None and (probe.answered_at is not None or probe in connection.probes.unanswered):
+            waited_until = now if probe.answered_at is None else probe.answered_at
+            if waited_until - probe.sent_at > connection.probes.round_trip_s + late_s:
+                self._steady_since = waited_until
+            if probe.answered_at is None or now < probe.sent_at + _PROBE_INTERVAL_S:
+                return
+        self._probe = None if self._is_steady(now) else connection.probe()
+
+
+def _next_multiple(connection: Connection, time: float, step_ms: int) -> float:
+    """Return the first loop time after `time` at which the node's clock shows a multiple of `step_ms`."""
+    return time + (step_ms - connection.time_ms(time) % step_ms) / 1000
