@@ -67,6 +67,8 @@ class Host(Machine):
         self.wall_error_s = 0.0
         self.timer_slack_s = 0.0
         """All but the shortest timers expire at multiples of this, as when a kernel coalesces them."""
+        self.cpu_s_per_byte: dict[str, float] = {}
+        """By the sender's address: how long a process is busy with each byte that it reads."""
         self.has_drifted = False
         self.clock_rate = 1.0
         self.clock_offset_s = 0.0
@@ -191,6 +193,11 @@ class ProcessLoop:
         self._resumes_at = self._scheduler.now + seconds
         if not seconds:
             self._scheduler.at(self._resumes_at, self._run_batch)
+
+    def charge_input(self, sender: str, size: int) -> None:
+        """Delay the next batch by the CPU time for this many bytes."""
+        if byte_s := self.machine.cpu_s_per_byte.get(sender):
+            self._resumes_at = max(self._resumes_at, self._scheduler.now) + size * byte_s
 
     def after_batches(self, count: int, action: Callable[[], object]) -> None:
         """Call `action` after `count` more batches, which is a point at which every task is at an await."""

@@ -473,6 +473,7 @@ class Transport(asyncio.Transport):
         target = protocol.get_buffer(-1) if isinstance(protocol, asyncio.BufferedProtocol) else None
         size = len(self._input) if target is None else min(len(self._input), len(memoryview(target)))
         data, self._input = self._input[:size], self._input[size:]
+        self._loop.charge_input(self.route[1], size)
         peer._window_bytes += size
         if peer._buffer:
             peer._loop.call_later(self._network.delay_s(self.route), peer._on_window)

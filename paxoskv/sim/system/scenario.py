@@ -45,11 +45,13 @@ COMMANDS: Final = {
 ROUTING_COMMANDS: Final = ("route-spread", "route-preferred")
 # Faults that leave a host working, but mislead its timers.
 SUBTLE_FAULTS: Final = ("thin-link", "forget-connections", "drifting-clock")
-TRIALS: Final = (
+LOAD_TRIALS: Final = ("busy-fault", "overload")
+LIGHT_TRIALS: Final = (
     *("write-burst", "transact-burst", "thin-client", "crawling-client", "thin-peers", "distant-client"),
     "distant-replica",
     *("forgetful-nat", "drifting-clock", "thin-move", "repeated-replacement", "lost-successor"),
 )
+TRIALS: Final = (*LIGHT_TRIALS, *LOAD_TRIALS)
 TRIAL_NODES_MIN: Final = 3
 # Faults that wait for a node to run a transaction, and then strike it.
 COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-coordinator")
@@ -274,6 +276,8 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
     """Return a run of one trial, without random faults and with the default limits. Raises ValueError."""
     if trial not in TRIALS or scenario.nodes < TRIAL_NODES_MIN:
         raise ValueError(f"a trial needs at least {TRIAL_NODES_MIN} nodes, and is one of {', '.join(TRIALS)}")
+    if trial in LOAD_TRIALS:  # The nodes' CPUs must limit the capacity, and not the slowest disk of a quorum.
+        scenario = replace(scenario, latency_s=0.0002, disk_s=0.0003, batch_s=0.0002)
     return replace(
         scenario,
         trial=trial,
@@ -286,7 +290,7 @@ def only_trial(scenario: Scenario, trial: str) -> Scenario:
         capacity=Capacity(anti_entropy=False, tombstones=1) if trial == "distant-replica" else Capacity(),
         page_rows=64,
         window_bytes=1 << 20,
-        timer_slack_s=0.0 if trial.endswith("burst") else 0.02,
+        timer_slack_s=0.0 if trial.endswith("burst") or trial in LOAD_TRIALS else 0.02,
         transaction_clients=0,
         transaction_redis_clients=0,
         fencers=0,

@@ -8,9 +8,10 @@ from typing import Final
 from paxoskv.sim.engine.run import Report
 from paxoskv.sim.overrides import Parameter, Shrinker, keep_faults, parameters_of, parse
 from paxoskv.sim.system.scenario import (
+    LIGHT_TRIALS,
+    LOAD_TRIALS,
     OPERATIONS,
     TRIAL_NODES_MIN,
-    TRIALS,
     Scenario,
     add_transactions,
     draw,
@@ -27,6 +28,8 @@ _WORKLOADS: Final = (
 """The parameters that 0 switches off. The others must be positive."""
 _TRANSACTIONS_SHARE: Final = 0.2
 _TRIALS_SHARE: Final = 0.2
+# A trial under load costs as much as ten other runs.
+_LOAD_TRIALS_SHARE: Final = 0.01
 _SHRINK_ATTEMPTS_MAX: Final = 100
 _PARAMETERS: Final = {
     **{
@@ -61,8 +64,8 @@ class SystemSimulations:
             scenario = add_transactions(scenario)
         elif self.transactions is None and scenario.nodes >= TRIAL_NODES_MIN:
             rng = random.Random(f"{seed} has a trial")
-            if rng.random() < _TRIALS_SHARE:
-                scenario = only_trial(scenario, rng.choice(TRIALS))
+            if (share := rng.random()) < _TRIALS_SHARE:
+                scenario = only_trial(scenario, rng.choice(LOAD_TRIALS if share < _LOAD_TRIALS_SHARE else LIGHT_TRIALS))
         return change(scenario, self.changes)
 
     def simulate(self, seed: int) -> Report:

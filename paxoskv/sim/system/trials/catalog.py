@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.sim.system.trials import calls, drift, moves, replication
+from paxoskv.sim.system.trials import calls, drift, load, moves, replication
 from paxoskv.sim.system.trials.trial import Trial, TrialFailed
 
 _TRIALS: Final = {
@@ -19,6 +19,8 @@ _TRIALS: Final = {
     "repeated-replacement": moves.repeated_replacement,
     "distant-replica": replication.distant_replica,
     "lost-successor": moves.lost_successor,
+    "busy-fault": load.busy_fault,
+    "overload": load.overload,
 }
 
 
