@@ -5,16 +5,23 @@ import contextlib
 import errno
 import ipaddress
 import os
+import resource
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server.config import ClusterConfig
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.wire.net.loops import fallback_reason
 from paxoskv.wire.net.names import Name
 
+BURST: Final = 64
+"""Maximum number of connections that a port accepts at once."""
+SMALL_BURST: Final = 4
+"""The burst of a port that drops the oldest of 32 connections. It leaves each one eight loop iterations to finish."""
 _BACKLOG: Final = 1024
 _LOOKUP_INTERVAL_S: Final = 5.0
 
@@ -24,6 +31,9 @@ class Port:
 
     A name server can be slow, down or wrong, so a lookup only ever adds sockets. One is closed only when this machine
     no longer has its address.
+
+    libuv accepts one connection per loop iteration, and a busy node's iterations are long. So whenever libuv accepts
+    one, the port also takes those that wait behind it. asyncio's own loop does that itself.
     """
 
     def __init__(
@@ -33,6 +43,7 @@ class Port:
         what: str,
         log: Log,
         on_new_address: Callable[[Address], None] = lambda address: None,
+        burst: int = BURST,
     ) -> None:
         """`what` names the port in errors and in the log. `on_new_address` gets each address bound after `open`."""
         self._address = address
@@ -40,6 +51,8 @@ class Port:
         self._what = what
         self._log = log
         self._on_new_address = on_new_address
+        self._burst = burst
+        self._adopting: set[asyncio.Task[None]] = set()
         self._servers: dict[asyncio.Server, list[Address]] = {}
         self._following: asyncio.Task[None] | None = None
         self._unusable: set[str] = set()
@@ -64,7 +77,7 @@ class Port:
             self._servers.popitem()[0].close()
 
     async def _bind(self, address: Address) -> None:
-        server = await listen(address, self._factory, self._what)
+        server = await listen(address, self._factory if fallback_reason() else self._accept_burst, self._what)
         if not server.sockets:
             # The event loop silently skips an address for which it cannot make a socket.
             server.close()
@@ -73,6 +86,35 @@ class Port:
                 "machine supports the IP version, and the limit on open files"
             )
         self._servers[server] = [Address(*each.getsockname()[:2]) for each in server.sockets]
+
+    def _accept_burst(self) -> asyncio.Protocol:
+        """Return the protocol for the connection that libuv has accepted, and accept the rest of a burst."""
+        for connection in islice(self._accept_waiting(), self._burst - 1):
+            task = asyncio.create_task(self._adopt(connection))
+            self._adopting.add(task)
+            task.add_done_callback(self._adopting.discard)
+        return self._factory()
+
+    def _accept_waiting(self) -> Iterator[socket.socket]:
+        # Connection limits see a burst two iterations late, when it could have taken the files that storage needs. The
+        # kernel assigns the lowest free descriptor, so a burst ends once it gets one from the upper half.
+        descriptor_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
+        for each in [each for server in self._servers for each in server.sockets]:
+            # Usually the error is that no connection waits. libuv handles a lasting one, such as EMFILE.
+            with contextlib.suppress(OSError), each.dup() as listener:
+                newest = listener
+                while newest.fileno() < descriptor_max:
+                    newest = listener.accept()[0]
+                    yield newest
+
+    async def _adopt(self, connection: socket.socket) -> None:
+        if not self._servers:
+            connection.close()
+            return
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(self._factory, connection)
+        except OSError:
+            connection.close()
 
     async def _follow_name(self) -> None:
         name = Name(self._address.host)

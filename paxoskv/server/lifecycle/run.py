@@ -13,7 +13,7 @@ from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.exits import Admitted, Exit, Relisted, Removed, Superseded
-from paxoskv.server.lifecycle.listening import Port, is_loopback_only
+from paxoskv.server.lifecycle.listening import SMALL_BURST, Port, is_loopback_only
 from paxoskv.server.lifecycle.settings_file import SettingsFile
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership import join
@@ -222,7 +222,14 @@ async def _serve_from(
         log,
         warn_if_exposed,
     )
-    peer_port = Port(own.listen_peer, lambda: tls.accept_peer(node.peers.listener.accept), "peer", log, warn_if_exposed)
+    peer_port = Port(
+        own.listen_peer,
+        lambda: tls.accept_peer(node.peers.listener.accept),
+        "peer",
+        log,
+        warn_if_exposed,
+        burst=SMALL_BURST,
+    )
     await client_port.open()
     await peer_port.open()
     bound = client_port.bound + peer_port.bound

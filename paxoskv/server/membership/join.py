@@ -21,7 +21,7 @@ from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import NodeConfig
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
-from paxoskv.server.lifecycle.listening import Port, listen
+from paxoskv.server.lifecycle.listening import SMALL_BURST, Port, listen
 from paxoskv.server.lifecycle.node_files import SavedSettings, Ticket
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership.cluster_state import store_cluster_state
@@ -65,7 +65,9 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         directory.set_aside_database()
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
-        port = Port(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer", log)
+        port = Port(
+            own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer", log, burst=SMALL_BURST
+        )
         await port.open()
         with contextlib.closing(port), contextlib.ExitStack() as stack:
             # The node may be waiting for the operator to correct its certificate.

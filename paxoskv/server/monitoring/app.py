@@ -44,6 +44,21 @@ class Source(Protocol):
         """Return why this node should get no requests, or None."""
 
 
+class _NewConnection(asyncio.Protocol):
+    """Applies the connection limit. A protocol factory cannot, because it runs before the rest of its burst counts."""
+
+    def __init__(self, server: web.Server) -> None:
+        self._server = server
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        others = [each.transport for each in self._server.connections if each.transport is not None]
+        for other in others[: 1 - CONNECTIONS_MAX]:
+            other.abort()
+        handler = self._server()
+        transport.set_protocol(handler)
+        handler.connection_made(transport)
+
+
 class HttpServer:
     """Serves the routes on the connections that `accept` is asked for."""
 
@@ -71,10 +86,7 @@ class HttpServer:
         """Return the protocol for a new connection. At the limit the oldest is closed, so probes always get through."""
         server = self._runner.server
         assert server is not None
-        transports = [each.transport for each in server.connections if each.transport is not None]
-        for transport in transports[: 1 - CONNECTIONS_MAX]:
-            transport.abort()
-        return server()
+        return _NewConnection(server)
 
     async def close(self) -> None:
         """Close all connections."""

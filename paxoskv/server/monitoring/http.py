@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 
 from paxoskv.core.address import Address
 from paxoskv.core.slots import SLOTS
-from paxoskv.server.lifecycle.listening import Port
+from paxoskv.server.lifecycle.listening import SMALL_BURST, Port
 from paxoskv.server.monitoring import probes
 from paxoskv.server.monitoring.app import HttpServer
 from paxoskv.server.monitoring.health import Health, judge
@@ -35,7 +35,7 @@ async def start_http(node: Node, storage: SqliteStorage, address: Address) -> No
     await server.start()
     is_secure = node.context.options.http_tls
     accept = node.context.tls.secure_http(server.accept) if is_secure else server.accept
-    listener = Port(address, accept, "http", node.context.log)
+    listener = Port(address, accept, "http", node.context.log, burst=SMALL_BURST)
     await listener.open()
 
     async def run() -> None:
