@@ -38,7 +38,8 @@ end
 
 function done(summary, latency)
   local errors = summary.errors
-  print(string.format('{"requests": %d, "us": %d, "p99_us": %d, "error_statuses": %d, "socket_errors": %d}',
-    summary.requests, summary.duration, latency:percentile(99), errors.status,
+  print(string.format(
+    '{"requests": %d, "us": %d, "p50_us": %d, "p99_us": %d, "error_statuses": %d, "socket_errors": %d}',
+    summary.requests, summary.duration, latency:percentile(50), latency:percentile(99), errors.status,
     errors.connect + errors.read + errors.write + errors.timeout))
 end

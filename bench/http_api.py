@@ -122,7 +122,11 @@ def measure(
     found = json.loads(done.stdout.splitlines()[-1])
     if found["error_statuses"] or found["socket_errors"] or not found["requests"]:
         raise click.ClickException(f"requests failed, or none was answered: {found}")
-    return {"requests_per_s": found["requests"] * 1e6 / found["us"], "p99_ms": found["p99_us"] / 1000}
+    return {
+        "requests_per_s": found["requests"] * 1e6 / found["us"],
+        "p99_ms": found["p99_us"] / 1000,
+        "p99_over_median": found["p99_us"] / found["p50_us"],
+    }
 
 
 def _ports(system: Server, is_spread: bool) -> list[int]:
@@ -165,7 +169,11 @@ def run(systems: Mapping[str, Server], keys: int, rounds: int, seconds: int) -> 
 def show(figures: Figures) -> None:
     """Print one table per metric, with the ratios to etcd in brackets."""
     names = list(next(iter(figures.values())))
-    for title, metric, digits in (("Requests a second", "requests_per_s", 0), ("p99, ms", "p99_ms", 1)):
+    for title, metric, digits in (
+        ("Requests a second", "requests_per_s", 0),
+        ("p99, ms", "p99_ms", 1),
+        ("p99 over the median", "p99_over_median", 1),
+    ):
         table = Table("", title=title, box=box.SIMPLE_HEAD, title_justify="left")
         for name in names:
             table.add_column(name, justify="right")

@@ -149,7 +149,7 @@ def test_the_http_api_is_measured_with_wrk(tmp_path: Path) -> None:
     written = json.loads((tmp_path / "figures.json").read_text())
     assert len(written) == 12
     for row in written.values():
-        assert list(row["paxos"]) == ["requests_per_s", "p99_ms"]
+        assert list(row["paxos"]) == ["requests_per_s", "p99_ms", "p99_over_median"]
         assert row["paxos"]["requests_per_s"] > 0
 
 
