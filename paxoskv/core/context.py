@@ -10,7 +10,7 @@ from paxoskv.core.interests import Interest, Interests
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import CONDITION_FAILED, GET, RENEW, Operation, value_bytes
 from paxoskv.core.results import Result
-from paxoskv.core.scan import InternalReply
+from paxoskv.core.scan import InternalReply, ScanOperation, size_of_items
 from paxoskv.core.scan_budget import ScanBudget
 
 MessageT = TypeVar("MessageT")
@@ -73,18 +73,26 @@ class EngineContext(Generic[MessageT]):
                 self.in_flight_bytes -= value_bytes(None, operation.condition)
             value = result.value
             if type(value) is bytes:
-                bound = self.capacity.answer_bytes
-                if (
-                    self.output_backlog_bytes < bound
-                    or self.output_backlog_bytes + _RESERVE_SHARES * len(value) <= bound + bound // 2
-                    or not _can_reread_value(operation, result)
-                ):
+                used, bound = self.output_backlog_bytes, self.capacity.answer_bytes
+                if used < bound or has_room(used, len(value), bound) or not _can_reread_value(operation, result):
                     self.output_backlog_bytes += len(value)
                 else:
                     self.overloaded += 1
                     self.refused_values += 1
-                    result = _RENEWED if operation.kind == RENEW else _BACKLOG_FULL
+                    result = _RENEWED if operation.kind == RENEW else BACKLOG_FULL
             self.answers.append((operation, result))
+
+    def answer_page(self, operation: Operation, result: Result) -> None:
+        """Answer a scan. A page that does not fit into the output backlog is freed before the next one is built."""
+        assert isinstance(operation, ScanOperation)
+        if not operation.done and (size := size_of_items(operation.items)) > SMALL_REPLY_BYTES:
+            if has_room(self.output_backlog_bytes, size, self.capacity.answer_bytes):
+                self.output_backlog_bytes += size
+            else:
+                self.overloaded += 1
+                self.refused_values += 1
+                operation.items, operation.following, result = [], None, BACKLOG_FULL
+        self.answer(operation, result)
 
     def report_changes(self, keys: Sequence[bytes]) -> None:
         """Add hints for the watched keys among these."""
@@ -195,6 +203,11 @@ class EngineContext(Generic[MessageT]):
         self.output_backlog_bytes = 0
 
 
+def has_room(used_bytes: int, size: int, bound: int) -> bool:
+    """Whether the reply to a read may join an output backlog of `used_bytes`, whose limit is `bound`."""
+    return used_bytes < bound or used_bytes + _RESERVE_SHARES * size <= bound + bound // 2
+
+
 def _can_reread_value(operation: Operation, result: Result) -> bool:
     """Whether the result goes to a client that can get the value by reading the key again."""
     value_is_stored = operation.kind in (GET, RENEW) or result.status == CONDITION_FAILED
@@ -208,6 +221,8 @@ QUORUM_GRACE_S: Final = 1.0
 # that fill the backlog thus leave room for smaller values (dynamic thresholds; Choudhury and Hahne, IEEE/ACM
 # Transactions on Networking 6(2), 1998).
 _RESERVE_SHARES: Final = 512
+SMALL_REPLY_BYTES: Final = 4096
+"""A finished page or reply of up to this size is always sent, since an error would save little."""
 NO_QUORUM: Final = Result(
     errors.Unavailable.status,
     b"this node is cut off from the majority; nothing was changed, ask another node",
@@ -219,7 +234,7 @@ _OVERLOADED: Final = Result(
     b"the node has too many operations in flight; nothing was changed, retry later",
     0,
 )
-_BACKLOG_FULL: Final = Result(
+BACKLOG_FULL: Final = Result(
     errors.Overloaded.status,
     b"response buffers are full because clients are reading too slowly; retry later or request fewer large values",
     0,

@@ -61,7 +61,7 @@ class Capacity:
     operation_bytes: int = 256 * 1024 * 1024
     """Total value size of the operations in flight. Further ones are rejected."""
     answer_bytes: int = 256 * 1024 * 1024
-    """Values that clients have requested but not yet received. Above this, gets are rejected, largest first."""
+    """Replies that clients have not read yet. Above this, reads are rejected, largest first."""
     backlog_bytes: int = 32 * 1024 * 1024
     """Journal data that is not yet durable. Above this, the node accepts no more work until its disk catches up."""
     excess_bytes: int = 64 * 1024 * 1024

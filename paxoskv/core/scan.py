@@ -121,6 +121,11 @@ class ScanOperation(Operation):
         return f"<scan {self.key!r} to {self.end!r}>"
 
 
+def size_of_items(items: Sequence[tuple[bytes, bytes | None, int, int]]) -> int:
+    """Return an upper bound on the size of these items in a native reply."""
+    return sum([len(item[0]) + len(item[1] or b"") for item in items]) + _ITEM_BYTES * len(items)
+
+
 def after(key: bytes) -> bytes:
     """Return the smallest key greater than `key`."""
     return key + b"\0"

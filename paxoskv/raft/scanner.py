@@ -82,7 +82,7 @@ class Scanner:
                 self.counters["scan_reads"] += 1
             found.append((key, known))
         self.counters["scan_keys"] += len(found)
-        PageBuilder(operation, found, following, page_bytes, self._get, self._context.answer).advance()
+        PageBuilder(operation, found, following, page_bytes, self._get, self._context.answer_page).advance()
 
     def tick(self) -> None:
         """Fail scans whose deadline passed while they waited for storage."""

@@ -75,7 +75,7 @@ class Dispatcher:
         self.key_bytes_max = context.config.limits.key_bytes_max
         self.value_bytes_max = context.config.limits.value_bytes_max
         self.clients_max = clients_max()
-        self.backlogs = driver.backlogs
+        self.output_budget = driver.output_budget
         self.cursors = peers.cursor_exchange.cursors
         self.access = AccessControl()
         self.authenticator = Authenticator(self.access)
@@ -336,6 +336,11 @@ class Dispatcher:
         return future
 
     # Results.
+
+    def admit_reply(self, size: int, may_have_written: bool = False) -> None:
+        """Raise PaxosKVError unless there is room for a reply. The caller must write it without yielding."""
+        if (error := self.output_budget.check(size, may_have_written)) is not None:
+            raise error_of(error)
 
     def deliver(self, answers: list[tuple[Operation, Result]]) -> None:
         """Pass results to their targets, with one flush for each connection."""

@@ -25,7 +25,7 @@ from paxoskv.transactions.layer import TransactionLayer
 from paxoskv.transactions.notes import Notes
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire import framing
-from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.output_backlog import OutputBudget
 
 
 class Output(Protocol):
@@ -54,8 +54,7 @@ class Driver:
             self.wake,
             _is_same_stream,
         )
-        self.backlogs: set[OutputBacklog] = set()
-        """Client connections with unread replies, which count against the engine's memory budget."""
+        self.output_budget = OutputBudget(context.options.capacity.answer_bytes)
         self.on_hints: Callable[[Sequence[Interest]], None] = lambda hints: None
         self.draining = False
         self._context = context
@@ -161,7 +160,7 @@ class Driver:
     def _iterate(self) -> None:
         self._scheduled = False
         if not self._context.stopped:
-            backlog_bytes = sum([backlog.waiting_bytes for backlog in self.backlogs]) if self.backlogs else 0
+            backlog_bytes = self.output_budget.refresh() if self.output_budget.used_bytes else 0
             self._perform_effects(
                 self.runner.feed(self.engine, backlog_bytes, self.checkpointer.running, self.draining)
             )

@@ -218,6 +218,8 @@ class Node:
         context, storage, driver = self.context, self._storage, self.driver
         addresses = context.config.node(context.id)
         engine = driver.engine.status()
+        for counter in ("overloaded", "refused_values"):
+            engine["engine"][counter] += driver.output_budget.refused
         cached_keys = engine["cached_keys"] - engine.pop("cached_system_keys")
         refusal = self.peers.refusal()
         return {

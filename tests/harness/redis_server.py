@@ -19,7 +19,7 @@ from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.server.redis.session import Sessions
 from paxoskv.transactions.transaction import KeyState, Transaction
-from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
 
 Judge = Callable[[Operation], Result | None]
@@ -52,7 +52,7 @@ class Host:
     has_transactions = False
 
     def __init__(self) -> None:
-        self.backlogs: set[OutputBacklog] = set()
+        self.output_budget = OutputBudget(256 << 20)
         self.partial_requests = PartialRequests(lambda reason: None)
         self.open_session = AccessControl().open_session
         self.values: dict[bytes, tuple[bytes | None, int, int]] = {}

@@ -40,7 +40,7 @@ from paxoskv.tools.local.launcher import free_base_port
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire import peer as peer_wire
-from paxoskv.wire.net.output_backlog import OutputBacklog, make_room
+from paxoskv.wire.net.output_backlog import OutputBacklog, OutputBudget
 
 
 @pytest.fixture
@@ -540,7 +540,7 @@ def client_on(node: Node, transport: FakeTransport) -> ClientConnection:
 
 
 def answer(client: ClientConnection, size: int) -> None:
-    client.completed(1, Result(operations.OK, bytes(size), 0))
+    client.completed(wire.Request(1, operations.GET, b"k", None, None, 1000), Result(operations.OK, bytes(size), 0))
     client.flush()
 
 
@@ -557,6 +557,7 @@ async def test_the_engine_learns_the_output_backlog(
     await turns()
     assert set(told) == {transport.unread_bytes}
     told.clear()
+    transport.unread_bytes = 0
     client.resume_writing()
     node.driver.submit(())
     await turns()
@@ -621,23 +622,23 @@ async def test_an_unfinished_frame_times_out(
 
 
 async def test_the_stalled_client_with_the_largest_backlog_is_evicted_first() -> None:
-    watched: set[OutputBacklog] = set()
+    budget = OutputBudget(9000)
     with socket.socket() as connection:
         reading, most, little = transports = [FakeTransport(connection) for _ in range(3)]
     for transport, size in zip(transports, (3000, 2000, 1000), strict=True):
-        unread = OutputBacklog(transport, 1e9, transport.abort, watched)
+        unread = OutputBacklog(transport, 1e9, transport.abort, budget)
         unread.written_bytes = transport.unread_bytes = size
         unread.watch()
     reading.bytes_read_per_poll = 1
-    assert [make_room(watched, 9000, False) for _ in range(6)] == [0, 0, 0, 0, 0, 0], "no request has been refused yet"
-    assert [make_room(watched, 9000, True) for _ in range(2)] == [1, 0]
+    assert [budget.make_room(False) for _ in range(6)] == [0, 0, 0, 0, 0, 0], "no request has been refused yet"
+    assert [budget.make_room(True) for _ in range(2)] == [1, 0]
     assert (reading.is_aborted, most.is_aborted, little.is_aborted) == (False, True, False)
-    for unread in list(watched):
+    for unread in list(budget.backlogs):
         unread.unwatch()
 
 
 async def test_a_client_that_starves_others_of_reply_space_is_evicted(node: Node, transport: FakeTransport) -> None:
-    unread = OutputBacklog(transport, 1e9, transport.abort, node.driver.backlogs)
+    unread = OutputBacklog(transport, 1e9, transport.abort, node.driver.output_budget)
     unread.written_bytes = transport.unread_bytes = node.context.options.capacity.answer_bytes - 1
     unread.watch()
     engine = node.driver.engine
@@ -654,16 +655,16 @@ async def test_a_client_that_starves_others_of_reply_space_is_evicted(node: Node
 
 
 async def test_a_paused_client_with_a_small_backlog_is_not_evicted() -> None:
-    watched: set[OutputBacklog] = set()
+    budget = OutputBudget(8000)
     with socket.socket() as connection:
         reading, pausing = FakeTransport(connection), FakeTransport(connection)
     for transport, size in ((reading, 9000), (pausing, 300)):
-        unread = OutputBacklog(transport, 1e9, transport.abort, watched)
+        unread = OutputBacklog(transport, 1e9, transport.abort, budget)
         unread.written_bytes = transport.unread_bytes = size
         unread.watch()
     reading.bytes_read_per_poll = 1
-    assert not any([make_room(watched, 8000, True) for _ in range(10)])
-    for unread in list(watched):
+    assert not any([budget.make_room(True) for _ in range(10)])
+    for unread in list(budget.backlogs):
         unread.unwatch()
 
 
@@ -674,7 +675,7 @@ async def test_the_stall_timeout_starts_at_the_last_byte_read(
     monkeypatch.setattr(
         asyncio.get_running_loop(), "call_later", lambda delay, *call: timers.append((delay, partial(*call)))
     )
-    unread = OutputBacklog(transport, 30.0, transport.abort, set())
+    unread = OutputBacklog(transport, 30.0, transport.abort, OutputBudget(1 << 30))
     unread.written_bytes = transport.unread_bytes = 100_000
     unread.watch()
     transport.unread_bytes -= 1
@@ -695,7 +696,7 @@ async def test_a_reader_below_the_wakeup_threshold_is_not_considered_stalled() -
         client.connect(server.getsockname())
         accepted, _ = server.accept()
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(asyncio.Protocol, accepted)
-        unread = OutputBacklog(transport, 1e9, transport.abort, set())
+        unread = OutputBacklog(transport, 1e9, transport.abort, OutputBudget(1 << 30))
         unread.written_bytes = 16 << 20
         transport.write(bytes(unread.written_bytes))
         checks = []
@@ -712,7 +713,7 @@ async def test_a_reader_below_the_wakeup_threshold_is_not_considered_stalled() -
 
 async def test_a_slow_client_stays_connected_while_it_makes_progress(transport: FakeTransport) -> None:
     given_up: list[bool] = []
-    unread = OutputBacklog(transport, 0.0, lambda: given_up.append(True), set())
+    unread = OutputBacklog(transport, 0.0, lambda: given_up.append(True), OutputBudget(1 << 30))
     unread.written_bytes += 100_000
     transport.write(bytes(100_000))
     transport.bytes_read_per_poll = 1

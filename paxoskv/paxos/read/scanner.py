@@ -293,7 +293,7 @@ class Scanner(Component):
         operation.version_bound = max(self._acceptor.floor, scan.floor, *highest)
         page_bytes = context.capacity.page_bytes
         PageBuilder(
-            operation, found, following, page_bytes, self._get, context.answer, _unversioned(pages), self._shard_of
+            operation, found, following, page_bytes, self._get, context.answer_page, _unversioned(pages), self._shard_of
         ).advance()
 
     def _shard_of(self, key: bytes) -> int:

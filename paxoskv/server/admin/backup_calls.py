@@ -5,7 +5,7 @@ import asyncio
 from paxoskv.core import errors, features
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import ScanOperation, after
+from paxoskv.core.scan import ScanOperation, after, size_of_items
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
@@ -122,6 +122,7 @@ class BackupCalls:
         self._dispatcher.scan(page, caller)
         raise_if_error(await answered)
         _check_reads_all(caller)  # The page silently omits keys if the right was revoked meanwhile.
+        self._dispatcher.admit_reply(size_of_items(page.items))
         entries = [(item.key, item.value or b"", item.version, item.expires_at) for item in page.items]
         return wire.Page(entries, page.following, page.version_bound)
 
@@ -145,6 +146,7 @@ class BackupCalls:
             size += len(key) + len(result.value or b"")
             if size >= wire.READ_BYTES_MAX:
                 break
+        self._dispatcher.admit_reply(size)
         return found
 
     def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 import ipaddress
 import logging
 import re
@@ -30,6 +31,7 @@ _IDLE_TICKS: Final = 120
 _REQUEST_TICKS: Final = 10
 # This much of a body earns its sender another tick.
 _BYTES_PER_TICK: Final = 1024
+_LARGE_BODY_BYTES: Final = 32 * 1024
 _HOST: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]*)?")
 _SLOW: Final = HttpError(errors.BadRequest("the request has arrived too slowly"), 408)
 _LOGIN: Final = "give a user name and password with Basic authentication, as with curl --user"
@@ -110,8 +112,9 @@ class Connection(web.RequestHandler):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._socket = cast(asyncio.Transport, transport)
+        self._socket.set_write_buffer_limits(high=0)  # `pause_writing` then reports everything that aiohttp buffers.
         self._backlog: OutputBacklog | None = OutputBacklog(
-            self._socket, BACKLOG_S_MAX, self._socket.abort, self._dispatcher.backlogs
+            self._socket, BACKLOG_S_MAX, self._socket.abort, self._dispatcher.output_budget
         )
         self._session.address = (transport.get_extra_info("peername") or [""])[0]
         self._clients.http[self] = None
@@ -127,7 +130,7 @@ class Connection(web.RequestHandler):
         self._clients.http.pop(self, None)
         del self._server.request_factory, self._server.request_handler  # Both are reference cycles.
         if self._backlog is not None:
-            self._backlog.unwatch()
+            self._backlog.reset()
         self._backlog = None
         if not self._closed.done():
             self._closed.set_result(None)
@@ -148,11 +151,11 @@ class Connection(web.RequestHandler):
     def resume_writing(self) -> None:
         super().resume_writing()
         if self._backlog is not None:
-            self._backlog.unwatch()
+            self._backlog.reset()
 
     def tick(self) -> None:
         """Close the connection if it has been idle for long, or if its request is too slow."""
-        if self._backlog not in self._dispatcher.backlogs:
+        if self._backlog is None or not self._backlog.is_watched:
             self._ticks_left -= 1
             if self._ticks_left <= 0:
                 self._end(None if self._is_idle else _SLOW)
@@ -189,7 +192,7 @@ class Connection(web.RequestHandler):
         response.force_close()
         return response
 
-    async def _respond(self, http: web.BaseRequest) -> web.Response:
+    async def _respond(self, http: web.BaseRequest) -> web.StreamResponse:
         self._is_idle, self._is_handling, self._ticks_left = False, True, float("inf")
         try:
             response = await self._handle(http)
@@ -203,7 +206,23 @@ class Connection(web.RequestHandler):
         is_unwanted = self._is_excess or self._dispatcher.stopping or not self._session.is_authenticated
         if is_unwanted or not http.content.is_eof():
             response.force_close()
+        if isinstance(response.body, bytes) and len(response.body) > _LARGE_BODY_BYTES:
+            return await self._send_large(http, response)
         return response
+
+    async def _send_large(self, http: web.BaseRequest, response: web.Response) -> web.StreamResponse:
+        """Hand the body to the transport. aiohttp would send a copy, and keep the original until the next request."""
+        head = web.StreamResponse(status=response.status, headers=response.headers)
+        head.content_length = response.content_length
+        if response.keep_alive is False:
+            head.force_close()
+        with contextlib.suppress(ConnectionError):
+            await head.prepare(http)
+            if http.method != "HEAD" and self._backlog is not None and not self._socket.is_closing():
+                self._backlog.write(cast(bytes, response.body))
+            response.body = None
+            await http.writer.drain()
+        return head
 
     async def _handle(self, http: web.BaseRequest) -> web.Response:
         self._check_sender(http)

@@ -53,6 +53,7 @@ class Routes:
             raise errors.BadRequest("wait needs changed_from, the version that you have")
         result = await self._run(request, Operation(GET, request.key))
         if result.version == seen:
+            del result  # Each waiting client would hold a copy of the value.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._watches.wait_for_change(request.session, request.key, seen)
@@ -64,7 +65,9 @@ class Routes:
             raise _failure(Result(CONDITION_FAILED, None, version))
         if result.expires_at:
             headers[TTL] = f"{self._seconds_until(result.expires_at):.3f}"
-        return respond(304, headers) if none_match in (EXISTS, version) else respond(200, headers, result.value)
+        if none_match in (EXISTS, version):
+            return respond(304, headers)
+        return self._admit(respond(200, headers, result.value))
 
     async def put(self, request: Request) -> web.Response:
         """Set a key. Only its condition tells whether that has created the key."""
@@ -110,7 +113,13 @@ class Routes:
             if items or self._dispatcher.now() > give_up_at:
                 break
         following = None if start is None else "/v1/keys?" + urlencode(request.query | {"start": start})
-        return respond_json({"items": [self._describe(item) for item in items], "next": following})
+        return self._admit(respond_json({"items": [self._describe(item) for item in items], "next": following}))
+
+    def _admit(self, response: web.Response, may_have_written: bool = False) -> web.Response:
+        """Return a response if there is room for it. JSON can take six bytes for each byte of a value."""
+        assert isinstance(response.body, bytes)
+        self._dispatcher.admit_reply(len(response.body), may_have_written)
+        return response
 
     def _describe(self, item: Item) -> dict[str, object]:
         # A version is text, because it may exceed the 53 bits that JavaScript and jq keep of a number.
@@ -139,7 +148,8 @@ class Routes:
             described: Any = transaction_json.describe_results(actions, answer.results)
         except (ValueError, TypeError, LookupError, AssertionError):
             raise HttpError(errors.BadRequest(_REUSED_ID), 422) from None
-        return respond_json({"results": [each | {"version": str(each["version"])} for each in described["results"]]})
+        results = [each | {"version": str(each["version"])} for each in described["results"]]
+        return self._admit(respond_json({"results": results}), writes)
 
     async def id(self, request: Request) -> web.Response:
         """Return an operation id with the cluster's time, so that the client's clock does not matter."""

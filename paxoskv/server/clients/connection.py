@@ -7,10 +7,10 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from paxoskv.core import errors
-from paxoskv.core.context import TIME_UNKNOWN
+from paxoskv.core import errors, transaction
+from paxoskv.core.context import SMALL_REPLY_BYTES, TIME_UNKNOWN
 from paxoskv.core.errors import ProtocolError
-from paxoskv.core.operations import OK, TRANSACTION, Operation
+from paxoskv.core.operations import CONDITION_FAILED, GET, OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.login import LoginGate
@@ -54,6 +54,7 @@ class ClientConnection(asyncio.Protocol):
     ) -> None:
         self._context = context
         self._dispatcher = dispatcher
+        self._budget = dispatcher.output_budget
         self._on_closed = on_closed
         self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
         self._socket = ClientSocket()
@@ -64,6 +65,8 @@ class ClientConnection(asyncio.Protocol):
         self._answers: list[Answer] = []
         self._answers_bytes = 0
         """Size of the values in `_answers`."""
+        self._reserved_bytes = 0
+        """Size of the large ones, which already count against the output budget."""
         self._client_hello: wire.ClientHello | None = None
         self._node_hello: wire.NodeHello | None = None
         self._version = 0
@@ -85,7 +88,7 @@ class ClientConnection(asyncio.Protocol):
         if peername := transport.get_extra_info("peername"):
             self._peername = f"{peername[0]}:{peername[1]}"
             self._session.address = peername[0]
-        self._socket.attach(transport, self._dispatcher.backlogs, BACKLOG_S_MAX, self._evict)
+        self._socket.attach(transport, self._budget, BACKLOG_S_MAX, self._evict)
         if isinstance(transport, TlsStream):
             transport.on_partial_record = self._confirm_receipt
 
@@ -252,7 +255,7 @@ class ClientConnection(asyncio.Protocol):
                 request.argument,
                 request.condition,
                 now + request.timeout_ms / 1000,
-                (self, request.id),
+                (self, request),
                 # Fix the expiry now, because the operation may be forwarded.
                 request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms,
                 request.retry,
@@ -335,21 +338,40 @@ class ClientConnection(asyncio.Protocol):
     def _write_page(
         self, identifier: int, status: int, reason: bytes, items: Sequence[Item] = (), cursor: bytes | None = None
     ) -> None:
-        self._write(framing.pack((wire.PAGE, identifier, status, reason, items, cursor)))
+        frame = framing.pack((wire.PAGE, identifier, status, reason, items, cursor))
+        if (error := self._budget.check(len(frame))) is not None:
+            frame = framing.pack((wire.PAGE, identifier, error.status, error.value, (), None))
+        self._write(frame)
 
-    def completed(self, identifier: int, result: Result) -> bool:
+    def completed(self, request: wire.Request, result: Result) -> bool:
         """Queue an operation's result. Return True if it is the first since the last flush."""
         answers, value, expires_at = self._answers, result.value, result.expires_at
-        left_ms = max(expires_at - self._context.clocks.estimate_ms(), 0) if expires_at else 0
-        answers.append(Answer(identifier, result.status, value, result.version, expires_at, left_ms))
         if type(value) is bytes:
-            self._answers_bytes += len(value)
+            size = len(value)
+            if size > SMALL_REPLY_BYTES and (error := self._reserve(request, result, size)) is not None:
+                return self.completed(request, error)
+            self._answers_bytes += size
+        left_ms = max(expires_at - self._context.clocks.estimate_ms(), 0) if expires_at else 0
+        answers.append(Answer(request.id, result.status, value, result.version, expires_at, left_ms))
         return len(answers) == 1
+
+    def _reserve(self, request: wire.Request, result: Result, size: int) -> Result | None:
+        """Count a large value until the next flush, or return the error that replaces it."""
+        budget = self._budget
+        is_full = budget.used_bytes >= budget.bytes_max
+        if is_full and (error := budget.check(size, _may_have_written(request, result))) is not None:
+            return error
+        budget.used_bytes += size
+        self._reserved_bytes += size
+        return None
 
     def flush(self) -> None:
         """Write this iteration's results, in one frame if they fit."""
         answers, size = self._answers, self._answers_bytes
         self._answers, self._answers_bytes = [], 0
+        if self._reserved_bytes:
+            self._budget.used_bytes -= self._reserved_bytes
+            self._reserved_bytes = 0
         self._in_flight -= len(answers)
         for part in [answers] if size <= _ANSWERS_BYTES_MAX else _split_answers(answers):
             if self._socket.is_closed():
@@ -380,6 +402,14 @@ class ClientConnection(asyncio.Protocol):
     def close(self) -> None:
         """Send the buffered replies, then close."""
         self._socket.close()
+
+
+def _may_have_written(request: wire.Request, result: Result) -> bool:
+    """Whether a request whose result has a large value may have changed a key."""
+    if request.kind != TRANSACTION:
+        return request.kind != GET and result.status != CONDITION_FAILED
+    assert type(request.argument) is bytes
+    return result.status == OK and any([each.writes for each in transaction.decode_request(request.argument).actions])
 
 
 def _split_answers(answers: list[Answer]) -> list[list[Answer]]:

@@ -8,7 +8,7 @@ from paxoskv.core import errors
 from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import ScanOperation
+from paxoskv.core.scan import ScanOperation, size_of_items
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
 from paxoskv.core.watch.messages import CLOSE, CONFIRM, PLAIN, WAIT, WATCH_CALL, Poll, WatchBatch
@@ -36,6 +36,7 @@ class Watches:
     def __init__(self, context: NodeContext, driver: Driver, dispatcher: Dispatcher) -> None:
         self._context = context
         self._driver = driver
+        self._dispatcher = dispatcher
         self._policy = dispatcher.policy
         self._hub = Hub(self, probes=context.config.mode == "raft")
         self._idle: dict[_Name, tuple[Watch, float]] = {}
@@ -86,6 +87,8 @@ class Watches:
             self._check(caller, poll)
             if name in self._idle:
                 raise errors.BadRequest("a watch allows only one poll at a time")
+            # A refusal must close the watch, or its next batch would skip these changes.
+            self._dispatcher.admit_reply(size_of_items(outcome.items))
         except BaseException:
             self._hub.close(watch)
             raise

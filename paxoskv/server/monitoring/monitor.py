@@ -18,7 +18,6 @@ from paxoskv.server.monitoring.lag import LagTracker, PaxosLag, RaftLag
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
-from paxoskv.wire.net.output_backlog import make_room
 from paxoskv.wire.vitals import Condition
 
 # Disk states.
@@ -204,9 +203,9 @@ class Monitor:
             self._log.error("no majority", missing=missing, effect="operations fail until a majority is reachable")
 
     def _evict_slow_clients(self) -> None:
-        previous, self._refused_values = self._refused_values, self._driver.engine.health().refused_values
-        budget = self._context.options.capacity.answer_bytes
-        if count := make_room(self._driver.backlogs, budget, self._refused_values > previous):
+        budget, previous = self._driver.output_budget, self._refused_values
+        self._refused_values = self._driver.engine.health().refused_values + budget.refused
+        if count := budget.make_room(self._refused_values > previous):
             self._log.warning("clients closed", count=count, reason="their unread replies fill the reply buffer")
 
     def _reserve_operation_numbers(self) -> None:

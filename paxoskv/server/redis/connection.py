@@ -56,7 +56,7 @@ class RedisConnection(asyncio.Protocol):
     # Called by asyncio.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._socket.attach(transport, self._host.backlogs, BACKLOG_S_MAX, self._socket.abort)
+        self._socket.attach(transport, self._host.output_budget, BACKLOG_S_MAX, self._socket.abort)
         self._session.access.address = (transport.get_extra_info("peername") or "?")[0]
         self._session.address = _address(transport.get_extra_info("peername"))
         self._session.local_address = _address(transport.get_extra_info("sockname"))

@@ -10,7 +10,7 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.server.auth.session import Session
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.transactions.transaction import Transaction
-from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
 
 TIME_POLL_S: Final = 0.01
@@ -48,8 +48,8 @@ class Host(Protocol):
         """Whether the node is shutting down and refuses new operations."""
 
     @property
-    def backlogs(self) -> set[OutputBacklog]:
-        """Output backlogs of the connections whose clients read too slowly."""
+    def output_budget(self) -> OutputBudget:
+        """Memory accounting for unsent replies."""
 
     @property
     def partial_requests(self) -> PartialRequests:

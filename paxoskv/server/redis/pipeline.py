@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from paxoskv.core import errors
+from paxoskv.core.context import SMALL_REPLY_BYTES
 from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -101,6 +102,8 @@ class Pipeline:
         self._calls: deque[CommandCall] = deque()
         """Started commands whose replies have not been taken, oldest first."""
         self._calls_max = _CALLS_MAX
+        self._reserved: dict[CommandCall, int] = {}
+        """What large replies count against the output budget while they are built or wait for earlier ones."""
         self._order = Order(driver, self._calls, session.host)
         self._ready_scans: list[ScanOperation] = []
         self._plans_in_flight = 0
@@ -128,6 +131,8 @@ class Pipeline:
         """Start nothing more. Operations in flight still complete."""
         self.ended = True
         self._order.close()
+        for call in list(self._reserved):
+            self._release(call)
         if self._task is not None:
             self._task.cancel()
         self._driver = None  # Breaks a reference cycle.
@@ -299,7 +304,9 @@ class Pipeline:
             self._start_single(outcome, now)
         elif isinstance(outcome, bytes):
             self.ended = session.closing
-            self._add_call(CommandCall(outcome))
+            call = CommandCall()
+            call.reply = self._admit_reply(call, outcome, spec.name == "exec")
+            self._add_call(call)
         elif isinstance(outcome, AsyncCall):
             self._add_call(outcome)
             self._task = asyncio.create_task(outcome.coroutine)
@@ -381,6 +388,7 @@ class Pipeline:
     def _start_step(self, call: Plan, step: Plan) -> None:
         """Make the operations of `step` ready. `call` collects their results."""
         call.finish = step.finish
+        call.built_bytes = step.built_bytes or call.built_bytes
         call.left = len(step.operations)
         call.results = [_NO_RESULT] * call.left
         deadline = self._host.now() + OPERATION_S_MAX
@@ -418,11 +426,15 @@ class Pipeline:
             if result is DEFERRED:
                 self._order.defer(waiter)
                 return
-            waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
+            reply = waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
+            if len(reply) > SMALL_REPLY_BYTES:
+                waiter.reply = self._admit_reply(waiter, reply, waiter.kind != GET)
             self._order.release(waiter.key)
         elif isinstance(waiter, list):
             for read in self._order.share(waiter, result):
-                read.reply = failure(result) or read.finish(result, read.protocol)
+                reply = read.reply = failure(result) or read.finish(result, read.protocol)
+                if len(reply) > SMALL_REPLY_BYTES:
+                    read.reply = self._admit_reply(read, reply, False)
             self._order.release(waiter[0].key)
         else:
             call, index = waiter
@@ -436,12 +448,16 @@ class Pipeline:
 
     def _finish_step(self, call: Plan) -> None:
         outcome = call.finish(call.results, call.protocol)
+        self._release(call)
+        if isinstance(outcome, Plan) and call.built_bytes is not None:
+            outcome = self._reserve(call, call.built_bytes(), False) or outcome
         if isinstance(outcome, Plan):
             if not self._is_abandoned(call):
                 self._start_step(call, outcome)
                 return
             outcome = replies.error(f"{'UNKNOWN' if self._exclusive_read_deadline is None else 'ERR'} {_ABANDONED}")
-        call.reply = outcome
+        call.reply = self._admit_reply(call, outcome, call.job is not None)
+        call.results, call.built_bytes = [], None
         call.finish = _already_finished  # Breaks a reference cycle through the callback's operations.
         self._plans_in_flight -= 1
         if self._exclusive is call:
@@ -464,6 +480,26 @@ class Pipeline:
 
     # Replies.
 
+    def _admit_reply(self, call: CommandCall, reply: bytes, may_have_written: bool) -> bytes:
+        """Return the reply, or an error if the output budget has no room for it."""
+        return self._reserve(call, len(reply), may_have_written) or reply
+
+    def _reserve(self, call: CommandCall, size: int, may_have_written: bool) -> bytes | None:
+        """Count a large reply until it is taken, or return the error that replaces it."""
+        if size <= SMALL_REPLY_BYTES:
+            return None
+        if self._driver is None:
+            return _STOPPED_MIDWAY  # The connection is closed, so the reply need not be kept.
+        budget = self._host.output_budget
+        if (error := budget.check(size, may_have_written)) is not None:
+            return failure(error)
+        budget.used_bytes += size
+        self._reserved[call] = size
+        return None
+
+    def _release(self, call: CommandCall) -> None:
+        self._host.output_budget.used_bytes -= self._reserved.pop(call, 0)
+
     def has_replies(self) -> bool:
         """Whether the oldest pending call has finished."""
         return bool(self._calls) and self._calls[0].reply is not None
@@ -475,6 +511,8 @@ class Pipeline:
         while calls and (reply := calls[0].reply) is not None:
             if reply and reply[0] == _ERROR:
                 self._sessions.error_replies += 1
+            if self._reserved:
+                self._release(calls[0])
             if not calls.popleft().silent:
                 finished.append(reply)
         data = b"".join(finished)

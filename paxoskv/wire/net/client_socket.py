@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, cast
 
-from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.output_backlog import OutputBacklog, OutputBudget
 
 _WRITE_BUFFER_BYTES: Final = 1024 * 1024
 
@@ -24,19 +24,19 @@ class ClientSocket:
     def attach(
         self,
         transport: asyncio.BaseTransport,
-        backlogs: set[OutputBacklog],
+        budget: OutputBudget,
         timeout_s: float,
         evict: Callable[[], None],
     ) -> None:
         """Start using a transport. `evict` is called if the client reads none of its backlog for `timeout_s`."""
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
-        self._backlog = OutputBacklog(self.transport, timeout_s, evict, backlogs)
+        self._backlog = OutputBacklog(self.transport, timeout_s, evict, budget)
 
     def detach(self) -> None:
         """Release the transport, and the reference cycle through `evict`."""
         if self._backlog is not None:
-            self._backlog.unwatch()
+            self._backlog.reset()
         self.transport = None
         self._backlog = None
 
@@ -47,8 +47,7 @@ class ClientSocket:
     def write(self, data: bytes) -> None:
         """Send data, unless the connection is closed."""
         if self.transport is not None and self._backlog is not None and not self.transport.is_closing():
-            self._backlog.written_bytes += len(data)
-            self.transport.write(data)
+            self._backlog.write(data)
 
     def backlog_bytes(self) -> int:
         """Return the size of the write buffer."""

@@ -8,6 +8,7 @@ import pytest
 
 from paxoskv.server.api.connection import Connection
 from paxoskv.server.api.responses import respond
+from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
 
 HEAD = b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n"
@@ -30,7 +31,7 @@ async def settle():
 def connect(routes):
     node = Mock(clients=Mock(http={}, count=1, free_connections=1))
     node.context.loop = asyncio.get_running_loop()
-    node.dispatcher = Mock(key_bytes_max=10, clients_max=10, backlogs=set(), stopping=False)
+    node.dispatcher = Mock(key_bytes_max=10, clients_max=10, output_budget=OutputBudget(1000), stopping=False)
     node.dispatcher.partial_requests = PartialRequests(print)
     node.dispatcher.policy.check_session.return_value = None
     transport = Mock(asyncio.Transport, **{"is_closing.return_value": False, "get_write_buffer_size.return_value": 0})

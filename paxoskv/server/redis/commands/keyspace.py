@@ -93,16 +93,16 @@ class _Match(PageConsumer):
         super().__init__(end)
         self._matches = matches
         self._found: list[bytes] = []
-        self._size = 0
+        self.size = 0
 
     def page(self, keys: list[bytes]) -> None:
         found = replies.each_bulk(filter(self._matches, keys))
-        self._size += sum(map(len, found))
+        self.size += sum(map(len, found))
         self._found += found
 
     @property
     def is_too_large(self) -> bool:
-        return self._size > REPLY_BYTES_MAX
+        return self.size > REPLY_BYTES_MAX
 
     def reply(self, protocol: int) -> bytes:
         return replies.error(f"{REPLY_TOO_LARGE}, with SCAN") if self.is_too_large else replies.array(self._found)
@@ -136,7 +136,10 @@ def randomkey(session: Session, arguments: Arguments) -> Plan:
 @command("keys", 2, "readonly", NO_KEY, "generic", "1.0.0", "Returns the keys that match a pattern.", "pattern")
 def keys(session: Session, arguments: Arguments) -> Plan:
     start, end = prefix_of(arguments[0])
-    return _every_page(start, end, _Match(matcher(arguments[0], session.host.key_bytes_max), end))
+    found = _Match(matcher(arguments[0], session.host.key_bytes_max), end)
+    plan = _every_page(start, end, found)
+    plan.built_bytes = lambda: found.size
+    return plan
 
 
 @command(
@@ -210,7 +213,9 @@ class _Scan:
 
     def page(self, start: bytes, limit: int) -> Plan:
         operation = ScanOperation(start, self._end, keys_only=True, limit=limit)
-        return Plan([operation], lambda results, _: failure(results[0]) or self._take(operation, limit))
+        plan = Plan([operation], lambda results, _: failure(results[0]) or self._take(operation, limit))
+        plan.built_bytes = lambda: sum(map(len, self._shown))
+        return plan
 
     def _take(self, operation: ScanOperation, limit: int) -> bytes | Plan:
         keys = [item.key for item in operation.items]

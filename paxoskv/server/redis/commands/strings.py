@@ -231,12 +231,16 @@ def mget(session: Session, arguments: Arguments) -> Plan:
         failed = worst_failure(results)
         if failed is not None:
             return failed
+        if size + sum([len(result.value) for result in results if type(result.value) is bytes]) > REPLY_BYTES_MAX:
+            return replies.error(REPLY_TOO_LARGE)  # Before the values are copied.
         latest = b"".join([value_reply(result, protocol) for result in results])
         size += len(latest)
         found.append(latest)
         return replies.error(REPLY_TOO_LARGE) if size > REPLY_BYTES_MAX else None
 
-    return in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), WINDOW_LARGE)
+    plan = in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), WINDOW_LARGE)
+    plan.built_bytes = lambda: size
+    return plan
 
 
 @command("mset", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys.", "(key value)...")

@@ -62,7 +62,7 @@ class SingleCall(CommandCall):
     `has_ttl` marks a relative expiry, which is extended by the time that the call is blocked.
     """
 
-    __slots__ = ("finish", "has_ttl", "key", "operation")
+    __slots__ = ("finish", "has_ttl", "key", "kind", "operation")
 
     def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes], has_ttl: bool = False) -> None:
         self.has_ttl = has_ttl
@@ -70,6 +70,7 @@ class SingleCall(CommandCall):
         self.silent = False
         self.deletes = operation.kind in _DELETIONS
         self.key = operation.key
+        self.kind = operation.kind
         self.operation = operation
         self.finish = finish
 
@@ -78,7 +79,7 @@ class SingleCall(CommandCall):
 class Plan(CommandCall):
     """A call that runs in one or more steps, each a list of concurrent operations."""
 
-    __slots__ = ("finish", "job", "keys", "left", "operations", "results")
+    __slots__ = ("built_bytes", "finish", "job", "keys", "left", "operations", "results")
 
     def __init__(self, operations: list[Operation], finish: Finish) -> None:
         super().__init__()
@@ -93,6 +94,8 @@ class Plan(CommandCall):
         self.results: list[Result] = []
         self.left = 0
         """How many of the results are missing."""
+        self.built_bytes: Callable[[], int] | None = None
+        """For a read whose reply grows with each step: returns its size so far. It applies to later steps too."""
 
 
 @final
