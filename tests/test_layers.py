@@ -34,7 +34,7 @@ ALLOWED = {
     "wire.tagged": {"core", "wire", "wire.peer"},
     "wire.paxos": {"core", "core.cluster", "paxos", "wire.peer", "wire.tagged"},
     "wire.raft": {"core", "core.cluster", "raft", "wire.peer", "wire.tagged"},
-    "wire.net": set(),
+    "wire.net": {"core"},
     "wire.security": {"core", "wire.net"},
     "wire.trace": {"core"},
     "storage": {"core", "core.cluster"},
