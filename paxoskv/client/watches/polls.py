@@ -33,7 +33,9 @@ class Polls:
         self._unread: dict[Link, int] = {}
         """The slots that each node has left out since the watch was last whole. A failed poll counts as all slots."""
         self._partial_since = math.inf
-        """When a scan on `link` first ended with unread slots."""
+        """When a scan on `link` first ended with unread slots, since the node last made progress."""
+        self._stalled = 0
+        """The slots that `link` has left out ever since its first partial scan. Reading one of them is progress."""
         self._failure: PaxosKVError | None = None
 
     @property
@@ -71,11 +73,15 @@ class Polls:
             raise
         self._poll = self._poll._replace(cursor=batch.cursor)  # Starting over could starve the last keys (W5).
         if batch.unread:
-            self._unread[link] = int.from_bytes(batch.unread, "little")
-            if not self.is_scanning:
+            unread = self._unread[link] = int.from_bytes(batch.unread, "little")
+            if self._stalled & ~unread:
+                # A shard that comes and goes counts only once, or it could keep the watch from one that is cut off.
+                self._partial_since, self._stalled = math.inf, self._stalled & unread
+            if batch.ends_scan:
+                self._stalled = self._stalled or unread
                 self._partial_since = min(self._partial_since, current_machine().monotonic())
         else:
-            self._partial_since = math.inf
+            self._partial_since, self._stalled = math.inf, 0
             if batch.is_current:
                 self._unread.clear()
         return batch
@@ -85,7 +91,7 @@ class Polls:
 
         Cancelling the poll is not enough. If the node has already replied, it keeps the watch for the next poll.
         """
-        link, self.link, self._partial_since = self.link, None, math.inf
+        link, self.link, self._partial_since, self._stalled = self.link, None, math.inf, 0
         if link is not None and not link.has_plain_watches:
             link.notify(WATCH_CALL, self._poll._replace(action=CLOSE))
 

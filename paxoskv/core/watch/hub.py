@@ -67,6 +67,7 @@ class Watch:
         "is_reading",
         "needs_scan",
         "partial_since",
+        "probe_s",
         "recovered",
         "reply",
         "scan_began_at",
@@ -89,6 +90,8 @@ class Watch:
         """The keys whose failed reads have added to `unread`."""
         self.recovered = 0
         """The unread slots that have answered a probe. The next scan includes them."""
+        self.probe_s = 0.0
+        """How long the latest probe took."""
         self.partial_since = _NEVER
         """When a scan first ended with unread slots, if it still has some."""
         self.timeout_s = _READ_TIMEOUT_S
@@ -180,7 +183,8 @@ class Hub:
 
     def _probe_unread(self, watch: Watch) -> None:
         """Scan one key at a time, with the longest timeout. Even an empty page needs a quorum of every shard."""
-        deadline = self._host.now() + _READ_TIMEOUT_S_MAX
+        began_at = self._host.now()
+        deadline = began_at + _READ_TIMEOUT_S_MAX
         probes = [ScanOperation(key, after(key), deadline=deadline) for key in watch.stuck or [watch.interest[0]]]
         results: list[Result] = []
         probed = watch.unread
@@ -190,6 +194,7 @@ class Hub:
             if len(results) < len(probes) or watch not in self._partial:
                 return
             self._partial[watch] = self._host.now() + _PROBE_S
+            watch.probe_s = self._host.now() - began_at
             watch.recovered = probed if all(each.status == OK for each in results) else 0
             for probe in probes:
                 watch.recovered &= ~probe.unread
@@ -209,6 +214,10 @@ class Hub:
         # A scan always runs to its end. Restarting it under steady overflow would starve the last keys.
         if watch.cursor is not None:
             self._scan(watch, watch.cursor, False)
+        elif watch.recovered:
+            # Report the progress now. The watcher might leave before a slow shard's first page arrives (W6).
+            self._include_recovered(watch)
+            self._answer(watch, self._batch(watch, [], -_NEVER))
         elif watch.is_current and watch.timeout_s > _READ_TIMEOUT_S and (watch.needs_scan or watch.dirty):
             # The watcher would count as current for as long as these reads may take (W7).
             self._answer(watch, self._batch(watch, [], -_NEVER))
@@ -217,14 +226,16 @@ class Hub:
         elif watch.dirty:
             self._read_dirty(watch)
 
+    def _include_recovered(self, watch: Watch) -> None:
+        # The shard may only have been too slow. Doubling alone may never suffice, because each quick scan without the
+        # shard lowers the timeout again.
+        watch.timeout_s = min(max(2 * watch.timeout_s, 4 * watch.probe_s), _READ_TIMEOUT_S_MAX)
+        watch.unread, watch.recovered = watch.unread & ~watch.recovered, 0
+        watch.stuck = [key for key in watch.stuck if is_in_slots(key, watch.unread)]
+        if not watch.unread:
+            self._partial.pop(watch, None)
+
     def _begin_scan(self, watch: Watch) -> None:
-        if watch.recovered:
-            # The shard may only have been too slow.
-            watch.timeout_s = min(2 * watch.timeout_s, _READ_TIMEOUT_S_MAX)
-            watch.unread, watch.recovered = watch.unread & ~watch.recovered, 0
-            watch.stuck = [key for key in watch.stuck if is_in_slots(key, watch.unread)]
-            if not watch.unread:
-                self._partial.pop(watch, None)
         watch.needs_scan, watch.dirty = False, {}
         watch.slowest_page_s, watch.scan_began_at = 0.0, self._host.now()
         self._scan(watch, watch.interest[0], True)

@@ -9,10 +9,11 @@ import pytest
 from harness.mutants import Mutant, planted
 
 import paxoskv
+from paxoskv.client.watches.polls import Polls
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
-from paxoskv.core.watch.messages import WATCH_CALL
+from paxoskv.core.watch.messages import WATCH_CALL, WatchBatch
 from paxoskv.sim.system.disk import CHANNELS, JOURNAL
 from paxoskv.sim.system.scenario import draw
 from paxoskv.sim.system.simulation import simulate
@@ -442,16 +443,16 @@ def test_expired_keys_on_a_shard_that_cannot_delete_them_delay_no_other():
 
 
 @contextlib.contextmanager
-def far_away(stage, *nodes):
-    """Give these nodes a round trip of 1.1 s to all others."""
+def far_away(stage, *nodes, round_trip_s=1.1):
+    """Give these nodes a long round trip to all others."""
     addresses = [server.host.address for server in stage.cluster.servers]
     routes = [route for route in itertools.permutations(addresses, 2) if {addresses[n - 1] for n in nodes} & {*route}]
-    stage.world.network.slow.update(dict.fromkeys(routes, 0.55))
+    stage.world.network.slow.update(dict.fromkeys(routes, round_trip_s / 2))
     yield
 
 
 @pytest.mark.parametrize("endpoints", ["one", "all"])
-@catches("W6", HUB + "_begin_scan", "2 * watch.timeout_s", "watch.timeout_s", endpoints="one")
+@catches("W6", HUB + "_include_recovered", "max(2 * watch.timeout_s, 4 * watch.probe_s)", "2", endpoints="one")
 @catches("W6", HUB + "tick", "if probe_at <= now", "if False", endpoints="one")
 def test_a_slow_shard_is_watched(endpoints):
     async def script(stage, kv):
@@ -460,11 +461,50 @@ def test_a_slow_shard_is_watched(endpoints):
         with far_away(stage, 1, 2):
             await asyncio.sleep(3)
             async with alone, (alone if endpoints == "one" else kv).watch(prefix="p/") as watch:
-                assert len(await watch.first_state(180)) == len(KEYS)
+                assert len(await watch.first_state(40)) == len(KEYS)
                 await kv.put(slow := without_quorum(stage, (1, 2))[0], "new", timeout=20)
                 assert (await watch.next(40))[:2] == (slow, b"new")
 
     run(script, nodes=5, replicas=3)
+
+
+@catches("W6", HUB + "_include_recovered", "4 * watch.probe_s", "0")
+@catches("W6", HUB + "_serve", "_recovered(watch)", "_recovered(watch); return self._serve(watch)")
+def test_a_watch_stays_for_the_first_page_of_a_very_slow_shard():
+    async def script(stage, kv):
+        await kv.put_many(dict.fromkeys(KEYS[:10], "old"))
+        with far_away(stage, 2, 3, round_trip_s=2.4):
+            await asyncio.sleep(8)
+            async with kv.watch(prefix="p/") as watch:
+                assert len(await watch.first_state(20)) == 10
+                assert serving_node(stage) == 1
+
+    run(script, nodes=5, replicas=3, prefer=0)
+
+
+@catches("W6", POLLS + "_next_batch", "if self._stalled & ~unread", "if False")
+@catches("W6", POLLS + "_next_batch", "self._stalled or unread", "unread")
+@catches("W6", POLLS + "_next_batch", "if batch.ends_scan", "if True")
+def test_a_watch_stays_while_its_node_gains_shards_but_not_for_one_that_comes_and_goes():
+    async def script(stage, kv):
+        def batches():
+            for unread in itertools.chain([0b1111, 0b0111], itertools.cycle([0b0011, 0b0001])):
+                yield WatchBatch([], unread=bytes([unread]))
+                yield WatchBatch([], begins_scan=True, ends_scan=True, unread=bytes([unread]))
+
+        async def call(link, poll):
+            await asyncio.sleep(0.9)
+            links.append(link)
+            return next(replies)
+
+        async with kv.watch(prefix="p/") as watch:
+            polls, replies, links = Polls(watch._reader._polls._router, b"p/", True), batches(), []
+        polls._call = call
+        for _ in range(13):
+            await polls.next_batch(waits=True)
+        assert links.count(links[0]) == 8 + 4, "until the last scan with progress, and for four seconds more"
+
+    run(script)
 
 
 @catches("W6", POLLS + "next_batch", "if self._pick(unread) else", "if True else")
