@@ -42,6 +42,14 @@ _VERDICTS = {
     help="Number of concurrent clients.",
 )
 @click.option(
+    "--rate",
+    type=click.IntRange(0, 1_000_000),
+    metavar="N",
+    default=500,
+    show_default=True,
+    help="Limit on the operations per second of all clients. 0 saturates the machine.",
+)
+@click.option(
     "--seconds",
     type=Seconds(1, 3600),
     metavar="N",
@@ -74,6 +82,7 @@ _VERDICTS = {
 def demo(
     nodes: int,
     clients: int,
+    rate: int,
     seconds: float,
     mode: str,
     base_port: int | None,
@@ -84,15 +93,15 @@ def demo(
 ) -> None:
     """Start a local cluster, pause a node under load, later kill one, and check the result.
 
-    Prints the errors, the slowest call and the lost writes. To find those, every key is read back through every node.
-    The recorded history is checked for linearizability and shown in report.html.
+    Prints the errors, the slowest call for each fault and its recovery, and the lost writes. To find those, every key
+    is read back through every node. The recorded history is checked for linearizability and shown in report.html.
 
     Exits with 0 if every acknowledged write was applied exactly once and the history is linearizable, otherwise with 3.
 
     \b
     Examples:
         paxoskv demo
-        paxoskv demo --nodes 5 --clients 100 --seconds 30
+        paxoskv demo --nodes 5 --clients 100 --rate 0 --seconds 30
         paxoskv demo --mode raft     # pauses and kills the leader
     """
 
@@ -108,7 +117,7 @@ def demo(
         say(f"starting {nodes} nodes in {place}")
         cluster.start_all()
         try:
-            report = run_until_sigterm(demonstration.run(cluster, clients, seconds, seed, say))
+            report = run_until_sigterm(demonstration.run(cluster, clients, rate, seconds, seed, say))
         finally:
             cluster.stop_all()
         result, page = _check(report, out, say)
@@ -182,6 +191,7 @@ def _figures(report: demonstration.Report, result: Result, page: Path) -> dict[s
         "p99_ms": round(report.percentile_ms(0.99), 2),
         "longest_gap_ms": round(report.longest_gap_s * 1000, 1),
         "slowest_call_ms": round(report.slowest_call_s * 1000, 1),
+        "slowest_call_ms_by_fault": {fault: round(each * 1000, 1) for fault, each in report.slowest_calls_s.items()},
         "errors": dict(sorted(ledger.errors.items())),
         "writes_unknown": sum(map(len, ledger.unknown.values())),
         "writes_acknowledged": ledger.acknowledged_writes,
@@ -201,9 +211,13 @@ def _print(report: demonstration.Report, result: Result, page: Path) -> None:
     kinds = ", ".join(f"{name} {count:,}" for name, count in sorted(ledger.errors.items()))
     calls, median_ms = ledger.operations.total() + errors, report.percentile_ms(0.5)
     writes = f" of {ledger.acknowledged_writes:,} acknowledged; {verdict.applied_twice:,} applied twice"
+    slowest = {fault: f"{seconds * 1000:,.0f} ms" for fault, seconds in report.slowest_calls_s.items()}
     rows = [
         ("errors", f"{errors:,}", errors > 0, f" in {calls:,} calls" + (f" ({kinds})" if kinds else "")),
         ("slowest call", f"{report.slowest_call_s * 1000:,.0f} ms", False, f" (median {median_ms:,.1f} ms)"),
+        ("  no fault", slowest["none"], False, ""),
+        ("  pause", slowest["pause"], False, ""),
+        ("  kill", slowest["kill"], False, ""),
         ("lost writes", f"{verdict.lost:,}", not verdict.intact, writes),
         ("history", _VERDICTS[result.verdict], result.verdict is not Verdict.OK, ""),
     ]

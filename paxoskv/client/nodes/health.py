@@ -194,6 +194,8 @@ class Health:
     def _check_quiet(self, connection: Connection) -> None:
         checks = self._checks - int(_slack_s(connection) / CHECK_S)
         if connection.is_silent or connection.leaving:
+            for speed in self._speeds:
+                speed.probation.record_stall(connection.loop.time())
             if self._checks * CHECK_S >= _SILENCE_S_MAX:
                 connection.close(f"no response for {_SILENCE_S_MAX:g} s")
             elif checks * CHECK_S >= _STALLED_S:

@@ -30,6 +30,7 @@ _RECENT_S: Final = 0.2
 _BURST: Final = 512.0
 _HEDGES_PER_REPLY: Final = 0.05
 _HEDGES_PER_S: Final = 10.0
+_PROMPT_S: Final = min(_DELAYS_S_MIN) / 2
 _BACKOFF_TIMES: Final = 4
 _BACKOFF_S_MAX: Final = 4.0
 _BACKOFF_LASTS_S_MAX: Final = 1.0
@@ -40,12 +41,42 @@ def transfer_s(size: int) -> float:
     return _BYTE_S * size if size > SMALL_BYTES else 0.0
 
 
+class Backoff:
+    """Postpones probes and hedges while they would only add to the load of a cluster that is slow as a whole.
+
+    It begins when a hedge does not help, lasts while the latency rises, and ends with the first prompt answer.
+    """
+
+    def __init__(self) -> None:
+        self._wait_s = self._until = 0.0
+
+    def wait_s(self, now: float) -> float:
+        """Return how long a copy must have waited before it is probed or hedged. It is 0 outside a backoff."""
+        return self._wait_s if now < self._until else 0.0
+
+    def extend(self, waited_s: float, now: float) -> None:
+        """Begin or extend the backoff, because a call has waited this long."""
+        wait_s = min(_BACKOFF_TIMES * waited_s, _BACKOFF_S_MAX)
+        if wait_s >= self.wait_s(now):
+            self._wait_s, self._until = wait_s, now + min(2 * wait_s, _BACKOFF_LASTS_S_MAX)
+
+    def record_latency(self, seconds: float, now: float) -> None:
+        """Adjust a running backoff to a sample."""
+        if seconds < _PROMPT_S:
+            self._until = 0.0
+        elif now < self._until:
+            self.extend(seconds, now)
+
+
 class Hedging:
     """One client's latency estimates, computed like TCP's retransmission timeout, and its token bucket."""
 
     def __init__(self) -> None:
         self.delays_s = [max(2 * _LATENCY_S_FIRST, least) for least in _DELAYS_S_MIN]
         """By class: how long to wait before hedging."""
+        writes = Backoff()
+        self.backoffs = (writes, Backoff(), Backoff(), writes)
+        """By class. Transactions share that of writes."""
         self.replies = 0
         """Successful replies so far."""
         self.fastest_s = 0.0
@@ -55,7 +86,6 @@ class Hedging:
         self._recent_s = [math.inf, math.inf]
         """For writes and reads: the fastest recent sample, which counts until `_recent_until`."""
         self._recent_until = [0.0, 0.0]
-        self._backoff_s = self._backoff_until = 0.0
         self._tokens = _BURST
         self._credited = 0
         self._refilled_at = 0.0
@@ -67,8 +97,8 @@ class Hedging:
 
     def record_latency(self, request_class: int, seconds: float, now: float) -> None:
         """Add a sample. It is capped, so that one outage does not delay the reaction to the next."""
-        if self.backoff_s(now) and request_class != SCAN:
-            self.record_futile_hedge(seconds, now)  # This extends the backoff while the latency keeps rising.
+        backoff = self.backoffs[request_class]
+        backoff.record_latency(seconds, now)
         self.fastest_s = min(self.fastest_s or seconds, seconds)
         error = min(seconds, 2 * self.delays_s[request_class]) - self._means[request_class]
         self._means[request_class] += error / 8
@@ -77,23 +107,13 @@ class Hedging:
         if request_class in (WRITE, READ):
             if seconds <= self._recent_s[request_class] or now > self._recent_until[request_class]:
                 self._recent_s[request_class], self._recent_until[request_class] = seconds, now + _RECENT_S
-            if not self.backoff_s(now):
+            if not backoff.wait_s(now):
                 delay_s = min(delay_s, _RECENT_TIMES * self._recent_s[request_class])
         self.delays_s[request_class] = max(delay_s, _DELAYS_S_MIN[request_class])
         if (
             request_class == WRITE
         ):  # Under rising load, writes end, and so give their samples, long before transactions.
             self.delays_s[TRANSACTION] = max(self.delays_s[TRANSACTION], delay_s)
-
-    def record_futile_hedge(self, waited_s: float, now: float) -> None:
-        """Record that a second node has not helped a call in this time. The whole cluster is then probably slow."""
-        backoff_s = min(_BACKOFF_TIMES * waited_s, _BACKOFF_S_MAX)
-        if backoff_s >= self.backoff_s(now):
-            self._backoff_s, self._backoff_until = backoff_s, now + min(2 * backoff_s, _BACKOFF_LASTS_S_MAX)
-
-    def backoff_s(self, now: float) -> float:
-        """Return how long any call must have waited for its next hedge. It is 0 unless hedges have been futile."""
-        return self._backoff_s if now < self._backoff_until else 0.0
 
     def take_token(self, now: float) -> bool:
         """Spend the budget for one hedge. Returns False if there is none."""

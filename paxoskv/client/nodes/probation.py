@@ -42,6 +42,10 @@ class Probation:
         self._period_s = min(2 * self._period_s, _PERIOD_S_MAX) if is_relapse else _PERIOD_S_MIN
         self.is_active, self._steady_since, self._probe, self._trial_at = True, now, None, now
 
+    def record_stall(self, until: float) -> None:
+        """Start the period again, because the node was unresponsive until this time."""
+        self._steady_since = max(self._steady_since, until)
+
     def record_prompt_answer(self, now: float) -> None:
         """End the probation if the node has been steady."""
         if self.is_active and self._is_steady(now):
@@ -72,7 +76,7 @@ class Probation:
         if probe is not None and (probe.answered_at is not None or probe in connection.probes.unanswered):
             waited_until = now if probe.answered_at is None else probe.answered_at
             if waited_until - probe.sent_at > connection.probes.round_trip_s + late_s:
-                self._steady_since = waited_until
+                self.record_stall(waited_until)
             if probe.answered_at is None or now < probe.sent_at + _PROBE_INTERVAL_S:
                 return
         self._probe = None if self._is_steady(now) else connection.probe()

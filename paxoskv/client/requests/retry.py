@@ -39,6 +39,7 @@ Reply = tuple[Any, ...]
 _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
 _BARE_QUORUM_PATIENCE_S: Final = 1.0
+_RECHECK_S: Final = 0.025
 # uvloop rounds timers to this, and would spin on a shorter one.
 _TICK_S: Final = 0.001
 # How long to wait for the copy that executed a write, when another reports only that it did.
@@ -78,6 +79,7 @@ class RetryingRequest:
         self._timeout = timeout
         self._deadline = 0.0
         self._is_read = request.is_read
+        self._backoff = router.hedging.backoffs[request.request_class]
         self._window = router.key_window
         if type(request) is TransactionRequest:
             # The calls in either window may be waiting for this one's hold.
@@ -337,7 +339,7 @@ class RetryingRequest:
         if len(router.links) == 1:
             return min(self._deadline, now + BACKOFF_S_MAX)  # The client may yet discover other nodes.
         if now < (backoff_ends_at := self._backoff_ends_at(now)):
-            return min(backoff_ends_at, now + BACKOFF_S_MAX)
+            return min(backoff_ends_at, now + max(now - attempts[-1].sent_at, _RECHECK_S))  # It may end early.
         times = self._review_attempts(now)
         if max(*times, self._hedge_at) <= now:
             if len(attempts) > 1 and self._record_futile_hedge(now):
@@ -352,14 +354,14 @@ class RetryingRequest:
     def _backoff_ends_at(self, now: float) -> float:
         """Return until when the call is neither probed nor hedged, because recent hedges have not helped."""
         sent_at = self._attempts[-1].sent_at
-        return sent_at + _fit(self._router.hedging.backoff_s(now), self._deadline - sent_at)
+        return sent_at + _fit(self._backoff.wait_s(now), self._deadline - sent_at)
 
     def _record_futile_hedge(self, now: float) -> bool:
         """Record, once for each small call, that its hedge has lost or is overdue. Returns whether it did so now."""
-        if self._has_hedged_in_vain or self._request.is_large or self._request.request_class == SCAN:
+        if self._has_hedged_in_vain or self._request.is_large:
             return False
         self._has_hedged_in_vain = True
-        self._router.hedging.record_futile_hedge(now - self._attempts[0].progress_at, now)
+        self._backoff.extend(now - self._attempts[0].progress_at, now)
         return True
 
     def _review_attempts(self, now: float) -> list[float]:

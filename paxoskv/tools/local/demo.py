@@ -23,6 +23,8 @@ from paxoskv.wire.net import collector
 _LISTS = 64
 # Healthy, paused, healthy, killed, healthy.
 _PHASES = 5
+# A waiting client notices the end of the load within this time.
+_SLEEP_S_MAX = 0.1
 # Exported credentials are meant for some other cluster.
 _connect = partial(paxoskv.connect, tls=False, user="")
 
@@ -50,8 +52,10 @@ class Ledger:
     latencies_s: list[float] = field(default_factory=list)
     operations: Counter[str] = field(default_factory=Counter)
     errors: Counter[str] = field(default_factory=Counter)
-    slowest_call_s: float = 0.0
-    """Over all clients, including calls that failed."""
+    fault: str = "none"
+    """The latest fault that has begun. Its recovery counts with it."""
+    slowest_calls_s: dict[str, float] = field(default_factory=lambda: dict.fromkeys(("none", "pause", "kill"), 0.0))
+    """By `fault` at the end of the call: over all clients, including calls that failed."""
     acknowledged_writes: int = 0
     last_put: dict[bytes, bytes] = field(default_factory=dict)
     """By key, which only one client writes: the last value that was acknowledged."""
@@ -100,9 +104,14 @@ class Report:
     killed: int
     restart_s: float
     longest_gap_s: float
-    slowest_call_s: float
+    slowest_calls_s: dict[str, float]
     ledger: Ledger
     verdict: Verdict
+
+    @property
+    def slowest_call_s(self) -> float:
+        """The slowest call of the whole run."""
+        return max(self.slowest_calls_s.values())
 
     def percentile_ms(self, share: float) -> float:
         """A percentile of the latencies of successful operations."""
@@ -111,14 +120,16 @@ class Report:
 
 
 class _Load:
-    """Clients in closed loops, each through the coordinator that it prefers."""
+    """Clients that make one call at a time, each through the coordinator that it prefers."""
 
-    def __init__(self, cluster: LocalCluster, clients: int, seed: int) -> None:
+    def __init__(self, cluster: LocalCluster, clients: int, rate: int, seed: int) -> None:
         self.cluster = cluster
         self.ledger = Ledger()
         self.logs: list[ClientLog] = []
         self.stopping = False
         self.clients = clients
+        self.rate = rate
+        """Limit on the operations per second of all clients together, or 0."""
         self._seed = seed
 
     async def run(self) -> None:
@@ -140,10 +151,15 @@ class _Load:
 
     async def _client(self, index: int, kv: paxoskv.Client, log: ClientLog) -> None:
         rng = random.Random(f"{self._seed}/{index}")
-        count = 0
+        count, interval_s = 0, self.clients / self.rate if self.rate else 0.0
+        due_at = time.monotonic() + interval_s * index / self.clients
         while not self.stopping:
-            count += 1
             began = time.monotonic()
+            if began < due_at:
+                await asyncio.sleep(min(due_at - began, _SLEEP_S_MAX))
+                log.last_success += time.monotonic() - began  # Waiting for its turn is no gap in the service.
+                continue
+            count, due_at = count + 1, max(due_at + interval_s, began)
             try:
                 kind = await self._operate(rng, kv, index, count, log.name)
             except PaxosKVError as error:
@@ -184,7 +200,7 @@ class _Load:
 async def _execute(kv: paxoskv.Client, ledger: Ledger, client: str, request: Request) -> Completion:
     began = time.monotonic()
     done = await ledger.history.execute(kv, client, request)
-    ledger.slowest_call_s = max(ledger.slowest_call_s, time.monotonic() - began)
+    ledger.slowest_calls_s[ledger.fault] = max(ledger.slowest_calls_s[ledger.fault], time.monotonic() - began)
     return done
 
 
@@ -196,18 +212,22 @@ async def _read(kv: paxoskv.Client, ledger: Ledger, client: str, key: bytes) -> 
     return done.result
 
 
-async def run(cluster: LocalCluster, clients: int, seconds: float, seed: int, say: Callable[[str], None]) -> Report:
+async def run(
+    cluster: LocalCluster, clients: int, rate: int, seconds: float, seed: int, say: Callable[[str], None]
+) -> Report:
     """Load a cluster for `seconds`, pausing a node in the second fifth and killing one in the fourth."""
     with collector.suspended():
-        return await _run(cluster, _Load(cluster, clients, seed), seconds, say)
+        return await _run(cluster, _Load(cluster, clients, rate, seed), seconds, say)
 
 
 async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable[[str], None]) -> Report:
     began = time.monotonic()
     task = asyncio.create_task(load.run())
-    say(f"{load.clients} clients write and read through all {len(cluster.nodes)} coordinators")
+    pace = f"up to {load.rate:,} times a second" if load.rate else "as fast as they can"
+    say(f"{load.clients} clients write and read through all {len(cluster.nodes)} coordinators, {pace}")
     await _sleep_or_fail(task, seconds / _PHASES)
     paused, words = await _choose_victim(cluster)
+    load.ledger.fault = "pause"
     with load.ledger.history.fault("pause", paused, f"node {paused} paused with SIGSTOP"):
         cluster.signal(paused, signal.SIGSTOP)
         try:
@@ -218,6 +238,7 @@ async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable
     say(f"node {paused} resumed")
     await _sleep_or_fail(task, seconds / _PHASES)
     victim, words = await _choose_victim(cluster)
+    load.ledger.fault = "kill"
     with load.ledger.history.fault("kill", victim, f"node {victim} killed with SIGKILL"):
         pid = cluster.nodes[victim].process.pid
         await asyncio.to_thread(cluster.kill, victim)
@@ -232,7 +253,7 @@ async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable
     load.stopping = True
     await task
     # The final reads are sent all at once, so their latency is left out.
-    elapsed, slowest_s = time.monotonic() - began, load.ledger.slowest_call_s
+    elapsed, slowest_s = time.monotonic() - began, dict(load.ledger.slowest_calls_s)
     say("load stopped; reading every key back, through every node")
     if not load.ledger.acknowledged_writes:
         raise Unavailable("no write was acknowledged, so there is nothing to verify; see the nodes' logs")
