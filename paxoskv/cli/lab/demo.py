@@ -215,9 +215,7 @@ def _print(report: demonstration.Report, result: Result, page: Path) -> None:
     rows = [
         ("errors", f"{errors:,}", errors > 0, f" in {calls:,} calls" + (f" ({kinds})" if kinds else "")),
         ("slowest call", f"{report.slowest_call_s * 1000:,.0f} ms", False, f" (median {median_ms:,.1f} ms)"),
-        ("  no fault", slowest["none"], False, ""),
-        ("  pause", slowest["pause"], False, ""),
-        ("  kill", slowest["kill"], False, ""),
+        *[("  no fault" if fault == "none" else f"  {fault}", text, False, "") for fault, text in slowest.items()],
         ("lost writes", f"{verdict.lost:,}", not verdict.intact, writes),
         ("history", _VERDICTS[result.verdict], result.verdict is not Verdict.OK, ""),
     ]

@@ -16,6 +16,8 @@ FEW_KEYS: Final = 16
 """Likewise, a transaction with more keys gets KEY_S for each."""
 KEY_S: Final = 0.001
 SAMPLE_EVERY: Final = 8
+BACKOFF_RECHECK_S: Final = 0.025
+"""A backoff may end early, so the calls that wait for it look again after this time."""
 
 _DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
 # The estimate before any reply, high enough not to hedge every first call across regions.

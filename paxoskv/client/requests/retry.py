@@ -20,7 +20,7 @@ from typing import Any, Final
 from paxoskv.client import answers
 from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
 from paxoskv.client.nodes.health import State
-from paxoskv.client.nodes.hedging import READ, SAMPLE_EVERY, SCAN, TRANSACTION, WRITE, transfer_s
+from paxoskv.client.nodes.hedging import BACKOFF_RECHECK_S, READ, SAMPLE_EVERY, SCAN, TRANSACTION, WRITE, transfer_s
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.attempt import Attempt, Limits
@@ -39,7 +39,6 @@ Reply = tuple[Any, ...]
 _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
 _BARE_QUORUM_PATIENCE_S: Final = 1.0
-_RECHECK_S: Final = 0.025
 # uvloop rounds timers to this, and would spin on a shorter one.
 _TICK_S: Final = 0.001
 # How long to wait for the copy that executed a write, when another reports only that it did.
@@ -339,7 +338,7 @@ class RetryingRequest:
         if len(router.links) == 1:
             return min(self._deadline, now + BACKOFF_S_MAX)  # The client may yet discover other nodes.
         if now < (backoff_ends_at := self._backoff_ends_at(now)):
-            return min(backoff_ends_at, now + max(now - attempts[-1].sent_at, _RECHECK_S))  # It may end early.
+            return min(backoff_ends_at, now + max(now - attempts[-1].sent_at, BACKOFF_RECHECK_S))
         times = self._review_attempts(now)
         if max(*times, self._hedge_at) <= now:
             if len(attempts) > 1 and self._record_futile_hedge(now):

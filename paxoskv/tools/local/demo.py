@@ -23,6 +23,8 @@ from paxoskv.wire.net import collector
 _LISTS = 64
 # Healthy, paused, healthy, killed, healthy.
 _PHASES = 5
+# The restart counts separately, because a starting process takes CPU and disk time from the others on this machine.
+_FAULTS = ("none", "pause", "kill", "restart")
 # A waiting client notices the end of the load within this time.
 _SLEEP_S_MAX = 0.1
 # Exported credentials are meant for some other cluster.
@@ -54,7 +56,7 @@ class Ledger:
     errors: Counter[str] = field(default_factory=Counter)
     fault: str = "none"
     """The latest fault that has begun. Its recovery counts with it."""
-    slowest_calls_s: dict[str, float] = field(default_factory=lambda: dict.fromkeys(("none", "pause", "kill"), 0.0))
+    slowest_calls_s: dict[str, float] = field(default_factory=lambda: dict.fromkeys(_FAULTS, 0.0))
     """By `fault` at the end of the call: over all clients, including calls that failed."""
     acknowledged_writes: int = 0
     last_put: dict[bytes, bytes] = field(default_factory=dict)
@@ -244,7 +246,7 @@ async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable
         await asyncio.to_thread(cluster.kill, victim)
         say(f"{words} killed with SIGKILL (pid {pid}); the load continues")
         await _sleep_or_fail(task, seconds / _PHASES)
-        restarted_at = time.monotonic()
+        restarted_at, load.ledger.fault = time.monotonic(), "restart"
         cluster.start(victim)
         await asyncio.to_thread(cluster.wait_ready, victim)
         restart_s = time.monotonic() - restarted_at

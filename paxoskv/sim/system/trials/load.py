@@ -33,8 +33,8 @@ _OVERLOAD_SHARE: Final = 1.5
 _RECOVERY_S: Final = 1.0
 _WINDOW_S: Final = 0.6
 # Two windows of a healthy run differ by up to these factors.
-_LATENCY_TIMES_MAX: Final = 3.0
-_THROUGHPUT_SHARE_MIN: Final = 0.9
+_LATENCY_TIMES_MAX: Final = 2.5
+_THROUGHPUT_SHARE_MIN: Final = 0.85
 _AMPLE_S: Final = 120.0
 
 
