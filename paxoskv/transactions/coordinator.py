@@ -14,7 +14,7 @@ from paxoskv.transactions.group import GroupCommit
 from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.queue import Queue
 from paxoskv.transactions.reads import Reads
-from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, definite, is_error, is_in_doubt, result_of
+from paxoskv.transactions.results import KEY_BUSY, NO_ROOM, OVERLOADED, definite, is_error, is_in_doubt, result_of
 from paxoskv.transactions.scheduler import Routine, Task
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.snapshots import read_without_locks
@@ -142,7 +142,9 @@ class Coordinator:
             outcome: Outcome | None = too_large("read", READ_BYTES_MAX, transaction.remedy)
         else:
             outcome = yield from self._services.evaluate(transaction, attempt.states)
-        return Verdict(KEY_BUSY) if outcome is None else (yield from committer.commit(attempt, outcome))
+        if outcome is None or outcome is NO_ROOM:
+            return Verdict(result_of(outcome))
+        return (yield from committer.commit(attempt, outcome))
 
     # Holds.
 

@@ -19,13 +19,15 @@ from paxoskv.transactions.attempt import Attempt, GroupNeeds
 from paxoskv.transactions.committer import Committer, Verdict, result_of_other_copy
 from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.queue import Queue
-from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, UNANSWERED, is_in_doubt
+from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, NO_ROOM, UNANSWERED, is_in_doubt, result_of
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
 
 # Half of a result table, so that one group's outcomes do not evict each other.
 _RECEIPT_BYTES_MAX: Final = 8 * 1024
+# The second copy of a resent id in a result table, and the entry's encoding.
+_RESENT_ENTRY_BYTES: Final = 28
 # More than a decision needs for one write or receipt, apart from its key and value.
 _ENTRY_BYTES: Final = 64
 # A member whose evaluation takes longer runs alone, so that it does not keep the others' keys locked.
@@ -172,7 +174,9 @@ class GroupCommit:
         return Outcome(OK, b"", draft.writes, draft.receipts)
 
     def _include(self, member: Member, outcome: Outcome, draft: "_Draft") -> None:
-        if draft.add(member.transaction, outcome):
+        if outcome is NO_ROOM:
+            self._finish(member, result_of(outcome))
+        elif draft.add(member.transaction, outcome):
             self._results[member] = Result(outcome.status, outcome.value, 0)
         else:
             self._return(member, is_alone=not self._results)
@@ -219,6 +223,16 @@ def _id_of(transaction: Transaction) -> bytes:
     return b"" if transaction.is_read_only else transaction.operation.retry
 
 
+def _table_bytes(receipt: Receipt) -> int:
+    """Return a receipt's share of _RECEIPT_BYTES_MAX.
+
+    A resend's counts twice. The table must also hold a repeat of it (X25), or the groups of two other nodes, during
+    which later resends wait and must not fall below the watermark (R4).
+    """
+    size = ID_BYTES + len(receipt.outcome)
+    return 2 * (size + _RESENT_ENTRY_BYTES) if receipt.retry[ID_BYTES] else size
+
+
 class _Draft:
     """The state of a group's keys after the members that it has taken so far."""
 
@@ -248,7 +262,7 @@ class _Draft:
             receipt = Receipt(retry, bool(outcome.writes), transaction.stored_form(outcome))
             receipts += (receipt,)
             size += len(retry) + len(receipt.outcome) + _ENTRY_BYTES + len(anchor)
-            if len(receipts) > 1 and sum([ID_BYTES + len(each.outcome) for each in receipts]) > _RECEIPT_BYTES_MAX:
+            if len(receipts) > 1 and sum(map(_table_bytes, receipts)) > _RECEIPT_BYTES_MAX:
                 return False
         if size > self._room:
             return False

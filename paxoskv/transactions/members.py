@@ -46,7 +46,18 @@ class Member:
 class Group:
     """Transactions that start together, in order of evaluation."""
 
-    __slots__ = ("first_number", "formed_at", "keys", "kind", "members", "shards", "size", "task", "waits")
+    __slots__ = (
+        "first_number",
+        "formed_at",
+        "keys",
+        "kind",
+        "members",
+        "reserved_keys",
+        "shards",
+        "size",
+        "task",
+        "waits",
+    )
 
     def __init__(self, kind: Grouping, first: Member, now: float) -> None:
         self.formed_at = now
@@ -58,6 +69,8 @@ class Group:
         self.first_number = first.number
         self.members: list[Member] = []
         self.keys: dict[bytes, None] = {}
+        self.reserved_keys: list[bytes] = []
+        """Keys that it does not use, but keeps free for the transactions that wait for it."""
         self.size = 0
         self.task: Task | None = None
         """Set once it has started."""

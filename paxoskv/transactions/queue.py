@@ -91,7 +91,10 @@ class Queue:
 
     def _release(self, group: Group) -> None:
         """Let other transactions start on the keys of a group. This may be repeated."""
-        for key in group.keys:
+        self._free([*group.keys, *group.reserved_keys], group)
+
+    def _free(self, keys: list[bytes], group: Group) -> None:
+        for key in keys:
             if self._users.get(key) is group:
                 del self._users[key]
                 if key in self._lines:
@@ -152,6 +155,7 @@ class Queue:
                     if member.shards != group.shards:
                         member.overtaken = _OVERTAKEN_MAX  # Each further stuck group would displace it again.
                     self._arrived.append(member)
+                self._free(group.reserved_keys, group)
 
     def _is_stuck(self, group: Group, waiter: Member) -> bool:
         """Whether a running group has used up its head start on a waiting member."""
@@ -186,8 +190,8 @@ class Queue:
         met = {users[key]: key for key in keys if key in users}
         if member.ignores_other_shards:
             met = {group: key for group, key in met.items() if group.shards == member.shards}
-        if member.timer is not None and kind is not Grouping.NEVER:
-            met = {group: key for group, key in met.items() if not self._may_follow(group, member)}
+        if member.overtaken >= _OVERTAKEN_MAX:
+            met = {group: key for group, key in met.items() if group.task is None}
         if not met and not member.is_contended and (unrelated := self._open.get((kind, member.shards))):
             if self._can_unite([unrelated], member, kind):
                 self._unite([unrelated], member)
@@ -198,6 +202,7 @@ class Queue:
         elif met and member.overtaken < _OVERTAKEN_MAX:
             ahead = max(met, key=lambda group: (group.task is not None, group.first_number))
             member.overtaken += any([group.first_number > member.number for group in met])
+            self._reserve_free_keys(member, ahead)
             self._wait(member, met[ahead])
             return
         group = Group(kind, member, self._scheduler.now)
@@ -206,15 +211,17 @@ class Queue:
             self._open[kind, group.shards] = group
         self._unite([group], member)
 
-    def _may_follow(self, group: Group, member: Member) -> bool:
-        """Whether a member that has waited for one group may start although this one still runs on another key.
+    def _reserve_free_keys(self, member: Member, ahead: Group) -> None:
+        """Keep later transactions off a waiter's other keys until the group ahead of it ends, or is stuck.
 
         Otherwise small groups on different hot keys would keep overlapping in time, and never merge.
         """
-        if group.task is None:
-            return False
-        is_alike = (group.kind, group.shards) == (member.transaction.grouping, member.shards)
-        return member.overtaken >= _OVERTAKEN_MAX or (is_alike and not self._is_stuck(group, member))
+        is_alike = member.may_share and (ahead.kind, ahead.shards) == (member.transaction.grouping, member.shards)
+        if is_alike and ahead.task is not None and not self._is_stuck(ahead, member):
+            for key in member.transaction.keys:
+                if key not in self._users:
+                    self._users[key] = ahead
+                    ahead.reserved_keys.append(key)
 
     def _can_unite(self, groups: list[Group], member: Member, kind: Grouping) -> bool:
         transaction, waits = member.transaction, groups[0].waits or member.is_contended

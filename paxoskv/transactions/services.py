@@ -4,18 +4,19 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.core import errors
 from paxoskv.core.retry import WriteIds
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.probes import Probes
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
+from paxoskv.transactions.results import NO_ROOM
 from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
 
 _SMALL_BYTES: Final = 8 * 1024
-_NO_ROOM: Final = b"the node has no memory for the transaction's results; nothing was changed, retry later"
+# Reads may use up their limit, and some of those transactions must still have room for their results.
+_RESULTS_TIMES: Final = 1.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +61,8 @@ class Services:
         transaction.evaluate(states, finish)
         if outcomes and (size := len(outcomes[0].value)) > _SMALL_BYTES:
             # A port can refuse a reply only once it has it, and one iteration may produce thousands.
-            if self.scheduler.read_bytes + self.scheduler.answer_bytes - task.read_bytes > self.read_bytes_max:
-                return [Outcome(errors.Overloaded.status, _NO_ROOM)]
+            if self.scheduler.read_bytes + self.scheduler.answer_bytes > _RESULTS_TIMES * self.read_bytes_max:
+                return [NO_ROOM]
             self.scheduler.retain(task.read_bytes + size)
         return outcomes
 

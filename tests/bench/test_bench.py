@@ -223,6 +223,9 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
     assert found["errors"] == _FakeRedis.errors >= min(failing, 5)
 
 
+BUSY_METRICS = ["writes per s", "p99 ms", "slowest ms", "worst ms", "errors"]
+
+
 @pytest.mark.parametrize(
     ("name", "rows", "row", "cells"),
     [
@@ -240,6 +243,7 @@ def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(fail
             {key: ["value"] for key in ("CPU ms per s", "busiest node's", "connections", "frames per s", "kB per s")},
         ),
         ("non_replica", 6, "SET, clients: 1, p50 ms", {key: ["value"] for key in ("replica", "non-replica", "ratio")}),
+        ("busy_faults", 4, "throttle", {"paxos": [*BUSY_METRICS, "p99 ratio"], "raft": BUSY_METRICS}),
         (
             "failover",
             5,

@@ -53,7 +53,10 @@ async def test_scripts_are_denied_only_once_all_nodes_are_upgraded(release, mode
         assert cluster.stop(3) == 0
         release.start_node(cluster, 3)
         assert await exit_code(cluster, 3) == 3
-        assert "does not support (script-rights, take-over, transaction-groups)" in cluster.nodes[3].log_tail
+        assert (
+            "does not support (grouped-resends, script-rights, take-over, transaction-groups)"
+            in cluster.nodes[3].log_tail
+        )
 
 
 async def test_a_wiped_node_rejoins_with_the_features_of_its_cluster(tmp_path, monkeypatch):

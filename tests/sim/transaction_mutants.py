@@ -152,7 +152,7 @@ RAFT = (
         "waiting.refused + waiting.held\n",
         "(waiting.refused + waiting.held)[::-1]\n",
     ),
-    Mutant("group ignores a used id", "X24", _GROUP + "_lock", "keys[0] in attempt.keys_with_used_ids", "False"),
+    Mutant("group ignores a used id", "X24", _GROUP + "_remove_duplicates", "attempt.used_ids.get(anchor, {})", "{}"),
     Mutant("release has no receipts", "X25", "paxoskv.core.receipts:store", "in request.receipts:", "in ():"),
     Mutant("last writer gets the lock's name", "X26", _GUARD + "_install", "write.version or ", ""),
     Mutant("aborted group answers", "X27", _GROUP + "_conclude", "if verdict.decision is not None:", "if True:"),

@@ -53,7 +53,7 @@ def test_a_late_copy_does_not_succeed_after_the_condition_has_failed():
     assert world.settle() == {"a": b"open"}
 
 
-@catches("X10", "no_digest", COMMITTER + "_result_of_other_copy", " or not stored.startswith(digest)", "")
+@catches("X10", "no_digest", "transactions.committer:result_of_other_copy", " or not stored.startswith(digest)", "")
 def test_a_stored_outcome_goes_only_to_an_equal_request():
     world = World(secret=b"value")
     first = world.new_id()

@@ -6,9 +6,10 @@ import pytest
 from harness.rules import Rules
 from harness.transactions import ROUND_TRIP_S, UNKNOWN, VALUE_BYTES_MAX, World, append, check, get, incr, put
 
-from paxoskv.core import errors, transaction
+from paxoskv.core import errors, features, transaction
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.guard_operations import Acquire, Commit, Release, Reserve
+from paxoskv.core.limits import Retention
 from paxoskv.core.operations import CONDITION_FAILED, DELETE, NOT_AN_INTEGER, OK
 from paxoskv.core.retry import as_resend
 from paxoskv.core.transaction import Action
@@ -19,6 +20,7 @@ QUEUE = "transactions.queue:Queue."
 GROUP = "transactions.group:GroupCommit."
 DRAFT = "transactions.group:_Draft."
 STORE = "core.receipts:store"
+FIND = "core.receipts:_find_result"
 rules = Rules()
 catches = rules.catches
 
@@ -27,6 +29,13 @@ def begin_pair(world, first=b"", **options):
     """Start a group on node 1 with the anchor A. Returns its second member, whose own anchor is B."""
     world.begin(1, incr(A), incr(D))
     return world.begin(1, incr(B), incr(C), retry=first, **options)
+
+
+def new_world(groups_resends):
+    world = World()
+    if not groups_resends:
+        world.nodes[1].layer.use_features([features.TRANSACTION_GROUPS])
+    return world
 
 
 ONCE = {"a": b"1", "b": b"1", "c": b"1", "d": b"1"}
@@ -72,6 +81,7 @@ def test_a_shard_that_hangs_delays_a_transaction_on_another_only_briefly():
     world = World()
     layer = world.nodes[1].layer
     layer.use_map(ClusterMap.of(range(1, 7), replicas=3))
+    layer.use_features([features.TRANSACTION_GROUPS])  # Each resend below is then a group of its own.
     placement = layer._coordinator.queue.placement
     keys = [b"%d" % number for number in range(10, 40)]
     other = max([key for key in keys if placement.replicas(key) is not placement.replicas(keys[0])])
@@ -103,8 +113,10 @@ def test_groups_on_hot_keys_stay_large_in_a_sharded_cluster(round_trip_s, monkey
     assert world.count("commits") > 300
 
 
-@catches("X23", "stall_blocks_queue", QUEUE + "_release_unclaimed", "group.formed_at <= since", "False", 0.001, 0.06)
-@catches("X23", "stall_hidden", QUEUE + "_release_unclaimed", "now - _STALL_S", "-1", 1.0, 0.3)
+@catches(
+    "X23", "stall_blocks_queue", QUEUE + "_is_stuck", "group.formed_at <= now - head_start_s", "False", 0.001, 0.06
+)
+@catches("X23", "stall_hidden", QUEUE + "_is_stuck", "now - stall_s", "-1", 1.0, 0.3)
 @pytest.mark.parametrize(("latency_s", "seconds"), [(0.001, 0.06), (1.0, 0.3)])
 def test_a_group_that_hangs_gives_way_on_the_keys_that_it_has_not_locked(latency_s, seconds):
     world = World()
@@ -116,7 +128,28 @@ def test_a_group_that_hangs_gives_way_on_the_keys_that_it_has_not_locked(latency
     assert waiter.status == OK
 
 
-@catches("X23", "overtaken_forever", QUEUE + "_place", "member.overtaken < _OVERTAKEN_MAX", "True")
+@catches("X23", "large_group_gives_way", QUEUE + "_is_stuck", "waiter.shards == group.shards", "False")
+def test_a_large_group_keeps_its_waiters_together_for_about_a_second():
+    world = World()
+    for _ in range(100):
+        world.begin(1, incr(A), incr(B))
+    world.intercept(1, Acquire, A)
+    assert 1.0 < world.wait(world.begin(1, incr(B), incr(C))).seconds < 1.1
+
+
+@catches("X23", "no_merging", QUEUE + "_place", "self._reserve_free_keys(member, ahead)", "pass")
+def test_groups_on_hot_keys_stay_large_while_three_nodes_take_turns():
+    world, rng = World(), Random(0)
+    keys = [b"%d" % number for number in range(10)]
+    world.transact(1, get(keys[0]), hold=7, begins_hold=True)
+    for node in (1, 2, 3) * 30:
+        world.repeat(lambda node=node: world.begin(node, *map(incr, rng.sample(keys, 2))), until=0.3)
+        world.run(ROUND_TRIP_S / 10)
+    world.settle()
+    assert world.count("commits") > 1350
+
+
+@catches("X23", "overtaken_forever", QUEUE + "_place", "member.overtaken += ", "")
 def test_a_transaction_on_two_busy_keys_does_not_starve():
     world = World()
     for key in (A, B):
@@ -181,11 +214,13 @@ def test_a_resend_does_not_succeed_after_the_condition_of_a_member_has_failed():
     assert world.settle() == {"a": b"1", "b": b"open"}
 
 
-@catches("X24", "id_not_checked", GROUP + "_lock", "keys[0] in attempt.keys_with_used_ids", "False", False)
-@catches("X24", "watermark_ignored", "core.result_table:ResultTable.is_new", "self.evicted_resent", "b''", True)
+@catches("X24", "id_not_checked", GROUP + "_remove_duplicates", "attempt.used_ids.get(anchor, {})", "{}", False, True)
+@catches("X24", "resent_watermark_ignored", FIND, "table.evicted_resent", "b''", True, True)
+@catches("X24", "watermark_ignored", "core.result_table:ResultTable.is_new", "self.evicted_resent", "b''", True, False)
+@pytest.mark.parametrize("groups_resends", [False, True])
 @pytest.mark.parametrize("is_evicted", [False, True])
-def test_a_first_copy_that_a_resend_has_overtaken_does_not_commit_in_a_group(is_evicted):
-    world = World()
+def test_a_first_copy_that_a_resend_has_overtaken_does_not_commit_in_a_group(is_evicted, groups_resends):
+    world = new_world(groups_resends)
     first = world.new_id()
     world.transact(2, incr(B), incr(C), retry=as_resend(first))
     world.settle()
@@ -196,22 +231,66 @@ def test_a_first_copy_that_a_resend_has_overtaken_does_not_commit_in_a_group(is_
     assert late.status == (errors.TimestampRefused.status if is_evicted else OK)
 
 
-@catches("X24", "resend_in_group", "transactions.members:Member.__init__", "retry and retry[ID_BYTES]", "False")
-def test_a_resend_whose_first_copy_was_evicted_does_not_commit_in_a_group():
-    world = World()
+@catches("X24", "resend_in_group", QUEUE + "add", "self.groups_resends", "True", False)
+@catches("X24", "resend_checked_like_first_copy", FIND, "if retry[ID_BYTES] else", "if False else", True)
+@pytest.mark.parametrize("groups_resends", [False, True])
+def test_a_resend_whose_first_copy_was_evicted_does_not_commit_in_a_group(groups_resends):
+    world = new_world(groups_resends)
     first = world.new_id()
     world.transact(2, incr(B), incr(C), retry=first)
     world.settle()
     world.evict_results(B)
-    begin_pair(world, as_resend(first))
-    assert world.settle() == ONCE
+    resend = begin_pair(world, as_resend(first))
+    assert (world.settle(), resend.status) == (ONCE, errors.TimestampRefused.status)
 
 
-@catches("X24", "repeated_id", GROUP + "_collect_needs", " or operation_id in ids.get(anchor, ())", "")
+@catches("X24", "duplicate_runs_alone", GROUP + "_remove_duplicates", "used[copy]", "None")
+def test_resends_share_one_group_in_which_each_used_id_gets_its_stored_result():
+    world = World()
+    ids = [world.new_id() for _ in range(6)]
+    for first in ids[:3]:
+        world.transact(2, incr(A), incr(B), retry=first)
+    world.settle()
+    resends = [world.begin(1, incr(A), incr(B), retry=as_resend(first)) for first in ids]
+    assert world.settle() == {"a": b"6", "b": b"6"}
+    assert [call.values for call in resends] == [[number, number] for number in range(1, 7)]
+    assert (world.count("groups"), world.count("grouped"), world.count("aborts")) == (1, 3, 0)
+
+
+def test_a_member_does_not_get_the_stored_result_of_a_different_request():
+    world = World()
+    used = as_resend(world.new_id())
+    world.transact(2, incr(B), retry=used)
+    other = begin_pair(world, used)
+    assert (world.settle(), other.status) == ({"a": b"1", "b": b"1", "d": b"1"}, errors.BadRequest.status)
+
+
+def begin_stale_commit(world, retry):
+    """Pause node 2 with a copy's Commit in flight, and abort that attempt. Returns the call and the Commit."""
+    call = world.begin(2, incr(B), incr(C), retry=retry)
+    stale = world.intercept(2, Commit)
+    world.pause(2)
+    world.call(3, incr(C, 0))
+    world.run(0.1)
+    return call, stale
+
+
+@catches("X24", "abort_ends_the_check", FIND, "retry = next_id(retry)", "return None")
+def test_a_resend_in_a_group_finds_the_commit_that_followed_an_abort():
+    world = World()
+    first = world.new_id()
+    world.complete(begin_stale_commit(world, first)[1])
+    world.resume(2)
+    world.settle()
+    resend = begin_pair(world, as_resend(first))
+    assert (world.settle(), resend.values) == (ONCE, [1, 1])
+
+
+@catches("X24", "repeated_id", GROUP + "_remove_duplicates", "in kept:", "in ():")
 def test_two_requests_with_one_id_commit_once():
     world = World()
     first = world.new_id()
-    copies = [begin_pair(world, first), world.begin(1, incr(B), incr(C), retry=first)]
+    copies = [begin_pair(world, first), world.begin(1, incr(B), incr(C), retry=as_resend(first))]
     assert world.settle() == ONCE
     assert [copy.values for copy in copies] == [[1, 1]] * 2
 
@@ -224,17 +303,17 @@ def test_a_member_with_an_id_from_the_future_is_refused():
     assert member.status == errors.TimestampRefused.status
 
 
-@catches("X25", "chain_not_followed", STORE, "while retry[:ID_BYTES] in table.resent:", "while False:", False)
+@catches("X25", "chain_not_followed", STORE, "else table.resent", "else ()", False, "resend", "first")
+@catches("X25", "first_copys_abort_not_skipped", STORE, "table.results if", "table.resent if", False, "first", "resend")
+@catches("X25", "first_copy_not_refused", STORE, "if is_resend and", "if False and", True, "first", "resend")
+@pytest.mark.parametrize(("alone", "grouped"), [("resend", "first"), ("first", "resend"), ("resend", "resend")])
 @pytest.mark.parametrize("is_evicted", [False, True])
-def test_a_resend_that_uses_up_the_id_while_the_group_holds_its_locks_finds_the_receipt(is_evicted):
+def test_a_copy_that_uses_up_the_id_while_the_group_holds_its_locks_finds_the_receipt(is_evicted, alone, grouped):
     world = World()
     first = world.new_id()
-    resend = world.begin(2, incr(B), incr(C), retry=as_resend(first))
-    stale = world.intercept(2, Commit)
-    world.pause(2)
-    world.call(3, incr(C, 0))  # This aborts the resend's attempt.
-    world.run(0.1)
-    begin_pair(world, first)
+    copies = {"first": first, "resend": as_resend(first)}
+    call, stale = begin_stale_commit(world, copies[alone])
+    begin_pair(world, copies[grouped])
     commit = world.intercept(1, Commit)
     assert commit.operation.key == A
     world.complete(stale)
@@ -243,7 +322,7 @@ def test_a_resend_that_uses_up_the_id_while_the_group_holds_its_locks_finds_the_
     world.complete(commit)
     world.resume(2)
     assert world.settle() == ONCE
-    assert resend.status == (errors.TimestampRefused.status if is_evicted else OK)
+    assert call.status == (errors.TimestampRefused.status if is_evicted else OK)
 
 
 @catches("X25", "recovery_drops_receipts", "transactions.recovery:release_of", "change.receipts", "()")
@@ -269,7 +348,7 @@ def test_a_member_takes_effect_once_wherever_its_coordinator_crashes():
     assert point == 20
 
 
-@catches("X25", "receipt_repeated", STORE, "in table.resent:", "in table.results:")
+@catches("X25", "receipt_repeated", STORE, "else table.resent", "else table.results")
 def test_a_repeated_release_does_not_crowd_the_result_table():
     world = World()
     begin_pair(world, world.new_id())
@@ -412,6 +491,38 @@ def test_members_that_read_too_much_together_run_alone():
     calls = [world.begin(1, check(key, -1), incr(key + b"+")) for key in keys]
     world.settle()
     assert ({call.status for call in calls}, world.count("grouped")) == ({OK}, 0)
+
+
+@catches("X27", "no_result_limit", "transactions.services:Services.start_evaluation", "if outcomes and", "if False and")
+def test_large_results_of_small_values_count_against_the_nodes_memory():
+    world = World(a=bytes(1000))
+    services = world.nodes[1].layer._coordinator._services
+    object.__setattr__(services, "read_bytes_max", 40_000)
+    calls = [world.begin(1, *[get(A)] * 20) for _ in range(10)]
+    world.settle()
+    assert sorted([call.status for call in calls]) == [OK] * 3 + [errors.Overloaded.status] * 7
+    assert world.wait(world.begin(1, *[get(A)] * 20)).status == OK
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_lack_of_memory_is_not_stored_as_the_result_of_an_id(count):
+    world = World(b=bytes(1000))
+    object.__setattr__(world.nodes[1].layer._coordinator._services, "read_bytes_max", 0)
+    ids, actions = [as_resend(world.new_id()) for _ in range(count)], [incr(A), *[get(B)] * 20]
+    for node, status, total in ((1, errors.Overloaded.status, None), (2, OK, b"%d" % count)):
+        calls = [world.begin(node, *actions, retry=each) for each in ids]
+        assert (world.settle().get("a"), {call.status for call in calls}) == (total, {status})
+
+
+@catches("X27", "resends_count_once", "transactions.group:_table_bytes", "if receipt.retry[ID_BYTES]", "if False")
+def test_the_receipts_of_resends_fit_into_a_result_table_three_times():
+    world = World()
+    for _ in range(MEMBERS_MAX):
+        world.begin(1, incr(A), retry=as_resend(world.new_id()))
+    for _ in range(3):
+        world.execute(release := world.intercept(1, Release))
+        world.lose(release)
+    assert len(world.registers[A].table.encode()) <= Retention().table_bytes
 
 
 @catches("X27", "no_receipt_limit", DRAFT + "add", "if len(receipts) > 1 and", "if False and")

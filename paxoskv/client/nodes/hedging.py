@@ -22,8 +22,8 @@ BACKOFF_RECHECK_S: Final = 0.025
 _DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
 # The estimate before any reply, high enough not to hedge every first call across regions.
 _LATENCY_S_FIRST: Final = 0.05
-# The delay for one key is at most this many times the fastest of the recent samples. A node that stalls half of the time
-# would otherwise raise the delay above its stalls, and never be found SLOW.
+# The delay for one key is at most this many times the fastest of the recent samples. A node that stalls half of the
+# time would otherwise raise the delay above its stalls, and never be found SLOW.
 _RECENT_TIMES: Final = 12
 _RECENT_S: Final = 0.2
 # Enough for an application's calls in flight when a node fails. Under sustained overload, hedges add at most
@@ -32,7 +32,9 @@ _RECENT_S: Final = 0.2
 _BURST: Final = 512.0
 _HEDGES_PER_REPLY: Final = 0.05
 _HEDGES_PER_S: Final = 10.0
-_PROMPT_S: Final = min(_DELAYS_S_MIN) / 2
+_FUTILE_HEDGES: Final = 3
+# An answer is prompt within this share of the hedge delay from before the backoff.
+_PROMPT_SHARE: Final = 0.6
 _BACKOFF_TIMES: Final = 4
 _BACKOFF_S_MAX: Final = 4.0
 _BACKOFF_LASTS_S_MAX: Final = 1.0
@@ -46,28 +48,36 @@ def transfer_s(size: int) -> float:
 class Backoff:
     """Postpones probes and hedges while they would only add to the load of a cluster that is slow as a whole.
 
-    It begins when a hedge does not help, lasts while the latency rises, and ends with the first prompt answer.
+    It begins after _FUTILE_HEDGES with no prompt answer in between, lasts while the latency rises, and ends with the
+    first prompt answer.
     """
 
     def __init__(self) -> None:
-        self._wait_s = self._until = 0.0
+        self.futile_hedges = 0
+        """Since the last prompt answer. While there are any, every reply is sampled."""
+        self._wait_s = self._until = self._prompt_s = 0.0
 
     def wait_s(self, now: float) -> float:
         """Return how long a copy must have waited before it is probed or hedged. It is 0 outside a backoff."""
-        return self._wait_s if now < self._until else 0.0
+        return self._wait_s if now < self._until and self.futile_hedges >= _FUTILE_HEDGES else 0.0
 
-    def extend(self, waited_s: float, now: float) -> None:
-        """Begin or extend the backoff, because a call has waited this long."""
-        wait_s = min(_BACKOFF_TIMES * waited_s, _BACKOFF_S_MAX)
-        if wait_s >= self.wait_s(now):
-            self._wait_s, self._until = wait_s, now + min(2 * wait_s, _BACKOFF_LASTS_S_MAX)
+    def record_futile_hedge(self, delay_s: float, waited_s: float, now: float) -> None:
+        """Record a call that has waited this long, although it was hedged after `delay_s`."""
+        if now >= self._until:
+            self.futile_hedges, self._wait_s, self._prompt_s = 0, 0.0, _PROMPT_SHARE * delay_s
+        self.futile_hedges += 1
+        self._extend(waited_s, now)
 
     def record_latency(self, seconds: float, now: float) -> None:
-        """Adjust a running backoff to a sample."""
-        if seconds < _PROMPT_S:
-            self._until = 0.0
-        elif now < self._until:
-            self.extend(seconds, now)
+        """End the backoff, or extend it."""
+        if seconds < self._prompt_s or now >= self._until:
+            self.futile_hedges, self._until = 0, 0.0
+        else:
+            self._extend(seconds, now)
+
+    def _extend(self, waited_s: float, now: float) -> None:
+        if (wait_s := min(_BACKOFF_TIMES * waited_s, _BACKOFF_S_MAX)) >= self._wait_s:
+            self._wait_s, self._until = wait_s, now + min(2 * wait_s, _BACKOFF_LASTS_S_MAX)
 
 
 class Hedging:
@@ -97,10 +107,11 @@ class Hedging:
         """The time to allow for a probe's round trip. A hedge delay is at least twice a latency."""
         return max(min(self.delays_s) / 2, 1.5 * self.fastest_s, min(_DELAYS_S_MIN))
 
-    def record_latency(self, request_class: int, seconds: float, now: float) -> None:
-        """Add a sample. It is capped, so that one outage does not delay the reaction to the next."""
-        backoff = self.backoffs[request_class]
-        backoff.record_latency(seconds, now)
+    def record_latency(self, request_class: int, seconds: float, now: float, farthest_s: float = 0.0) -> None:
+        """Add a sample. It is capped, so that one outage does not delay the reaction to the next.
+
+        `farthest_s` is the round trip to the farthest node, whose calls may be slower than all recent ones.
+        """
         self.fastest_s = min(self.fastest_s or seconds, seconds)
         error = min(seconds, 2 * self.delays_s[request_class]) - self._means[request_class]
         self._means[request_class] += error / 8
@@ -109,8 +120,8 @@ class Hedging:
         if request_class in (WRITE, READ):
             if seconds <= self._recent_s[request_class] or now > self._recent_until[request_class]:
                 self._recent_s[request_class], self._recent_until[request_class] = seconds, now + _RECENT_S
-            if not backoff.wait_s(now):
-                delay_s = min(delay_s, _RECENT_TIMES * self._recent_s[request_class])
+            if not self.backoffs[request_class].wait_s(now):
+                delay_s = min(delay_s, _RECENT_TIMES * max(self._recent_s[request_class], farthest_s))
         self.delays_s[request_class] = max(delay_s, _DELAYS_S_MIN[request_class])
         if (
             request_class == WRITE

@@ -9,6 +9,7 @@ same moments of the nodes' time, because a hot key is slow for as long as its wr
 """
 
 import math
+from collections import deque
 from typing import Final
 
 from paxoskv.client.nodes.connection import Connection
@@ -19,6 +20,7 @@ _PERIOD_S_MAX: Final = 16.0
 # A node that becomes SLOW within this time of the client's return has relapsed.
 _RELAPSE_S: Final = 2.0
 _PROBE_INTERVAL_S: Final = 0.02
+_ROUND_TRIPS: Final = 16
 # The first trial call and the later ones are due at multiples of these times.
 _FIRST_TRIAL_MS: Final = 250
 _LATER_TRIAL_MS: Final = 500
@@ -33,6 +35,8 @@ class Probation:
         self._trial_at = -math.inf
         self._steady_since = self._ended_at = -math.inf
         self._probe: Probe | None = None
+        self._round_trips_s: deque[float] = deque(maxlen=_ROUND_TRIPS)
+        """Those of the last probes. A path that has become longer for good is steady too."""
 
     def begin(self, now: float) -> None:
         """Record that the node has become SLOW, unless it already is."""
@@ -72,13 +76,16 @@ class Probation:
 
     def _observe(self, connection: Connection, late_s: float, now: float) -> None:
         """Judge the last probe, and send the next when it is due."""
-        probe = self._probe
+        probe, round_trips_s = self._probe, self._round_trips_s
+        if not round_trips_s:
+            round_trips_s.append(connection.probes.round_trip_s)
         if probe is not None and (probe.answered_at is not None or probe in connection.probes.unanswered):
             waited_until = now if probe.answered_at is None else probe.answered_at
-            if waited_until - probe.sent_at > connection.probes.round_trip_s + late_s:
+            if waited_until - probe.sent_at > min(round_trips_s) + late_s:
                 self.record_stall(waited_until)
             if probe.answered_at is None or now < probe.sent_at + _PROBE_INTERVAL_S:
                 return
+            round_trips_s.append(waited_until - probe.sent_at)
         self._probe = None if self._is_steady(now) else connection.probe()
 
 

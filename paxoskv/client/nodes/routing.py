@@ -303,9 +303,11 @@ class Router:
     def record_latency(self, link: Link, request_class: int, seconds: float, now: float) -> None:
         """Add a sample of a small request to the client's estimates, and to the node's if it wants one."""
         is_read = request_class in (READ, SCAN)
+        self.hedging.backoffs[request_class].record_latency(seconds, now)
         # The stalls of a node that calls avoid would raise the delay until they were no longer hedged.
         if not link.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in self.links]):
-            self.hedging.record_latency(request_class, seconds, now)
+            round_trips_s = [each.connection.probes.round_trip_s for each in self.links if each.connection is not None]
+            self.hedging.record_latency(request_class, seconds, now, max(round_trips_s, default=0.0))
         if request_class not in (READ, WRITE):
             return
         is_chosen = link is self._chosen_for(is_read)

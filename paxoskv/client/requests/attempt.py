@@ -86,9 +86,9 @@ class Attempt:
                 self.probe, self._probe_at = None, probe.sent_at + half_s
             elif probe.answered_at < call_progress_at:
                 # Another copy's progress has postponed the next hedge. This one's queue may have resumed meanwhile.
-                self.probe, self._probe_at = None, now
+                self.probe, self._probe_at = None, probe.answered_at
             if self.probe is None:
-                self._probe_at = _round_up(max(self._probe_at, now), (now - self.sent_at) / 4)
+                self._probe_at = _round_up(self._probe_at, (now - self.sent_at) / 4)
         if self.probe is None:
             if now < self._probe_at:
                 return self._probe_at
@@ -110,7 +110,7 @@ class Attempt:
     def on_overdue(self, now: float) -> None:
         """Mark a quiet node as silent. One that answers is asked again, since its queue may resume."""
         if self.probe is not None and self.probe.answered_at is not None:
-            self.probe, self._probe_at = None, _round_up(now, (now - self.sent_at) / 4)
+            self.probe, self._probe_at = None, _round_up(self.probe.answered_at, (now - self.sent_at) / 4)
         elif now - self.connection.heard_at > (now - self.progress_at) / 2:
             self.link.health.mark_silent(self.connection)
 
@@ -155,6 +155,8 @@ class Attempt:
             return since + (probes.held_s(probe, moved_at) if has_moved else 0.0) + self.limit_s / 2
         if has_moved or request.is_large:
             since = (moved_at if has_moved else since) + probes.slack_s(moved_at)
+        # A transfer that moved just before the probe left gets the whole limit too.
+        since = max(since, min(connection.transferred_at, probe.sent_at + probes.round_trip_s) + self.limit_s / 2)
         return since + self.limit_s / 2 + transfer_s(connection.incoming_bytes)
 
 

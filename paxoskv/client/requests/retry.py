@@ -96,7 +96,7 @@ class RetryingRequest:
 
     def adopt(self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float) -> Attempt:
         """Take over a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
-        attempt = Attempt(self.wake, link, connection, sent_at, self._limits(self._timeout))
+        attempt = Attempt(self.wake, link, connection, sent_at, self._limits(link, self._timeout))
         attempt.identifier = identifier
         if identifier in connection.in_flight:
             connection.in_flight[identifier] = attempt.on_reply
@@ -186,7 +186,7 @@ class RetryingRequest:
             copy = self._first = router.write_ids.issue(request.key, timestamp)
         router.has_sent = True
         self.last_link, self.sent = link, self.sent + 1
-        attempt = Attempt(self.wake, link, connection, now, self._limits(self._deadline - now))
+        attempt = Attempt(self.wake, link, connection, now, self._limits(link, self._deadline - now))
         self._attempts.append(attempt)
         attempt.identifier = request.submit(connection, node_timeout_ms(self._deadline - now), attempt.on_reply, copy)
         link.health.watch(connection)
@@ -226,7 +226,8 @@ class RetryingRequest:
         router.hedging.replies += 1
         attempt.link.health.answered_at[self._is_read] = attempt.connection.answered_at
         is_on_one_key = request.request_class in (READ, WRITE)
-        if attempt.link.health.samples[self._is_read] or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
+        is_wanted = attempt.link.health.samples[self._is_read] or self._backoff.futile_hedges
+        if is_wanted or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
             self._record_latency(attempt)
         if request.request_class == TRANSACTION:
             return reply  # Only its decoded value tells which action has failed.
@@ -317,7 +318,7 @@ class RetryingRequest:
 
     # Hedging.
 
-    def _limits(self, left: float) -> Limits:
+    def _limits(self, link: Link, left: float) -> Limits:
         """Return the limits of a new attempt, when the call has `left` seconds."""
         hedging, request = self._router.hedging, self._request
         bytes_s = transfer_s(request.size)
@@ -325,6 +326,9 @@ class RetryingRequest:
         if request.patience_s:
             # Contention raises the usual latency, but not that of a probe.
             limit_s, patience_s = 2 * hedging.probe_s + bytes_s, max(request.patience_s, limit_s)
+        elif request.request_class == TRANSACTION and link.health.is_slow(self._is_read):
+            # The recovery from this node's fault has raised the usual latency, which a trial call must not wait for.
+            limit_s = min(limit_s, 2 * hedging.probe_s + request.keys_s + bytes_s)
         if request.request_class == TRANSACTION and not self._router.has_spare_replica(request.key):
             # Any other node would wait for the same replicas, and its copy would compete for the locks.
             patience_s = max(patience_s, _BARE_QUORUM_PATIENCE_S)
@@ -341,8 +345,8 @@ class RetryingRequest:
             return min(backoff_ends_at, now + max(now - attempts[-1].sent_at, BACKOFF_RECHECK_S))
         times = self._review_attempts(now)
         if max(*times, self._hedge_at) <= now:
-            if len(attempts) > 1 and self._record_futile_hedge(now):
-                return self._review(now)
+            if len(attempts) > 1:
+                self._record_futile_hedge(now)
             self._hedge(now)
             # Further hedges come at growing intervals.
             wait_s = max(router.hedging.probe_s, min(now - attempts[0].progress_at, BACKOFF_S_MAX))
@@ -355,13 +359,12 @@ class RetryingRequest:
         sent_at = self._attempts[-1].sent_at
         return sent_at + _fit(self._backoff.wait_s(now), self._deadline - sent_at)
 
-    def _record_futile_hedge(self, now: float) -> bool:
-        """Record, once for each small call, that its hedge has lost or is overdue. Returns whether it did so now."""
-        if self._has_hedged_in_vain or self._request.is_large:
-            return False
-        self._has_hedged_in_vain = True
-        self._backoff.extend(now - self._attempts[0].progress_at, now)
-        return True
+    def _record_futile_hedge(self, now: float) -> None:
+        """Record, once for each small call, that its hedge has lost or is overdue."""
+        if not (self._has_hedged_in_vain or self._request.is_large):
+            self._has_hedged_in_vain = True
+            first = self._attempts[0]
+            self._backoff.record_futile_hedge(first.limit_s, now - first.progress_at, now)
 
     def _review_attempts(self, now: float) -> list[float]:
         progress_at = max([attempt.progress_at for attempt in self._attempts])

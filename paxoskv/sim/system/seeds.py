@@ -64,8 +64,8 @@ class SystemSimulations:
             scenario = add_transactions(scenario)
         elif self.transactions is None and scenario.nodes >= TRIAL_NODES_MIN:
             rng = random.Random(f"{seed} has a trial")
-            if (share := rng.random()) < _TRIALS_SHARE:
-                scenario = only_trial(scenario, rng.choice(LOAD_TRIALS if share < _LOAD_TRIALS_SHARE else LIGHT_TRIALS))
+            if (share := rng.random()) < _TRIALS_SHARE + _LOAD_TRIALS_SHARE:
+                scenario = only_trial(scenario, rng.choice(LIGHT_TRIALS if share < _TRIALS_SHARE else LOAD_TRIALS))
         return change(scenario, self.changes)
 
     def simulate(self, seed: int) -> Report:

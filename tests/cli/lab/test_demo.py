@@ -33,6 +33,9 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     assert found["operations_by_kind"].keys() == {"append", "cas", "get", "incr", "put"}
     assert (found["node_paused"], found["node_killed"], found["errors"]) == (2, 2, {})
     assert found["slowest_call_ms"] > found["p50_ms"]
+    by_fault = found["slowest_call_ms_by_fault"]
+    assert (list(by_fault), max(by_fault.values())) == (["none", "pause", "kill", "restart"], found["slowest_call_ms"])
+    assert found["operations_per_second"] <= 510
     assert b"node 2 killed with SIGKILL" in done.stderr
     assert found["verdict"] == "ok"
     assert Path(found["report"]) == tmp_path / "demo" / "report.html"

@@ -15,7 +15,6 @@ from harness.waiting import eventually_async, until_status
 import paxoskv
 import paxoskv.sync
 from paxoskv.client.client import Client
-from paxoskv.client.nodes import health as health_module
 from paxoskv.client.nodes.health import Health
 
 Pair = tuple[FakeNode, FakeNode]
@@ -124,14 +123,10 @@ async def test_a_read_fails_over_to_a_node_that_reconnects(pair: Pair) -> None:
 class Group:
     """Health trackers for several nodes, with a fake clock."""
 
-    def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, count: int) -> None:
         self.now = 100.0
-        monkeypatch.setattr(health_module.asyncio, "get_running_loop", lambda: self)
         group: list[Health] = []
         self.nodes = [Health(group, lambda: None, lambda: None) for _ in range(count)]
-
-    def time(self) -> float:
-        return self.now
 
     def record_latencies(self, *seconds: float) -> None:
         for node, each in zip(self.nodes, seconds, strict=True):
@@ -139,8 +134,8 @@ class Group:
             node.record_answer(False, self.now)
 
 
-def test_a_slow_node_is_tried_at_least_once_a_second_until_it_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
-    group = Group(3, monkeypatch)
+def test_a_slow_node_is_avoided_until_it_has_been_steady() -> None:
+    group = Group(3)
     slow = group.nodes[2]
     group.record_latencies(0.001, 0.002, 0.001)
     for _ in range(2):
@@ -149,18 +144,15 @@ def test_a_slow_node_is_tried_at_least_once_a_second_until_it_recovers(monkeypat
     group.record_latencies(0.001, 0.002, 0.1)
     assert slow.is_slow(False)
     assert not slow.is_slow(True), "read latency is tracked separately"
-    for _ in range(10):
-        group.now += 1.01
-        assert [slow.take_trial(False) for _ in range(2)] == [True, False]
-        group.record_latencies(0.001, 0.002, 0.1)
-    group.now += 0.9
-    assert not slow.take_trial(False)
+    group.record_latencies(0.001, 0.002, 0.001)
+    assert slow.is_slow(False), "one prompt reply is not enough"
+    group.now += 0.3
     group.record_latencies(0.001, 0.002, 0.001)
     assert not slow.is_slow(False)
 
 
-def test_latency_alone_does_not_make_a_chosen_node_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    group = Group(3, monkeypatch)
+def test_latency_alone_does_not_make_a_chosen_node_slow() -> None:
+    group = Group(3)
     group.record_latencies(0.001, 0.001, 0.001)
     for _ in range(5):
         group.nodes[0].record_latency(False, 0.1, True)
@@ -168,8 +160,8 @@ def test_latency_alone_does_not_make_a_chosen_node_slow(monkeypatch: pytest.Monk
     assert not group.nodes[0].is_slow(False)
 
 
-def test_a_distant_node_or_a_cluster_wide_slowdown_causes_no_avoidance(monkeypatch: pytest.MonkeyPatch) -> None:
-    group = Group(3, monkeypatch)
+def test_a_distant_node_or_a_cluster_wide_slowdown_causes_no_avoidance() -> None:
+    group = Group(3)
     for _ in range(5):
         group.record_latencies(0.001, 0.001, 0.08)
     assert not any(node.is_slow(False) for node in group.nodes)

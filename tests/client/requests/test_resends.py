@@ -119,9 +119,9 @@ def test_the_hedge_delay_follows_latency_and_ignores_one_outage():
     policy = hedging.Hedging()
     for latency_s, least_s, most_s in ((0.4, 0.6, 1.0), (0.001, 0.02, 0.03)):
         for _ in range(100):
-            policy.record_latency(hedging.WRITE, latency_s)
+            policy.record_latency(hedging.WRITE, latency_s, 1.0)
         assert least_s < policy.delays_s[hedging.WRITE] < most_s
-    policy.record_latency(hedging.WRITE, 5.0)
+    policy.record_latency(hedging.WRITE, 5.0, 6.0)
     assert policy.delays_s[hedging.WRITE] < 0.1
 
 

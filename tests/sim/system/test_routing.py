@@ -176,7 +176,7 @@ def test_an_unanswered_trial_read_does_not_let_one_late_frame_move_the_writes(se
         await write_for(stage, kv, sent, 0.3)
         health = kv._router.link_to(1).health
         health.mark_slow(True, stage.now - 1)
-        assert health.take_trial(True)
+        assert health.take_trial(kv._router.link_to(1).connection, True, 0.01)
         with delayed_replies(monkeypatch, lambda connection: 0.018):
             await count_by_node(sent, puts(kv))
         assert set(await count_by_node(sent, puts(kv))) == {1}

@@ -31,6 +31,7 @@ _MIX: Final = {"write": 70, "transaction": 26, "lock": 4}
 _BUSY_SHARE: Final = 0.7
 _OVERLOAD_SHARE: Final = 1.5
 _RECOVERY_S: Final = 1.0
+_WRITE_S_MAX: Final = 0.5
 _WINDOW_S: Final = 0.6
 # Two windows of a healthy run differ by up to these factors.
 _LATENCY_TIMES_MAX: Final = 2.5
@@ -51,7 +52,7 @@ class _NoHedging(Hedging):
         super().__init__()
         self.delays_s = [_AMPLE_S / 4] * len(self.delays_s)
 
-    def record_latency(self, request_class: int, seconds: float, now: float) -> None:
+    def record_latency(self, request_class: int, seconds: float, now: float, farthest_s: float = 0.0) -> None:
         """Ignore the sample."""
 
 
@@ -175,6 +176,10 @@ async def busy_fault(trial: Trial) -> None:
             await _strike(trial, victim, strike, rng.choice((0.1, 0.5, 1.0)))
             after = scheduler.now + _RECOVERY_S
             await asyncio.sleep(_RECOVERY_S + _WINDOW_S)
+    slowest_s = max([call.ended_at - call.began_at for call in load.calls if call.kind == "write"])
+    trial.log(found := f"the slowest write took {slowest_s * 1000:.0f} ms")
+    if slowest_s > _WRITE_S_MAX and trial.world.scenario.mode == "paxos":
+        raise TrialFailed("progress", found)
     for kind in _MIX:
         before_s, after_s = load.median_s(kind, before), load.median_s(kind, after)
         trial.log(
