@@ -156,17 +156,19 @@ class Queue:
                         member.overtaken = _OVERTAKEN_MAX  # Each further stuck group would displace it again.
                     self._arrived.append(member)
                 self._free(group.reserved_keys, group)
+                group.reserved_keys.clear()
 
     def _is_stuck(self, group: Group, waiter: Member) -> bool:
         """Whether a running group has used up its head start on a waiting member."""
         assert group.task is not None
         now = self._scheduler.now
-        head_start_s, stall_s = max(_HEAD_START_S, _HEAD_START_ROUNDS * self._scheduler.latency_s), _STALL_S
-        if waiter.shards == group.shards:
+        head_start_s, extra_s = max(_HEAD_START_S, _HEAD_START_ROUNDS * self._scheduler.latency_s), 0.0
+        if waiter.awaited_key in group.keys:
             # Giving way splits the waiters into small groups, each of which needs its own turn among the nodes.
             extra_s = min((len(group.members) - 1) * head_start_s, _EXTRA_HEAD_START_S_MAX)
-            head_start_s, stall_s = head_start_s + extra_s, stall_s + extra_s
-        return group.formed_at <= now - head_start_s or group.task.stalled_since <= now - stall_s
+        # A stall may mean that a shard has failed, which must not hold up the waiters of other shards.
+        stall_s = _STALL_S + extra_s if waiter.shards == group.shards else min(_STALL_S, head_start_s)
+        return group.formed_at <= now - head_start_s - extra_s or group.task.stalled_since <= now - stall_s
 
     def _form_groups(self) -> None:
         """Place the new members, and the oldest of those whose key has been freed."""
@@ -202,8 +204,8 @@ class Queue:
         elif met and member.overtaken < _OVERTAKEN_MAX:
             ahead = max(met, key=lambda group: (group.task is not None, group.first_number))
             member.overtaken += any([group.first_number > member.number for group in met])
-            self._reserve_free_keys(member, ahead)
             self._wait(member, met[ahead])
+            self._reserve_free_keys(member, ahead)
             return
         group = Group(kind, member, self._scheduler.now)
         self._forming[group] = None
@@ -217,7 +219,8 @@ class Queue:
         Otherwise small groups on different hot keys would keep overlapping in time, and never merge.
         """
         is_alike = member.may_share and (ahead.kind, ahead.shards) == (member.transaction.grouping, member.shards)
-        if is_alike and ahead.task is not None and not self._is_stuck(ahead, member):
+        is_next = ahead.task is not None and member.awaited_key in ahead.keys
+        if is_alike and is_next and len(ahead.reserved_keys) < self._keys_max and not self._is_stuck(ahead, member):
             for key in member.transaction.keys:
                 if key not in self._users:
                     self._users[key] = ahead

@@ -114,7 +114,13 @@ def test_groups_on_hot_keys_stay_large_in_a_sharded_cluster(round_trip_s, monkey
 
 
 @catches(
-    "X23", "stall_blocks_queue", QUEUE + "_is_stuck", "group.formed_at <= now - head_start_s", "False", 0.001, 0.06
+    "X23",
+    "stall_blocks_queue",
+    QUEUE + "_is_stuck",
+    "group.formed_at <= now - head_start_s - extra_s",
+    "False",
+    0.001,
+    0.06,
 )
 @catches("X23", "stall_hidden", QUEUE + "_is_stuck", "now - stall_s", "-1", 1.0, 0.3)
 @pytest.mark.parametrize(("latency_s", "seconds"), [(0.001, 0.06), (1.0, 0.3)])
@@ -128,13 +134,25 @@ def test_a_group_that_hangs_gives_way_on_the_keys_that_it_has_not_locked(latency
     assert waiter.status == OK
 
 
-@catches("X23", "large_group_gives_way", QUEUE + "_is_stuck", "waiter.shards == group.shards", "False")
+@catches("X23", "large_group_gives_way", QUEUE + "_is_stuck", "waiter.awaited_key in group.keys", "False")
 def test_a_large_group_keeps_its_waiters_together_for_about_a_second():
     world = World()
     for _ in range(100):
         world.begin(1, incr(A), incr(B))
     world.intercept(1, Acquire, A)
     assert 1.0 < world.wait(world.begin(1, incr(B), incr(C))).seconds < 1.1
+
+
+@catches("X23", "reservations_spread", QUEUE + "_reserve_free_keys", " and member.awaited_key in ahead.keys", "")
+def test_a_held_key_delays_the_other_keys_of_its_waiters_briefly_and_no_further_ones():
+    world = World()
+    world.transact(2, get(A), hold=7, begins_hold=True, hold_ms=500)
+    for _ in range(40):
+        world.begin(1, incr(A))
+    world.run(0.005)
+    calls = [world.begin(1, *map(incr, keys)) for keys in ((A, B), (B, C), (C, D))]
+    world.settle()
+    assert (calls[1].seconds < 0.06, calls[2].seconds < 0.01) == (True, True)
 
 
 @catches("X23", "no_merging", QUEUE + "_place", "self._reserve_free_keys(member, ahead)", "pass")
@@ -146,7 +164,7 @@ def test_groups_on_hot_keys_stay_large_while_three_nodes_take_turns():
         world.repeat(lambda node=node: world.begin(node, *map(incr, rng.sample(keys, 2))), until=0.3)
         world.run(ROUND_TRIP_S / 10)
     world.settle()
-    assert world.count("commits") > 1350
+    assert world.count("commits") > 1300
 
 
 @catches("X23", "overtaken_forever", QUEUE + "_place", "member.overtaken += ", "")

@@ -16,6 +16,8 @@ FEW_KEYS: Final = 16
 """Likewise, a transaction with more keys gets KEY_S for each."""
 KEY_S: Final = 0.001
 SAMPLE_EVERY: Final = 8
+BUSY_S_MAX: Final = (0.1, 0.1, 0.0, 0.5)
+"""By class: how long a node's answers to other calls can postpone a hedge. A slow node keeps answering too."""
 BACKOFF_RECHECK_S: Final = 0.025
 """A backoff may end early, so the calls that wait for it look again after this time."""
 

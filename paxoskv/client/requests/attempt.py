@@ -12,6 +12,9 @@ sends a probe halfway through (see `probes`), so it knows by the limit whether a
 
 Without progress, the node is silent, or it has the request and cannot complete it: it is cut off from its quorum, its
 disk hangs, or it is slow. Another node may do better in each of these cases.
+
+A node that completes the client's other calls is probably just busy, and probes and copies would overload it. For a
+limited time, each such answer therefore postpones the probe and the hedge of a small request.
 """
 
 import math
@@ -19,7 +22,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from paxoskv.client.nodes.connection import Connection
-from paxoskv.client.nodes.hedging import transfer_s
+from paxoskv.client.nodes.hedging import READ, transfer_s
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.probes import SLACK_S_MAX, Probe
 from paxoskv.client.nodes.routing import Router
@@ -27,6 +30,7 @@ from paxoskv.client.requests.kinds import Request
 
 # A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
 _UPLOAD_TIMES: Final = 3
+_QUEUED_LIMIT_S_MAX: Final = 1.0
 _PROBE_STEP_S_MAX: Final = 0.125
 
 
@@ -38,6 +42,8 @@ class Limits(NamedTuple):
     """While the node answers probes. It is longer where a needless copy is costly, and otherwise 0."""
     replicating_s: float
     """While the node reports transfers to its peers. Only its own link may be thin, so others need time too."""
+    busy_s: float = 0.0
+    """While the node completes other calls."""
 
 
 class Attempt:
@@ -49,7 +55,7 @@ class Attempt:
         self.link = link
         self.connection = connection
         self.sent_at = self.progress_at = now
-        self.limit_s, self._patience_s, self._replicating_s = limits
+        self.limit_s, self._patience_s, self._replicating_s, self._busy_s = limits
         self._probe_at = now + self.limit_s / 2
         self.probe: Probe | None = None
         """The probe by which it will be judged."""
@@ -79,6 +85,10 @@ class Attempt:
             moved_at = self._latest_progress(request, probe)
             # The tolerance keeps the jitter of a stalled node's answers from looking like progress.
             if moved_at > self.progress_at + half_s / 4:
+                if moved_at == probe.moved_at.get(request.key):
+                    # A copy would start at the end of a queue, and two queues for one key are slower than one.
+                    self.limit_s = max(self.limit_s, min(moved_at - self.sent_at, _QUEUED_LIMIT_S_MAX))
+                    half_s = self.limit_s / 2
                 self.progress_at, self.probe, self._probe_at = moved_at, None, moved_at + half_s
             elif probe.is_replicating and now < self._received_at + self._replicating_s:
                 self.progress_at, self.probe, self._probe_at = probe.answered_at, None, probe.answered_at + half_s
@@ -89,12 +99,14 @@ class Attempt:
                 self.probe, self._probe_at = None, probe.answered_at
             if self.probe is None:
                 self._probe_at = _round_up(self._probe_at, (now - self.sent_at) / 4)
+        answered_at = self.link.health.answered_at[request.request_class == READ]
+        busy_until = min(answered_at + half_s, self.progress_at + self._busy_s)
         if self.probe is None:
-            if now < self._probe_at:
-                return self._probe_at
+            if now < (probe_at := max(self._probe_at, busy_until)):
+                return probe_at
             self.probe = self._send_probe(router, request)
         due_at = self._due_at(request, self.probe)
-        return max(due_at, min(self._replicated_at(request), now + half_s))
+        return max(due_at, busy_until + half_s, min(self._replicated_at(request), now + half_s))
 
     def _replicated_at(self, request: Request) -> float:
         """Return until when the traffic that follows a slow upload can delay even the answers to probes."""

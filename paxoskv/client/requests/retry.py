@@ -20,7 +20,16 @@ from typing import Any, Final
 from paxoskv.client import answers
 from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
 from paxoskv.client.nodes.health import State
-from paxoskv.client.nodes.hedging import BACKOFF_RECHECK_S, READ, SAMPLE_EVERY, SCAN, TRANSACTION, WRITE, transfer_s
+from paxoskv.client.nodes.hedging import (
+    BACKOFF_RECHECK_S,
+    BUSY_S_MAX,
+    READ,
+    SAMPLE_EVERY,
+    SCAN,
+    TRANSACTION,
+    WRITE,
+    transfer_s,
+)
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.attempt import Attempt, Limits
@@ -332,7 +341,12 @@ class RetryingRequest:
         if request.request_class == TRANSACTION and not self._router.has_spare_replica(request.key):
             # Any other node would wait for the same replicas, and its copy would compete for the locks.
             patience_s = max(patience_s, _BARE_QUORUM_PATIENCE_S)
-        return Limits(_fit(limit_s, left), _fit(patience_s, left), _share_of(left) if request.is_large else 0.0)
+        return Limits(
+            limit_s=_fit(limit_s, left),
+            patience_s=_fit(patience_s, left),
+            replicating_s=_share_of(left) if request.is_large else 0.0,
+            busy_s=0.0 if request.is_large else _fit(BUSY_S_MAX[request.request_class], left),
+        )
 
     def _review(self, now: float) -> float:
         """Hedge if every attempt is overdue. Returns when to review them again, or else the deadline."""

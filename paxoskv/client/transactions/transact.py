@@ -191,6 +191,10 @@ class Transact:
         except ConditionFailed as conflict:
             await self._record_conflict(conflict, run_s)
             return False
+        except PaxosKVError:
+            if hold is not None:
+                release_hold(hold)  # The request may have been refused before it reached the hold.
+            raise
         return True
 
     async def _record_conflict(self, conflict: ConditionFailed, run_s: float) -> None:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from paxoskv.client.client import Client
 from paxoskv.client.nodes.hedging import Hedging
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.core.limits import Retention
 from paxoskv.sim.system.disk import CHANNELS
 from paxoskv.sim.system.nodes import Server
 from paxoskv.sim.system.trials.trial import Trial, TrialFailed
@@ -27,6 +28,7 @@ _PEER_BYTE_S: Final = 2e-7
 _CLIENTS: Final = 12
 _WATCHERS: Final = 2
 _SATURATING_CALLERS: Final = 48
+_ACCOUNTS: Final = [b"account/%d" % number for number in range(10)]
 _MIX: Final = {"write": 70, "transaction": 26, "lock": 4}
 _BUSY_SHARE: Final = 0.7
 _OVERLOAD_SHARE: Final = 1.5
@@ -62,10 +64,6 @@ class _Load:
     def __init__(self, trial: Trial, clients: list[Client]) -> None:
         self.calls: list[_Call] = []
         self.errors: list[str] = []
-        prefix = trial.world.history.new_token()  # The keys of an earlier load still have its results.
-        self.accounts = [b"a/%b%d" % (prefix, number) for number in range(10)]
-        self.plain = [b"p/%b%d" % (prefix, number) for number in range(500)]
-        self._locks = [b"l/%b%d" % (prefix, number) for number in range(32)]
         self._clients = clients
         self._rng = trial.world.new_rng("load")
         self._scheduler = trial.world.scheduler
@@ -76,12 +74,12 @@ class _Load:
         kv, [kind] = rng.choice(self._clients), rng.choices([*_MIX], [*_MIX.values()])
         try:
             if kind == "write":
-                await kv.put(rng.choice(self.plain), rng.randbytes(8))
+                await kv.put(b"plain/%d" % rng.randrange(500), rng.randbytes(8))
             elif kind == "transaction":
-                first, second = rng.sample(self.accounts, 2)
+                first, second = rng.sample(_ACCOUNTS, 2)
                 await kv.atomic().incr(first).incr(second).commit()
             else:
-                async with kv.lock(rng.choice(self._locks), ttl=30, timeout=kv._timeout):
+                async with kv.lock(b"lock/%d" % rng.randrange(32), ttl=30, timeout=kv._timeout):
                     pass
         except PaxosKVError as error:
             self.errors.append(f"a {kind} that began at {began_at:.3f} s has failed: {error!r}")
@@ -132,7 +130,7 @@ async def _loading(trial: Trial, hedges: bool = True, **options: float) -> Async
         server.host.cpu_s_per_byte[trial.host.address] = _CLIENT_BYTE_S
     clients = [new_client(trial.cluster.endpoints(), **options) for _ in range(_CLIENTS)]
     load, last = _Load(trial, clients), b"1000000"
-    watched = load.accounts[-1]
+    watched = _ACCOUNTS[-1]
 
     async def watch(kv: Client) -> None:
         async with kv.watch(watched) as events:
@@ -145,14 +143,14 @@ async def _loading(trial: Trial, hedges: bool = True, **options: float) -> Async
             if not hedges:
                 kv._router.hedging = _NoHedging()
             await stack.enter_async_context(kv)
-        await trial.require("opening the accounts", kv.put_many(dict.fromkeys(load.accounts, b"0")))
+        await trial.require("opening the accounts", kv.put_many(dict.fromkeys(_ACCOUNTS, b"0")))
         watchers = [asyncio.create_task(watch(each)) for each in clients[:_WATCHERS]]
         for watcher in watchers:
             stack.callback(watcher.cancel)
         yield load
         if load.errors:
             raise TrialFailed("progress", f"{load.errors[0]}; {len(load.errors)} calls have failed in all")
-        entries = await trial.require_all("reading the accounts", map(kv.get, load.accounts))
+        entries = await trial.require_all("reading the accounts", map(kv.get, _ACCOUNTS))
         expected = 2 * sum([call.kind == "transaction" for call in load.calls])
         if (total := sum([int(entry.value or 0) for entry in entries])) != expected:
             raise TrialFailed("lost" if total < expected else "duplicate", f"the accounts have {total}, not {expected}")
@@ -236,6 +234,7 @@ async def overload(trial: Trial) -> None:
     async with _loading(trial, hedges=False, timeout=_AMPLE_S) as load:
         capacity = await load.measure_capacity()
     for hedges in (False, True):
+        await asyncio.sleep(Retention().age_ms / 1000)  # The results of the last load would make each write larger.
         async with _loading(trial, hedges, timeout=_AMPLE_S) as load:
             async with load.offering(capacity / 2):  # The clients learn short hedge delays.
                 await asyncio.sleep(2 * _WINDOW_S)
