@@ -1,8 +1,10 @@
 """Transactions turn on only without released nodes, and released clients see only a delay."""
 
 import asyncio
+import contextlib
 import os
 import shutil
+import time
 from unittest import mock
 
 import pytest
@@ -14,8 +16,9 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import COMMITS, MODES, SECOND, THIRD, command
+from compat.release import COMMITS, FOURTH, MODES, SECOND, THIRD, command
 from paxoskv.core import errors, features, operations, transaction
+from paxoskv.core.retry import WriteIds, as_resend
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import client as wire
 
@@ -193,3 +196,33 @@ def test_groups_wait_for_the_last_upgrade_and_then_serve_released_clients(releas
             values = old(f"sorted({pool}.map(lambda _, kv=kv: kv.{commit}[1].value, range(40)))")
         assert (values, count_grouped() > before) == (list(range(43, 83)), True)
         assert not any("malformed" in node.log_path.read_text() for node in cluster.nodes.values())
+
+
+async def resend_through_every_node(cluster):
+    """Send eight transactions through all nodes at once, each with one id and marked as resent. Returns the counter."""
+    async with contextlib.AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(paxoskv.connect(each, timeout=60, discover=False))
+            for each in cluster.endpoints
+        ]
+        source = WriteIds(1)
+        ids = [as_resend(source.issue(b"a", int(time.time() * 1000))) for _ in range(8)]
+        for kv in clients:
+            kv._router.write_ids = mock.Mock(issue=mock.Mock(side_effect=ids))
+        await asyncio.gather(*[kv.atomic().incr("a").incr("b").commit() for kv in clients for _ in ids])
+        return int((await kv.get("b")).value)
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.parametrize("commit", [FOURTH])
+def test_resends_count_once_during_an_upgrade_and_join_groups_after_it(release, mode, tmp_path):
+    def has_feature(name):
+        return all(name in each["features"] for each in wait_until_connected(cluster))
+
+    with release.running(new_cluster(tmp_path, mode)) as cluster:
+        for node in (1, 2, 3):
+            eventually(lambda: has_feature(features.TRANSACTION_GROUPS))
+            upgrade_node(cluster, node)
+            eventually(lambda node=node: has_feature(features.GROUPED_RESENDS) == (node == 3))
+            assert asyncio.run(resend_through_every_node(cluster)) == 8 * node
+            assert any(each["transactions"]["grouped"] for each in wait_until_connected(cluster)) == (node == 3)

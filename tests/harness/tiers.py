@@ -43,7 +43,8 @@ ALWAYS_IN_CI = (
     r"sim/test_simulation.py::test_(regression|random_runs_violate_no_property\[0-)",
     r"sim/test_transactions.py::test_random_runs_pass.*\[paxos",
     r"sim/system/test_runs.py::test_(a_run_passes|runs_with_only_transactions)",
-    r"sim/system/test_no_stall.py",
+    r"sim/system/test_(no_stall|busy_keys).py",
+    r"sim/system/test_runs.py::.*\[(busy-fault|overload)-paxos",
     # Real processes under faults.
     r"tools/verify/test_verify.py::test_the_history_under_all_faults",
     r"storage/test_power_cut.py::test_nothing_is_lost_by_a_power_cut",

@@ -47,6 +47,8 @@ _SLOW_TIMES: Final = 3.0
 _SLOW_S: Final = 0.005
 # An idle node's latest sample stands for it this long.
 _TURN_S_MAX: Final = 60.0
+# Contended transactions are several times slower while clients disagree on a node, as they do after a short stall.
+_TRANSACTIONS_STAY_S: Final = 1.0
 
 
 class State(enum.IntEnum):
@@ -85,6 +87,8 @@ class Health:
         """By `is_read`: whether to sample the latency of the next request."""
         self.answered_at = [-math.inf, -math.inf]
         """By `is_read`: when the node last gave a call its result."""
+        self.keeps_transactions_until = -math.inf
+        """Transactions stay for a while on a node that only plain writes have found SLOW."""
         self._group = group
         self._on_silent = on_silent
         self._on_stalled = on_stalled
@@ -116,6 +120,10 @@ class Health:
     def is_slow(self, is_read: bool) -> bool:
         """Whether a node that is connected and not silent is SLOW."""
         return self._is_backlogged or self._speeds[is_read].probation.is_active
+
+    def is_on_trial(self, is_read: bool) -> bool:
+        """Whether a SLOW node has been given a trial call that has not ended yet."""
+        return self._speeds[is_read].is_on_trial
 
     def is_stuck(self, is_read: bool, since: float) -> bool:
         """Whether the node is SLOW, and has given no call of this class its result since then.
@@ -263,6 +271,8 @@ class Health:
         """Route reads or writes around the node, except for trial calls."""
         speed = self._speeds[is_read]
         speed.is_on_trial = False
+        if not (is_read or speed.probation.is_active):
+            self.keeps_transactions_until = now + _TRANSACTIONS_STAY_S
         speed.probation.begin(now)
 
     def take_trial(self, connection: Connection, is_read: bool, late_s: float) -> bool:

@@ -256,6 +256,14 @@ class Router:
                 return None if each.health.is_slow(is_read) else each
         return None
 
+    def pick_for_transaction(self, key: bytes, now: float) -> Link | None:
+        """Return the best link for a new transaction that takes locks, if it can take one right now."""
+        route = self.route(key)
+        first = self._chosen_for(False) or (route.preferred or route.from_home(key))[0]
+        if now < first.health.keeps_transactions_until and first.usable and first.is_ready:
+            return first
+        return self.pick_ready(key, False)
+
     def route(self, key: bytes) -> Route:
         """See `Topology.route`. The result is valid until the next `on_reroute`."""
         return self._topology.route(key)

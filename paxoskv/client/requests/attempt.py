@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from paxoskv.client.nodes.connection import Connection
-from paxoskv.client.nodes.hedging import READ, transfer_s
+from paxoskv.client.nodes.hedging import READ, TRANSACTION, transfer_s
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.probes import SLACK_S_MAX, Probe
 from paxoskv.client.nodes.routing import Router
@@ -86,9 +86,7 @@ class Attempt:
             # The tolerance keeps the jitter of a stalled node's answers from looking like progress.
             if moved_at > self.progress_at + half_s / 4:
                 if moved_at == probe.moved_at.get(request.key):
-                    # A copy would start at the end of a queue, and two queues for one key are slower than one.
-                    self.limit_s = max(self.limit_s, min(moved_at - self.sent_at, _QUEUED_LIMIT_S_MAX))
-                    half_s = self.limit_s / 2
+                    half_s = self._extend_limit(moved_at) / 2
                 self.progress_at, self.probe, self._probe_at = moved_at, None, moved_at + half_s
             elif probe.is_replicating and now < self._received_at + self._replicating_s:
                 self.progress_at, self.probe, self._probe_at = probe.answered_at, None, probe.answered_at + half_s
@@ -100,6 +98,8 @@ class Attempt:
             if self.probe is None:
                 self._probe_at = _round_up(self._probe_at, (now - self.sent_at) / 4)
         answered_at = self.link.health.answered_at[request.request_class == READ]
+        if request.request_class == TRANSACTION:
+            half_s = self._extend_limit(min(answered_at, self.sent_at + self._busy_s)) / 2
         busy_until = min(answered_at + half_s, self.progress_at + self._busy_s)
         if self.probe is None:
             if now < (probe_at := max(self._probe_at, busy_until)):
@@ -107,6 +107,14 @@ class Attempt:
             self.probe = self._send_probe(router, request)
         due_at = self._due_at(request, self.probe)
         return max(due_at, busy_until + half_s, min(self._replicated_at(request), now + half_s))
+
+    def _extend_limit(self, queued_until: float) -> float:
+        """Raise the limit to the time that the attempt has waited on a working node, and return it.
+
+        A copy would start at the end of a queue, and two queues for one key are slower than one.
+        """
+        self.limit_s = max(self.limit_s, min(queued_until - self.sent_at, _QUEUED_LIMIT_S_MAX))
+        return self.limit_s
 
     def _replicated_at(self, request: Request) -> float:
         """Return until when the traffic that follows a slow upload can delay even the answers to probes."""

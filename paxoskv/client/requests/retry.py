@@ -176,7 +176,10 @@ class RetryingRequest:
 
     def _first_link(self, preferred: Link | None) -> Link | None:
         """Return the link for the first attempt, if one can take it right now."""
-        link = preferred
+        link, request = preferred, self._request
+        # Holding takes replicated writes, and the commit will go to the same node.
+        if link is None and type(request) is TransactionRequest and (request.has_hold or not request.is_read):
+            link = self._router.pick_for_transaction(request.key, self._loop.time())
         if link is None or self._router.closed or not (link.usable and link.is_ready):
             # Pages of scans are not batched, so nothing is gained by sending them to one node.
             is_batched = self._request.request_class != SCAN
@@ -229,7 +232,7 @@ class RetryingRequest:
             router.write_ids.acknowledge(request.key, self._first)
         # Nodes take turns on a contended key, so a copy may win by chance against one whose queue is moving.
         if attempt is not self._attempts[0] and self._attempts[0].progress_at <= attempt.sent_at:
-            self._attempts[0].link.health.mark_slow(self._is_read, self._loop.time())
+            self._mark_slow(self._attempts[0].link, self._loop.time())
         if attempt is not self._attempts[-1] and not attempt.link.health.is_slow(self._is_read):
             self._record_futile_hedge(self._loop.time())
         router.hedging.replies += 1
@@ -246,6 +249,11 @@ class RetryingRequest:
             name = operations.KIND_NAMES[request.kind]
             raise OutcomeUnknown(f"a node answered the {name} with a value of the wrong type")
         return reply
+
+    def _mark_slow(self, link: Link, now: float) -> None:
+        link.health.mark_slow(self._is_read, now)
+        if self._request.request_class == TRANSACTION:
+            link.health.keeps_transactions_until = now
 
     def _record_latency(self, attempt: Attempt) -> None:
         router, request, now = self._router, self._request, self._loop.time()
@@ -277,7 +285,7 @@ class RetryingRequest:
         error = self._error_of(attempt.reply, attempt.link.address)
         self._failover.tried.add(attempt.link)
         if isinstance(error, Unavailable) and attempt.reply[0] >= 0 and not self._router.is_sharded:
-            attempt.link.health.mark_slow(self._is_read, now)  # The node is cut off, not just one replica set.
+            self._mark_slow(attempt.link, now)  # The node is cut off, not just one replica set.
         if self._first and not self._has_write_failed(attempt, error, now):
             return
         if isinstance(error, ValueUnavailable):
@@ -335,7 +343,7 @@ class RetryingRequest:
         if request.patience_s:
             # Contention raises the usual latency, but not that of a probe.
             limit_s, patience_s = 2 * hedging.probe_s + bytes_s, max(request.patience_s, limit_s)
-        elif request.request_class == TRANSACTION and link.health.is_slow(self._is_read):
+        elif request.request_class == TRANSACTION and link.health.is_on_trial(self._is_read):
             # The recovery from this node's fault has raised the usual latency, which a trial call must not wait for.
             limit_s = min(limit_s, 2 * hedging.probe_s + request.keys_s + bytes_s)
         if request.request_class == TRANSACTION and not self._router.has_spare_replica(request.key):

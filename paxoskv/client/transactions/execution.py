@@ -136,8 +136,7 @@ async def begin_hold(
     is_longer = hold_ms > HOLD_MS_MIN and client._router.has_feature(features.TRANSACTION_GROUPS)
     request = Request(actions, True, number, True, only_if_needed, hold_ms if is_longer else 0)
     async with _taking_turns(client, fences, timeout):
-        # Holding takes replicated writes, and the commit will go to the same node.
-        answer, link = await _send(client, request, client._router.pick_ready(min(keys), False), timeout)
+        answer, link = await _send(client, request, None, timeout)
     entries = {key: entry_of(result) for key, result in zip(keys, answer.results, strict=True) if key in reads}
     return Hold(number, request.keys(), link) if answer.is_held else None, entries
 

@@ -57,7 +57,7 @@ class Ledger:
     fault: str = "none"
     """The latest fault that has begun. Its recovery counts with it."""
     slowest_calls_s: dict[str, float] = field(default_factory=lambda: dict.fromkeys(_FAULTS, 0.0))
-    """By `fault` at the end of the call: over all clients, including calls that failed."""
+    """By fault: over all clients, including calls that failed."""
     acknowledged_writes: int = 0
     last_put: dict[bytes, bytes] = field(default_factory=dict)
     """By key, which only one client writes: the last value that was acknowledged."""
@@ -201,8 +201,11 @@ class _Load:
 
 async def _execute(kv: paxoskv.Client, ledger: Ledger, client: str, request: Request) -> Completion:
     began = time.monotonic()
+    was_before_restart = ledger.fault != "restart"
     done = await ledger.history.execute(kv, client, request)
-    ledger.slowest_calls_s[ledger.fault] = max(ledger.slowest_calls_s[ledger.fault], time.monotonic() - began)
+    # Without a spare replica, calls wait from the kill until the restart has ended.
+    fault = "kill" if ledger.fault == "restart" and was_before_restart else ledger.fault
+    ledger.slowest_calls_s[fault] = max(ledger.slowest_calls_s[fault], time.monotonic() - began)
     return done
 
 
@@ -225,7 +228,7 @@ async def run(
 async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable[[str], None]) -> Report:
     began = time.monotonic()
     task = asyncio.create_task(load.run())
-    pace = f"up to {load.rate:,} times a second" if load.rate else "as fast as they can"
+    pace = f"at a rate of up to {load.rate:,} per second" if load.rate else "as fast as they can"
     say(f"{load.clients} clients write and read through all {len(cluster.nodes)} coordinators, {pace}")
     await _sleep_or_fail(task, seconds / _PHASES)
     paused, words = await _choose_victim(cluster)

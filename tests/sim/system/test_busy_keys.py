@@ -7,6 +7,7 @@ import random
 import pytest
 from harness.rules import Rules
 
+from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.transaction import HOLD_MS_MAX
 from sim.system.scripted import run
 
@@ -68,6 +69,29 @@ def test_a_client_that_keeps_sending_keeps_getting_holds():
         await issue_invoice(kv, "orders/first")
         await asyncio.sleep(1)
         assert await asyncio.gather(*[issue_invoice(kv, f"orders/{number}") for number in range(5)]) == [1] * 5
+
+    run(script)
+
+
+@catches("X17", "refusal_keeps_hold", "client.transactions.transact:Transact._finish", "release_hold(hold)", "pass")
+def test_a_commit_that_is_refused_ends_its_hold():
+    async def script(stage, kv):
+        with pytest.raises(OutOfLimits):
+            await kv.transact(lambda tx: tx.put("derived", bytes(1 << 21)), keys=["a", "b"])
+        await asyncio.sleep(0.005)
+        assert not stage.server(1).node.driver.transactions._coordinator._holds
+
+    run(script)
+
+
+@catches("hedging", "queue_ignored", "client.requests.attempt:Attempt._extend_limit", "_QUEUED_LIMIT_S_MAX", "0")
+def test_a_short_pause_does_not_copy_a_long_queue_of_holds_to_another_node():
+    async def script(stage, kv):
+        calls = []
+        async with stage.connect(on_call=calls.append) as client:
+            asyncio.get_running_loop().call_later(0.45, stage.server(1).process.loop.pause, 0.15)
+            await asyncio.gather(*[issue_invoice(client, f"orders/{number}") for number in range(80)])
+        assert sum([call.attempts - 1 for call in calls]) < 8
 
     run(script)
 

@@ -381,10 +381,15 @@ def test_queued_transactions_get_no_copies_while_the_queue_moves():
             server.node.driver.transactions.use_features(())  # A group would be over too soon.
         for _ in range(30):
             await kv.atomic().incr("a").incr("b").commit()
-        await asyncio.gather(*[kv.atomic().incr("a").incr("b").commit() for _ in range(8)])
+        # The queue ahead is another client's, because answers to this one would postpone its hedge as well.
+        async with stage.through(1) as other:
+            queued = asyncio.gather(*[other.atomic().incr(f"a{number}").incr("b").commit() for number in range(30)])
+            await asyncio.sleep(0.005)
+            await kv.atomic().incr("a").incr("b").commit()
+            await queued
         await asyncio.sleep(1)
         layers = [server.node.driver.transactions.counters for server in stage.cluster.servers]
-        assert sum(layer["commits"] + layer["aborts"] for layer in layers) == 38
+        assert sum(layer["commits"] + layer["aborts"] for layer in layers) == 61
 
     run(script)
 

@@ -119,6 +119,19 @@ def test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_fail
     run_with_even_disks(script)
 
 
+@catches("routing", "transactions_follow", "client.nodes.health:Health.mark_slow", " + _TRANSACTIONS_STAY_S", "")
+def test_transactions_leave_a_node_that_plain_writes_avoid_only_after_a_second():
+    async def script(stage, kv):
+        router, clock = kv._router, asyncio.get_running_loop().time
+        with throttling(stage):
+            await write_for(stage, [kv], 0.38)
+            assert (first_choice(kv), router.pick_for_transaction(b"a", clock()).node) == (2, 1)
+            await write_for(stage, [kv], 1)
+            assert router.pick_for_transaction(b"a", clock()).node == 2
+
+    run_with_even_disks(script)
+
+
 def test_the_latency_of_a_slow_node_is_learned_only_if_all_are_slow():
     async def script(stage, kv):
         router, now = kv._router, asyncio.get_running_loop().time()
