@@ -226,8 +226,8 @@ def _id_of(transaction: Transaction) -> bytes:
 def _table_bytes(receipt: Receipt) -> int:
     """Return a receipt's share of _RECEIPT_BYTES_MAX.
 
-    A resend's counts twice. The table must also hold a repeat of it (X25), or the groups of two other nodes, during
-    which later resends wait and must not fall below the watermark (R4).
+    The receipt of a resend counts twice. That leaves room in the table for a repeated Release (X25), and for the groups
+    of two other nodes. If those filled the table, the resends that wait for them would be refused (R4).
     """
     size = ID_BYTES + len(receipt.outcome)
     return 2 * (size + _RESENT_ENTRY_BYTES) if receipt.retry[ID_BYTES] else size

@@ -15,7 +15,7 @@ from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler
 from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
 
 _SMALL_BYTES: Final = 8 * 1024
-# Reads may use up their limit, and some of those transactions must still have room for their results.
+# Results may exceed the limit on values by this factor, so that some transactions finish when values have filled it.
 _RESULTS_TIMES: Final = 1.25
 
 

@@ -10,6 +10,7 @@
 | LEAVING | The node announces that it is stopping | The connection closes | Never: they wait for another |
 | DOWN | There is no verified connection | A handshake is verified | Never |
 
+Transactions leave a SLOW node later than plain writes do (see `keeps_transactions`).
 Reads and writes are SLOW separately, since a node with a hung disk still serves reads. Hedges away from a SLOW node
 that answers no such call need no budget. The longer a node stays SILENT, the more the client does. Each of these times
 is extended by the slack of a transfer that was under way (see `probes`).
@@ -88,7 +89,6 @@ class Health:
         self.answered_at = [-math.inf, -math.inf]
         """By `is_read`: when the node last gave a call its result."""
         self.keeps_transactions_until = -math.inf
-        """Transactions stay for a while on a node that only plain writes have found SLOW."""
         self._group = group
         self._on_silent = on_silent
         self._on_stalled = on_stalled
@@ -124,6 +124,11 @@ class Health:
     def is_on_trial(self, is_read: bool) -> bool:
         """Whether a SLOW node has been given a trial call that has not ended yet."""
         return self._speeds[is_read].is_on_trial
+
+    def keeps_transactions(self, connection: Connection | None, now: float) -> bool:
+        """Whether only plain writes have found the node SLOW, a moment ago, and it has answered since."""
+        until = self.keeps_transactions_until
+        return now < until and connection is not None and connection.answered_at > until - _TRANSACTIONS_STAY_S
 
     def is_stuck(self, is_read: bool, since: float) -> bool:
         """Whether the node is SLOW, and has given no call of this class its result since then.

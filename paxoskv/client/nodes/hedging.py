@@ -17,7 +17,8 @@ FEW_KEYS: Final = 16
 KEY_S: Final = 0.001
 SAMPLE_EVERY: Final = 8
 BUSY_S_MAX: Final = (0.1, 0.1, 0.0, 0.5)
-"""By class: how long a node's answers to other calls can postpone a hedge. A slow node keeps answering too."""
+"""By class: how long a node's answers to other calls can postpone a hedge. Without a limit, calls would never
+leave a node that is slow but keeps answering."""
 BACKOFF_RECHECK_S: Final = 0.025
 """A backoff may end early, so the calls that wait for it look again after this time."""
 
@@ -50,8 +51,8 @@ def transfer_s(size: int) -> float:
 class Backoff:
     """Postpones probes and hedges while they would only add to the load of a cluster that is slow as a whole.
 
-    It begins after _FUTILE_HEDGES with no prompt answer in between, lasts while the latency rises, and ends with the
-    first prompt answer.
+    It begins after _FUTILE_HEDGES with no prompt answer in between, and ends with the first prompt answer, or at most
+    _BACKOFF_LASTS_S_MAX after the latency has stopped rising.
     """
 
     def __init__(self) -> None:
@@ -125,9 +126,8 @@ class Hedging:
             if not self.backoffs[request_class].wait_s(now):
                 delay_s = min(delay_s, _RECENT_TIMES * max(self._recent_s[request_class], farthest_s))
         self.delays_s[request_class] = max(delay_s, _DELAYS_S_MIN[request_class])
-        if (
-            request_class == WRITE
-        ):  # Under rising load, writes end, and so give their samples, long before transactions.
+        # Under rising load, writes end, and so give their samples, long before transactions.
+        if request_class == WRITE:
             self.delays_s[TRANSACTION] = max(self.delays_s[TRANSACTION], delay_s)
 
     def take_token(self, now: float) -> bool:

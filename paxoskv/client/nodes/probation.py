@@ -36,7 +36,7 @@ class Probation:
         self._steady_since = self._ended_at = -math.inf
         self._probe: Probe | None = None
         self._round_trips_s: deque[float] = deque(maxlen=_ROUND_TRIPS)
-        """Those of the last probes. A path that has become longer for good is steady too."""
+        """Round-trip times of the last probes. A path that has become longer for good is steady too."""
 
     def begin(self, now: float) -> None:
         """Record that the node has become SLOW, unless it already is."""

@@ -24,7 +24,7 @@ from paxoskv.client.nodes.connection import BATCH_CALLS, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.endpoints import parse_endpoints
 from paxoskv.client.nodes.health import Health, State
-from paxoskv.client.nodes.hedging import READ, SCAN, WRITE, Hedging
+from paxoskv.client.nodes.hedging import READ, SAMPLE_EVERY, SCAN, WRITE, Hedging
 from paxoskv.client.nodes.identity import ClusterPin, explain_unverified
 from paxoskv.client.nodes.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWindow
 from paxoskv.client.nodes.link import Hooks, Link
@@ -40,6 +40,7 @@ CLOSED: Final = "the client is closed; create a new one with connect()"
 # Once one node has connected, the others get twice as long as it took, within these bounds.
 _GRACE_S_MIN: Final = 0.01
 _GRACE_S_MAX: Final = 0.1
+_BACKLOG_CALLS: Final = 4
 _CHOSEN_S: Final = 0.25
 _SUMMARIES: Final = {
     "login": "no node accepted the login",
@@ -260,7 +261,7 @@ class Router:
         """Return the best link for a new transaction that takes locks, if it can take one right now."""
         route = self.route(key)
         first = self._chosen_for(False) or (route.preferred or route.from_home(key))[0]
-        if now < first.health.keeps_transactions_until and first.usable and first.is_ready:
+        if first.usable and first.health.keeps_transactions(first.connection, now) and first.is_ready:
             return first
         return self.pick_ready(key, False)
 
@@ -311,7 +312,10 @@ class Router:
     def record_latency(self, link: Link, request_class: int, seconds: float, now: float) -> None:
         """Add a sample of a small request to the client's estimates, and to the node's if it wants one."""
         is_read = request_class in (READ, SCAN)
-        self.hedging.backoffs[request_class].record_latency(seconds, now)
+        backoff = self.hedging.backoffs[request_class]
+        backoff.record_latency(seconds, now)
+        if backoff.futile_hedges and self.hedging.replies % SAMPLE_EVERY and not link.health.samples[is_read]:
+            return  # Only the backoff wants every sample. One stall would raise the delay with each of its calls.
         # The stalls of a node that calls avoid would raise the delay until they were no longer hedged.
         if not link.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in self.links]):
             round_trips_s = [each.connection.probes.round_trip_s for each in self.links if each.connection is not None]
@@ -333,6 +337,12 @@ class Router:
     def has_transferred_since(self, time: float) -> bool:
         """Whether any connection has carried part of a long frame since then, which may delay all others."""
         return any([link.connection is not None and link.connection.transferred_at > time for link in self.links])
+
+    def backoff_s(self, request_class: int, now: float) -> float:
+        """See `Backoff.wait_s`. A client whose backlog has gone hedges as usual."""
+        wait_s = self.hedging.backoffs[request_class].wait_s(now)
+        in_flight = wait_s and sum([len(each.connection.in_flight) for each in self.links if each.connection])
+        return wait_s if in_flight >= _BACKLOG_CALLS else 0.0
 
     def slow_write_s(self) -> float:
         """Return the time after which a write is overdue. Handshakes tell that before any write has been timed."""

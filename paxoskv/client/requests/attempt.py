@@ -30,7 +30,7 @@ from paxoskv.client.requests.kinds import Request
 
 # A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
 _UPLOAD_TIMES: Final = 3
-_QUEUED_LIMIT_S_MAX: Final = 1.0
+_QUEUED_LIMIT_S_MAX: Final = 0.4
 _PROBE_STEP_S_MAX: Final = 0.125
 
 
@@ -44,6 +44,8 @@ class Limits(NamedTuple):
     """While the node reports transfers to its peers. Only its own link may be thin, so others need time too."""
     busy_s: float = 0.0
     """While the node completes other calls."""
+    left_s: float = math.inf
+    """The time until the call's deadline."""
 
 
 class Attempt:
@@ -55,7 +57,7 @@ class Attempt:
         self.link = link
         self.connection = connection
         self.sent_at = self.progress_at = now
-        self.limit_s, self._patience_s, self._replicating_s, self._busy_s = limits
+        self.limit_s, self._patience_s, self._replicating_s, self._busy_s, self._left_s = limits
         self._probe_at = now + self.limit_s / 2
         self.probe: Probe | None = None
         """The probe by which it will be judged."""
@@ -111,9 +113,11 @@ class Attempt:
     def _extend_limit(self, queued_until: float) -> float:
         """Raise the limit to the time that the attempt has waited on a working node, and return it.
 
-        A copy would start at the end of a queue, and two queues for one key are slower than one.
+        A copy would start at the end of a queue, and two queues for one key are slower than one. Most of a short
+        timeout must remain for that copy, though.
         """
-        self.limit_s = max(self.limit_s, min(queued_until - self.sent_at, _QUEUED_LIMIT_S_MAX))
+        waited_s = queued_until - self.sent_at
+        self.limit_s = max(self.limit_s, min(waited_s, _QUEUED_LIMIT_S_MAX, self._left_s / 8))
         return self.limit_s
 
     def _replicated_at(self, request: Request) -> float:

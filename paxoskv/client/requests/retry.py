@@ -353,7 +353,8 @@ class RetryingRequest:
             limit_s=_fit(limit_s, left),
             patience_s=_fit(patience_s, left),
             replicating_s=_share_of(left) if request.is_large else 0.0,
-            busy_s=0.0 if request.is_large else _fit(BUSY_S_MAX[request.request_class], left),
+            busy_s=0.0 if request.is_large else min(BUSY_S_MAX[request.request_class], left / 8),
+            left_s=left,
         )
 
     def _review(self, now: float) -> float:
@@ -379,7 +380,7 @@ class RetryingRequest:
     def _backoff_ends_at(self, now: float) -> float:
         """Return until when the call is neither probed nor hedged, because recent hedges have not helped."""
         sent_at = self._attempts[-1].sent_at
-        return sent_at + _fit(self._backoff.wait_s(now), self._deadline - sent_at)
+        return sent_at + min(self._router.backoff_s(self._request.request_class, now), (self._deadline - sent_at) / 3)
 
     def _record_futile_hedge(self, now: float) -> None:
         """Record, once for each small call, that its hedge has lost or is overdue."""

@@ -334,7 +334,9 @@ def test_a_hold_is_released_however_the_function_ends(ending):
         assert task.cancelled() if ending == "cancelled" else task.result() is None
         hold = [request for request in sent if request.begins_hold][-1]
         successors = [request.keys() for request in sent if request.hold == hold.hold and not request.begins_hold]
-        assert (len(runs), set(successors)) == (3, {hold.keys()})
+        assert (len(runs), set(successors)) == (3, {(b"a", b"c") if ending == "other keys" else hold.keys()})
+        await asyncio.sleep(0.01)
+        assert not any(server.node.driver.transactions._coordinator._holds for server in stage.cluster.servers)
 
     scripted.run(script)
 

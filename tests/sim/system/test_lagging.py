@@ -265,7 +265,7 @@ def lose_all_witnesses():
             count_missing = note_writes(stage, 3)
             await asyncio.sleep(DETECTION_S)
             with stage.killed(1, 2):
-                pass
+                stage.forget_connections(3)  # Otherwise the writes could still arrive from the kernels' buffers.
             await asyncio.sleep(2)
         assert await watch_return(stage, 3, count_missing)
 

@@ -132,6 +132,20 @@ def test_transactions_leave_a_node_that_plain_writes_avoid_only_after_a_second()
     run_with_even_disks(script)
 
 
+@pytest.mark.parametrize(("calls", "timeout"), [(1, 5), (8, 0.2)])
+def test_a_backoff_delays_neither_a_lone_call_nor_calls_with_a_short_timeout(calls, timeout):
+    async def script(stage, kv):
+        await write_for(stage, [kv], 0.2)
+        for _ in range(3):
+            kv._router.hedging.backoffs[WRITE].record_futile_hedge(0.025, 0.3, asyncio.get_running_loop().time())
+        with stage.paused(1):
+            began = stage.now
+            await asyncio.gather(*[kv.put(f"key/{number}", "v", timeout=timeout) for number in range(calls)])
+            assert stage.now - began < 0.15
+
+    run_with_even_disks(script)
+
+
 def test_the_latency_of_a_slow_node_is_learned_only_if_all_are_slow():
     async def script(stage, kv):
         router, now = kv._router, asyncio.get_running_loop().time()
