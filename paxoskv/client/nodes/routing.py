@@ -339,7 +339,7 @@ class Router:
         return any([link.connection is not None and link.connection.transferred_at > time for link in self.links])
 
     def backoff_s(self, request_class: int, now: float) -> float:
-        """See `Backoff.wait_s`. A client whose backlog has gone hedges as usual."""
+        """See `Backoff.wait_s`. It is 0 for a client whose backlog has gone."""
         wait_s = self.hedging.backoffs[request_class].wait_s(now)
         in_flight = wait_s and sum([len(each.connection.in_flight) for each in self.links if each.connection])
         return wait_s if in_flight >= _BACKLOG_CALLS else 0.0

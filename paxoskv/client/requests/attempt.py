@@ -134,7 +134,8 @@ class Attempt:
     def on_overdue(self, now: float) -> None:
         """Mark a quiet node as silent. One that answers is asked again, since its queue may resume."""
         if self.probe is not None and self.probe.answered_at is not None:
-            self.probe, self._probe_at = None, _round_up(self.probe.answered_at, (now - self.sent_at) / 4)
+            self._probe_at = _round_up(self.probe.answered_at, (now - self.sent_at) / 4)
+            self.probe = None
         elif now - self.connection.heard_at > (now - self.progress_at) / 2:
             self.link.health.mark_silent(self.connection)
 

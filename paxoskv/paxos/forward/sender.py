@@ -27,6 +27,9 @@ EntryT = TypeVar("EntryT")
 _KEYS_MAX: Final = 10_000
 # Between similar nodes a forwarded request takes two or three round trips.
 _SLOW_ROUNDS: Final = 8
+# On slow links, a period without other writers must also span this many replies. The estimate of the round trip is no
+# use here: after a partition it is far too high, and a node that only forwards does not correct it.
+_PERIOD_REPLIES: Final = 3
 # Factor by which a duel's backoff shrinks each time it was long enough.
 _SHORTER: Final = 0.9
 
@@ -46,6 +49,8 @@ class _OtherWrite(NamedTuple):
 
     version: int
     next_check_at: float
+    replies: int = 0
+    """Forwarded requests that have been answered since, up to _PERIOD_REPLIES."""
 
 
 class SenderHost(Protocol):
@@ -198,15 +203,18 @@ class ForwardSender:
         Otherwise a busy key would stay with the node that took it during a fault, and cost an extra hop for good.
         """
         context, last = self._context, self._other_writes.get(state.key)
+        if last is not None and last.replies < _PERIOD_REPLIES:
+            self._other_writes[state.key] = _OtherWrite(last.version, last.next_check_at, last.replies + 1)
+            return True
         if state.record is None or (last is not None and context.now < last.next_check_at):
             return True
         lineage = registers.decode(state.record.register).lineage
         version = max([version for node, (_, version) in lineage.items() if node != context.node], default=0)
-        period_s = context.timeout(context.timing.keep_forwarding_s)
+        period_s = context.timing.keep_forwarding_s
         self._other_writes.pop(state.key, None)
         if last is not None and last.version == version:
             return False
-        _make_room(self._other_writes, lambda each: each.next_check_at + period_s <= context.now)
+        _make_room(self._other_writes, lambda each: each.next_check_at + context.timeout(period_s) <= context.now)
         self._other_writes[state.key] = _OtherWrite(version, context.now + period_s)
         return True
 

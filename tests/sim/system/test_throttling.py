@@ -192,6 +192,7 @@ def test_a_busy_key_is_no_longer_forwarded_once_its_owner_has_stopped_writing():
             clients = {1: first, 2: second}
             await asyncio.gather(*[increment(each, 0.1, stage) for each in clients.values()])
             node = max(clients, key=forwards)
+            stage.server(node).node.driver.engine.context.round_trip_s = 0.5  # As after a partition.
             await increment(clients[node], 0.45, stage)
             before = forwards(node)
             await increment(clients[node], 0.05, stage)
