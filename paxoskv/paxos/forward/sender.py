@@ -27,9 +27,9 @@ EntryT = TypeVar("EntryT")
 _KEYS_MAX: Final = 10_000
 # Between similar nodes a forwarded request takes two or three round trips.
 _SLOW_ROUNDS: Final = 8
-# On slow links, a period without other writers must also span this many replies. The estimate of the round trip is no
-# use here: after a partition it is far too high, and a node that only forwards does not correct it.
-_PERIOD_REPLIES: Final = 3
+# On slow links, a period without other writers lasts this many times the latest reply's latency. The estimate of the
+# round trip is no use here: after a partition it is far too high, and a node that only forwards does not correct it.
+_PERIOD_LATENCIES: Final = 4
 # Factor by which a duel's backoff shrinks each time it was long enough.
 _SHORTER: Final = 0.9
 
@@ -48,9 +48,7 @@ class _OtherWrite(NamedTuple):
     """The latest write of a forwarded key that came from another node."""
 
     version: int
-    next_check_at: float
-    replies: int = 0
-    """Forwarded requests that have been answered since, up to _PERIOD_REPLIES."""
+    seen_at: float
 
 
 class SenderHost(Protocol):
@@ -203,19 +201,16 @@ class ForwardSender:
         Otherwise a busy key would stay with the node that took it during a fault, and cost an extra hop for good.
         """
         context, last = self._context, self._other_writes.get(state.key)
-        if last is not None and last.replies < _PERIOD_REPLIES:
-            self._other_writes[state.key] = _OtherWrite(last.version, last.next_check_at, last.replies + 1)
-            return True
-        if state.record is None or (last is not None and context.now < last.next_check_at):
+        period_s = max(context.timing.keep_forwarding_s, _PERIOD_LATENCIES * (context.now - state.forwarded_at))
+        if state.record is None or (last is not None and context.now < last.seen_at + period_s):
             return True
         lineage = registers.decode(state.record.register).lineage
         version = max([version for node, (_, version) in lineage.items() if node != context.node], default=0)
-        period_s = context.timing.keep_forwarding_s
         self._other_writes.pop(state.key, None)
         if last is not None and last.version == version:
             return False
-        _make_room(self._other_writes, lambda each: each.next_check_at + context.timeout(period_s) <= context.now)
-        self._other_writes[state.key] = _OtherWrite(version, context.now + period_s)
+        _make_room(self._other_writes, lambda each: each.seen_at + 2 * period_s <= context.now)
+        self._other_writes[state.key] = _OtherWrite(version, context.now)
         return True
 
     def _was_slow(self, state: KeyState) -> bool:
