@@ -30,6 +30,8 @@ _SLOW_ROUNDS: Final = 8
 # On slow links, a period without other writers lasts this many times the latest reply's latency. The estimate of the
 # round trip is no use here: after a partition it is far too high, and a node that only forwards does not correct it.
 _PERIOD_LATENCIES: Final = 4
+# Far longer than any key's period, which would otherwise start again whenever another key makes room.
+_OTHER_WRITE_KEPT_S: Final = 30.0
 # Factor by which a duel's backoff shrinks each time it was long enough.
 _SHORTER: Final = 0.9
 
@@ -209,7 +211,7 @@ class ForwardSender:
         self._other_writes.pop(state.key, None)
         if last is not None and last.version == version:
             return False
-        _make_room(self._other_writes, lambda each: each.seen_at + 2 * period_s <= context.now)
+        _make_room(self._other_writes, lambda each: each.seen_at + _OTHER_WRITE_KEPT_S <= context.now)
         self._other_writes[state.key] = _OtherWrite(version, context.now)
         return True
 
