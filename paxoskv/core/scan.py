@@ -16,7 +16,7 @@ from paxoskv.core.engine import Scan
 from paxoskv.core.limits import Capacity
 from paxoskv.core.listings import Listings
 from paxoskv.core.operations import Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.slots import SLOTS, is_in_slots
 
@@ -39,10 +39,10 @@ _PAGES_WAITING_MAX: Final = 65_536
 # Saved keys that the index may keep in addition to one for each unsaved key. They may be long deleted.
 _SAVED_KEYS_MAX: Final = 2048
 
-_MERGES_RUNS: Final = Probe("scan merges sorted runs", "paxos", "raft")
-_CUT_AT_UNSAVED: Final = Probe("scan page full of unsaved keys", "paxos", "raft")
-_CUT_BY_SIZE: Final = Probe("scan page cut by size", "paxos")
-_STOPS_AT_END: Final = Probe("scan stops at its end key", "paxos", "raft")
+_MERGES_RUNS: Final = RareBranch("scan merges sorted runs", "paxos", "raft")
+_CUT_AT_UNSAVED: Final = RareBranch("scan page full of unsaved keys", "paxos", "raft")
+_CUT_BY_SIZE: Final = RareBranch("scan page cut by size", "paxos")
+_STOPS_AT_END: Final = RareBranch("scan stops at its end key", "paxos", "raft")
 
 
 class Item(NamedTuple):

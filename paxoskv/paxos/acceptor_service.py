@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import PendingLoads, changes_bytes
@@ -38,8 +38,8 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.register import highest_timestamp
 
-_SPLITS_PROMISES: Final = Probe("promises split", "paxos")
-_SPLITS_REGISTERS: Final = Probe("registers split", "paxos")
+_SPLITS_PROMISES: Final = RareBranch("promises split", "paxos")
+_SPLITS_REGISTERS: Final = RareBranch("registers split", "paxos")
 
 
 class AcceptorService:

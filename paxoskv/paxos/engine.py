@@ -38,7 +38,7 @@ from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.maintain.sweeps import Sweeps
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
-    FENCED,
+    EPOCH_CHECKED,
     Accepted,
     Evaluations,
     Fetches,
@@ -70,7 +70,7 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
-from paxoskv.paxos.move.fence import Fence
+from paxoskv.paxos.move.epoch_check import EpochCheck
 from paxoskv.paxos.move.purge import Purge
 from paxoskv.paxos.move.refresh import MapRefresh
 from paxoskv.paxos.move.requests import PageRequests
@@ -202,7 +202,7 @@ class PaxosEngine:
         self.purge = Purge(*storage, self.pages)
         submit = self.intake.submit_internal
         self.mover = MoveCoordinator(context, self.maps, self.sync, submit, self._install_map, self._vote)
-        self.fence = Fence(context, self.mover.exchange_maps)
+        self.epoch_check = EpochCheck(context, self.mover.exchange_maps)
         self.map_refresh = MapRefresh(context, self.records, self.mover, None if self.sweeps is None else load)
 
     def _list_components(self) -> list[Component]:
@@ -210,7 +210,7 @@ class PaxosEngine:
         # The proposer precedes the intake, so that writes that a new map releases find their key's new replicas.
         return [
             self.durability,
-            self.fence,
+            self.epoch_check,
             self.transit,
             self.pending_loads,
             self.owner_service,
@@ -388,7 +388,7 @@ class PaxosEngine:
 
     def _dispatch(self, sender: int, message: Message) -> None:
         kind = type(message)
-        if kind not in FENCED or self.fence.admits(sender, message):
+        if kind not in EPOCH_CHECKED or self.epoch_check.admits(sender, message):
             self._handlers[kind](sender, message)
 
     def _ignore(self, sender: int, message: Message) -> None:
@@ -396,7 +396,7 @@ class PaxosEngine:
 
     def _vote(self, message: Proposals) -> None:
         """Pass proposals to the local acceptor. Its vote counts only once it is durable (B10)."""
-        if self.fence.admits(self.node, message):
+        if self.epoch_check.admits(self.node, message):
             self.service.on_proposals(self.node, message)
 
     def _deliver_locally(self, message: Message) -> None:
@@ -529,7 +529,7 @@ class PaxosEngine:
             self.publisher.publish(self.acceptor.store.changed_keys(sequence))
         self.durability.committed(sequence)
         if self.maps.committed(sequence) and self.context.serving:
-            for sender, request in self.fence.release():
+            for sender, request in self.epoch_check.release():
                 self._dispatch(sender, request)
             self.reader.loaded()
 

@@ -13,16 +13,16 @@ As with a cached record, a higher promise elsewhere makes the next Accept fail.
 from collections.abc import Callable, Container
 from typing import Final
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
 from paxoskv.paxos.register import last_operation
 
 # Memory that a set needs for a key, besides its bytes.
 _ENTRY_BYTES: Final = 100
 
-_KEPT: Final = Probe("ownership survives eviction", "paxos")
-_DISOWNED: Final = Probe("disowned record is loaded", "paxos")
-_OVERFLOWS: Final = Probe("too many disowned records", "paxos")
+_KEPT: Final = RareBranch("ownership survives eviction", "paxos")
+_DISOWNED: Final = RareBranch("disowned record is loaded", "paxos")
+_OVERFLOWS: Final = RareBranch("too many disowned records", "paxos")
 
 
 class EvictedOwnership:

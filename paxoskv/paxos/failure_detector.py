@@ -15,7 +15,7 @@ _NEVER: Final = float("-inf")
 
 
 @dataclass(slots=True)
-class _Probe:
+class _QueuedPing:
     """A ping whose reply shows that earlier frames have left the link."""
 
     number: int
@@ -36,7 +36,7 @@ class FailureDetector:
         """When a large frame was last in transit to or from each peer."""
         self._cleared: dict[int, float] = {}
         """By peer: everything sent before this time has been answered or lost."""
-        self._probes: dict[int, _Probe] = {}
+        self._probes: dict[int, _QueuedPing] = {}
 
     def is_unresponsive(self, peer: int, is_large: bool) -> bool:
         """Whether the peer is disconnected or has missed a ping.
@@ -87,7 +87,7 @@ class FailureDetector:
 
     def is_backlogged(self, peer: int, group: ReplicaSet) -> bool:
         """Whether the peer's probe is overdue while a quorum answered theirs in under half the time."""
-        probes: dict[int, _Probe] = {}
+        probes: dict[int, _QueuedPing] = {}
         for node in group.nodes:
             if node in self._context.up:
                 self._end_probe(node)
@@ -104,11 +104,11 @@ class FailureDetector:
         """Messages sent before this time should have been answered."""
         return self._context.now - self._context.timeout(self._context.timing.resend_s)
 
-    def _probe(self, peer: int) -> _Probe:
+    def _probe(self, peer: int) -> _QueuedPing:
         """Return the peer's current probe, sending or resending it as needed."""
         probe = self._probes.get(peer)
         if probe is None:
-            probe = self._probes[peer] = _Probe(self._context.next_batch(), self._context.now)
+            probe = self._probes[peer] = _QueuedPing(self._context.next_batch(), self._context.now)
         if probe.sent_at < self._overdue_before and probe.answered_at > self._context.now:
             probe.sent_at = self._context.now
             self._context.send(peer, Reads(probe.number, ()))

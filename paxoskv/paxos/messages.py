@@ -396,7 +396,7 @@ def compatible_form(message: SyncPage | Metadata) -> object:
     return message if last else fields if tag is None else [tag, *fields]
 
 
-FENCED: frozenset[type] = frozenset(
+EPOCH_CHECKED: frozenset[type] = frozenset(
     (Proposals, TakeOver, Reads, Fetches, Pages, GcRequest, SyncRequest, Missed, FindOwners)
 )
 """The requests that are valid only in their own epoch."""

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.records.cache import CLEAN, NEGATIVE, RecordCache
 from paxoskv.paxos import register
 from paxoskv.paxos.ballot import STEP_BITS
@@ -21,7 +21,7 @@ RECORD_BYTES: Final = 360
 # None). It is a tuple because every change allocates one. mypyc does not support recursive aliases, hence Any.
 PriorState = tuple[int, int, bytes, Any]
 
-_PINNED: Final = Probe("eviction waits for a commit", "paxos")
+_PINNED: Final = RareBranch("eviction waits for a commit", "paxos")
 
 
 class Record:

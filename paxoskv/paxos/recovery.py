@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
@@ -28,10 +28,10 @@ FLOOR_KEY: Final = b""
 """Storage key of the acceptor's floor, which `Metadata` may follow. Client keys are never empty."""
 _FLOOR_BYTES: Final = 8
 
-_REPLAYS_PURGE: Final = Probe("purge replayed", "paxos")
-_REPLAYS_DROP: Final = Probe("drop replayed", "paxos")
-_SKIPS_ENTRY: Final = Probe("replay skips a checkpointed entry", "paxos")
-_AHEAD_OF_ENGINE: Final = Probe("checkpoint begins before a commit is reported", "paxos")
+_REPLAYS_PURGE: Final = RareBranch("purge replayed", "paxos")
+_REPLAYS_DROP: Final = RareBranch("drop replayed", "paxos")
+_SKIPS_ENTRY: Final = RareBranch("replay skips a checkpointed entry", "paxos")
+_AHEAD_OF_ENGINE: Final = RareBranch("checkpoint begins before a commit is reported", "paxos")
 
 
 class Recovery:

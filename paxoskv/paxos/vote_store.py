@@ -8,13 +8,13 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.records.cache import DIRTY
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import EMPTY, EXPIRING, KIND_MASK, PRESENT, is_tombstone
 
-_KEEPS_TOMBSTONE: Final = Probe("checkpoint keeps a dropped tombstone", "paxos")
-_TRIMS_UNREPORTED_DROP: Final = Probe("checkpoint trims an unreported drop", "paxos")
+_KEEPS_TOMBSTONE: Final = RareBranch("checkpoint keeps a dropped tombstone", "paxos")
+_TRIMS_UNREPORTED_DROP: Final = RareBranch("checkpoint trims an unreported drop", "paxos")
 
 
 class VoteStore:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.raft.context import Context
 from paxoskv.raft.journal import Journal
 from paxoskv.raft.loads import Loads
@@ -10,7 +10,7 @@ from paxoskv.raft.log import Log
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.origin import Origin
 
-_POSTPONED: Final = Probe("entry waits for the next iteration", "raft")
+_POSTPONED: Final = RareBranch("entry waits for the next iteration", "raft")
 
 
 class Applier:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation, value_bytes
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.raft.context import Context, ResendTimer, Transit
@@ -28,8 +28,8 @@ _REQUEST_BITS: Final = 39
 PENDING_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUESTS_MAX: Final = 4
 
-_SPLITS_FORWARD: Final = Probe("forward split", "raft")
-_BATCH_FULL: Final = Probe("batch of writes full", "raft")
+_SPLITS_FORWARD: Final = RareBranch("forward split", "raft")
+_BATCH_FULL: Final = RareBranch("batch of writes full", "raft")
 
 
 class Pending:

@@ -9,14 +9,14 @@ from typing import Final
 
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.scan import LocalPages, PageBuilder, ScanOperation
 from paxoskv.raft.context import Context
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.records import Guarded, parse
 
-_CUT_BY_SIZE: Final = Probe("scan page cut by size", "raft")
+_CUT_BY_SIZE: Final = RareBranch("scan page cut by size", "raft")
 
 
 class Scanner:

@@ -19,7 +19,7 @@ from paxoskv.transactions.recovery import release_of
 from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
-from paxoskv.transactions.transaction import KeyState, Transaction
+from paxoskv.transactions.transaction import FoundKey, Transaction
 
 # Keys that are locked or read at once.
 _WINDOW_MAX: Final = 256
@@ -56,13 +56,13 @@ def read_window(count: int, read_bytes: int) -> int:
     return min((READ_BYTES_MAX - read_bytes) * count // (read_bytes + 1) + 1, _WINDOW_MAX)
 
 
-class Attempt:
+class TransactionAttempt:
     """The locks of one attempt. The task that creates it must end it with `finish` or `abort`."""
 
     def __init__(
         self, services: Services, transaction: Transaction, number: int, needs: GroupNeeds = _NO_NEEDS
     ) -> None:
-        self.states: dict[bytes, KeyState] = {}
+        self.states: dict[bytes, FoundKey] = {}
         """The locked keys. Between the rounds of `lock_all` they are a prefix of the transaction's keys."""
         self.reserved: dict[bytes, list[int]] = {}
         """The ascending versions that were reserved under a key's lock."""
@@ -197,7 +197,7 @@ class Attempt:
         elif result.status == ID_USED:
             self.used_ids[key] = dict.fromkeys(self._needs.ids[key])
         name, value = guard.granted(result)
-        self.states[key] = KeyState(value, result.version, result.expires_at, name)
+        self.states[key] = FoundKey(value, result.version, result.expires_at, name)
         self.read_bytes += len(value or b"")
         self._services.probes.work[key, name] = self._task
 

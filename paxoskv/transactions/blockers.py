@@ -12,7 +12,7 @@ from paxoskv.core.guard import Guard
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
 from paxoskv.transactions.claims import Claims
-from paxoskv.transactions.probes import PLACE, Probes
+from paxoskv.transactions.probes import PLACE, LockProbes
 from paxoskv.transactions.recovery import STEP_S_MAX, Recovery
 from paxoskv.transactions.results import KEY_BUSY, is_error
 from paxoskv.transactions.scheduler import Routine, Scheduler
@@ -46,7 +46,7 @@ def _is_empty(guard: Guard) -> bool:
 class Blockers:
     """The waits of one node."""
 
-    def __init__(self, node: int, scheduler: Scheduler, claims: Claims, probes: Probes, recovery: Recovery) -> None:
+    def __init__(self, node: int, scheduler: Scheduler, claims: Claims, probes: LockProbes, recovery: Recovery) -> None:
         self._node = node
         self._scheduler = scheduler
         self._claims = claims

@@ -11,19 +11,19 @@ from paxoskv.core import transaction as requests
 from paxoskv.core.guard import Decision
 from paxoskv.core.guard_operations import Change, Commit
 from paxoskv.core.operations import ABORTED, COMMITTED, CONDITION_FAILED, OK, UNCHANGED
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.retry import REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
-from paxoskv.transactions.attempt import Attempt
+from paxoskv.transactions.attempt import TransactionAttempt
 from paxoskv.transactions.results import COMMIT_UNKNOWN, ID_REUSED, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import Outcome, Transaction, too_large
 
-_FINDS_LOCK_GONE: Final = Probe("commit finds its lock gone", "transactions")
-_FINDS_OTHER_COPY: Final = Probe("commit finds the outcome of another copy", "transactions")
-_FINDS_RECEIPT: Final = Probe("commit finds the outcome of a group's member", "transactions")
-_REPEATS: Final = Probe("commit in doubt is repeated", "transactions")
+_FINDS_LOCK_GONE: Final = RareBranch("commit finds its lock gone", "transactions")
+_FINDS_OTHER_COPY: Final = RareBranch("commit finds the outcome of another copy", "transactions")
+_FINDS_RECEIPT: Final = RareBranch("commit finds the outcome of a group's member", "transactions")
+_REPEATS: Final = RareBranch("commit in doubt is repeated", "transactions")
 _RESENDS_MAX: Final = 3
 
 
@@ -48,7 +48,7 @@ class Committer:
         self._timestamp = 0
         """After a refusal, the timestamp for this node's next id (R14). Its own clock may be ahead or behind."""
 
-    def commit(self, attempt: Attempt, outcome: Outcome) -> Routine[Verdict]:
+    def commit(self, attempt: TransactionAttempt, outcome: Outcome) -> Routine[Verdict]:
         """Try to make an attempt's outcome the transaction's."""
         services, anchor = self._services, self._transaction.keys[0]
         outcome, decision, request = self._prepare(attempt, outcome)
@@ -96,7 +96,7 @@ class Committer:
     def _has_time(self) -> bool:
         return self._services.scheduler.now < self._transaction.operation.deadline
 
-    def _prepare(self, attempt: Attempt, outcome: Outcome) -> tuple[Outcome, Decision, Commit]:
+    def _prepare(self, attempt: TransactionAttempt, outcome: Outcome) -> tuple[Outcome, Decision, Commit]:
         """Return the outcome, or an error in place of one that is too large, with its decision and its Commit."""
         anchor, limit = self._transaction.keys[0], requests.bytes_max(self._services.value_bytes_max)
         states, receipts = attempt.states, outcome.receipts or {}

@@ -7,7 +7,7 @@ from paxoskv.core import errors
 from paxoskv.core.limits import Capacity
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import HOLD_MS_MAX, HOLD_MS_MIN, READ_BYTES_MAX
-from paxoskv.transactions.attempt import Attempt, round_keys_max
+from paxoskv.transactions.attempt import TransactionAttempt, round_keys_max
 from paxoskv.transactions.caller import Caller
 from paxoskv.transactions.committer import Committer, Verdict
 from paxoskv.transactions.group import GroupCommit
@@ -101,7 +101,7 @@ class Coordinator:
         services, transaction, number = self._services, member.transaction, member.attempts
         committer, timeout = Committer(services, transaction), KEY_BUSY
         while self._scheduler.now < transaction.operation.deadline:
-            attempt = Attempt(services, transaction, number)
+            attempt = TransactionAttempt(services, transaction, number)
             number += 1
             if (failure := (yield from attempt.lock_all())) is not None:
                 verdict, timeout = Verdict(None if is_in_doubt(failure) else failure), definite(failure)
@@ -127,7 +127,7 @@ class Coordinator:
                 return
         self._answer(transaction, timeout)
 
-    def _explain(self, transaction: Transaction, attempt: Attempt, result: Result) -> Result:
+    def _explain(self, transaction: Transaction, attempt: TransactionAttempt, result: Result) -> Result:
         """Report a timeout after a conflict as contention. The replicas may have had almost no time to answer."""
         is_timeout = (
             result.status == errors.Unavailable.status and self._scheduler.now >= transaction.operation.deadline
@@ -135,7 +135,7 @@ class Coordinator:
         return KEY_BUSY if is_timeout and attempt.has_met_conflict else result
 
     def _evaluate_and_commit(
-        self, transaction: Transaction, attempt: Attempt, committer: Committer
+        self, transaction: Transaction, attempt: TransactionAttempt, committer: Committer
     ) -> Routine[Verdict]:
         """Even an outcome without writes is committed, which shows that its reads were one snapshot (X4)."""
         if attempt.read_bytes > READ_BYTES_MAX:
@@ -153,7 +153,7 @@ class Coordinator:
         caller = transaction.caller
         return transaction.begins_hold and caller is not None and caller.holds_end_at <= self._scheduler.now
 
-    def _read_held(self, transaction: Transaction, attempt: Attempt) -> Routine[Result | None]:
+    def _read_held(self, transaction: Transaction, attempt: TransactionAttempt) -> Routine[Result | None]:
         """Return the answer to the request that begins a hold, or None if the attempt has been aborted."""
         is_intact = len(transaction.keys) == 1 or (yield from attempt.is_intact())
         if isinstance(is_intact, Result):

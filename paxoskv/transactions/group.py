@@ -10,19 +10,19 @@ from typing import Final
 from paxoskv.core import transaction as requests
 from paxoskv.core.guard_operations import Receipt, Write
 from paxoskv.core.operations import COMMITTED, OK, TRANSACTION, UNCHANGED, Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
 from paxoskv.core.retry import HEADER_BYTES, ID_BYTES, REFUSED, TIMESTAMP_BYTES, VALUE_UNAVAILABLE, refusal
 from paxoskv.core.transaction import READ_BYTES_MAX
-from paxoskv.transactions.attempt import Attempt, GroupNeeds
+from paxoskv.transactions.attempt import GroupNeeds, TransactionAttempt
 from paxoskv.transactions.committer import Committer, Verdict, result_of_other_copy
 from paxoskv.transactions.members import Group, Member
 from paxoskv.transactions.queue import Queue
 from paxoskv.transactions.results import COMMIT_UNKNOWN, KEY_BUSY, NO_ROOM, UNANSWERED, is_in_doubt, result_of
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
-from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
+from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction
 
 # Half of a result table, so that one group's outcomes do not evict each other.
 _RECEIPT_BYTES_MAX: Final = 8 * 1024
@@ -33,9 +33,9 @@ _ENTRY_BYTES: Final = 64
 # A member whose evaluation takes longer runs alone, so that it does not keep the others' keys locked.
 _EVALUATION_S: Final = 0.05
 
-_MEETS_LOCK: Final = Probe("member leaves its group for a locked key", "transactions")
-_MEETS_COPY: Final = Probe("member leaves its group for a used id", "transactions")
-_SHARES_KEY: Final = Probe("group writes a key twice", "transactions")
+_MEETS_LOCK: Final = RareBranch("member leaves its group for a locked key", "transactions")
+_MEETS_COPY: Final = RareBranch("member leaves its group for a used id", "transactions")
+_SHARES_KEY: Final = RareBranch("group writes a key twice", "transactions")
 
 
 class GroupCommit:
@@ -63,7 +63,7 @@ class GroupCommit:
         services, group = self._services, self._group
         timer = self._scheduler.spawn(self._time_out())
         needs, whole = self._collect_needs(), self._combine()
-        attempt = Attempt(services, whole, max([member.attempts for member in group.members]), needs)
+        attempt = TransactionAttempt(services, whole, max([member.attempts for member in group.members]), needs)
         verdict = Verdict(None)
         if (yield from self._lock(attempt)):
             outcome = yield from self._evaluate(attempt)
@@ -110,7 +110,7 @@ class GroupCommit:
             operation, keys, reads, lambda states, finish: None, all([each.is_read_only for each in members])
         )
 
-    def _lock(self, attempt: Attempt) -> Routine[bool]:
+    def _lock(self, attempt: TransactionAttempt) -> Routine[bool]:
         """Take the locks, and return the members that cannot use them. Returns whether any can."""
         failure = yield from attempt.lock_all() if self._group.waits else attempt.try_lock_all()
         is_too_large = attempt.read_bytes > READ_BYTES_MAX or not self._services.may_retain(attempt.read_bytes)
@@ -127,7 +127,7 @@ class GroupCommit:
         self._remove_duplicates(attempt)
         return bool(self._members)
 
-    def _remove_duplicates(self, attempt: Attempt) -> None:
+    def _remove_duplicates(self, attempt: TransactionAttempt) -> None:
         """Keep only the members whose ids are unused, and one copy of each (X24)."""
         kept: set[tuple[bytes, bytes]] = set()
         for member in [each for each in self._members if _id_of(each.transaction)]:
@@ -149,7 +149,7 @@ class GroupCommit:
         else:
             self._return(member, is_alone=True)  # Its own Commit will tell (X10).
 
-    def _evaluate(self, attempt: Attempt) -> Routine[Outcome]:
+    def _evaluate(self, attempt: TransactionAttempt) -> Routine[Outcome]:
         """Evaluate the members in order. Those whose outcomes come later are evaluated at the same time."""
         services = self._services
         draft = _Draft(attempt, requests.bytes_max(services.value_bytes_max))
@@ -236,7 +236,7 @@ def _table_bytes(receipt: Receipt) -> int:
 class _Draft:
     """The state of a group's keys after the members that it has taken so far."""
 
-    def __init__(self, attempt: Attempt, bytes_max: int) -> None:
+    def __init__(self, attempt: TransactionAttempt, bytes_max: int) -> None:
         self.writes: dict[bytes, Write] = {}
         self.receipts: dict[bytes, tuple[Receipt, ...]] = {}
         self._states = dict(attempt.states)
@@ -244,7 +244,7 @@ class _Draft:
         self._reserved = {key: iter(versions) for key, versions in attempt.reserved.items()}
         self._room = bytes_max
 
-    def states_for(self, transaction: Transaction) -> dict[bytes, KeyState]:
+    def states_for(self, transaction: Transaction) -> dict[bytes, FoundKey]:
         """Return the input of a member's evaluation."""
         return {key: self._states[key] for key in transaction.keys}
 
@@ -282,6 +282,6 @@ class _Draft:
         self.writes[key] = write
         following = next(self._reserved[key], 0) if key in self._reserved else 0
         if write.value is None:
-            self._states[key] = KeyState(None, 0, 0, following)
+            self._states[key] = FoundKey(None, 0, 0, following)
         else:
-            self._states[key] = KeyState(write.value, version, write.expires_at, following)
+            self._states[key] = FoundKey(write.value, version, write.expires_at, following)

@@ -20,7 +20,7 @@ from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.coordinator import Coordinator
 from paxoskv.transactions.notes import Notes
-from paxoskv.transactions.probes import Probes
+from paxoskv.transactions.probes import LockProbes
 from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
@@ -78,7 +78,7 @@ class TransactionLayer:
         self.counters = counters = dict.fromkeys(_COUNTERS, 0)
         self._scheduler = scheduler = Scheduler()
         self._claims = claims = Claims(scheduler)
-        self._probes = probes = Probes(node, scheduler, claims.call)
+        self._probes = probes = LockProbes(node, scheduler, claims.call)
         recovery = Recovery(scheduler, probes, counters)
         self._blockers = blockers = Blockers(node, scheduler, claims, probes, recovery)
         self.reports = CommitReports(scheduler)

@@ -29,7 +29,7 @@ _NOTES_BYTES_MAX: Final = 256 * 1024
 _ITEM_BYTES: Final = 16
 
 
-class Probe:
+class _Question:
     """A question in flight. Tasks that ask the same one share it."""
 
     __slots__ = ("reply", "tasks")
@@ -60,7 +60,7 @@ class _Peer:
         return max(self.round_trip_s * _FRESH_S / idle_s, min(self.round_trip_s, latency_s))
 
 
-class Probes:
+class LockProbes:
     """One node's probes, and its record of what it is working on."""
 
     def __init__(self, node: int, scheduler: Scheduler, on_turn: Callable[[bytes], None]) -> None:
@@ -71,7 +71,7 @@ class Probes:
         self._node = node
         self._scheduler = scheduler
         self._on_turn = on_turn
-        self._asked: dict[tuple[int, bytes, int], Probe] = {}
+        self._asked: dict[tuple[int, bytes, int], _Question] = {}
         self._peers: dict[int, _Peer] = {}
         self._open: dict[int, tuple[Notes, int]] = {}
         """The message that is being filled for each peer, and its size."""
@@ -99,7 +99,7 @@ class Probes:
         peer.asked_at = now
         probe = self._asked.get((node, key, name))
         if probe is None:
-            probe = self._asked[node, key, name] = Probe()
+            probe = self._asked[node, key, name] = _Question()
             self._notes_for(node, key).probes.append((key, name))
         probe.tasks.append(scheduler.current)
         # A failed node may block many keys, and is waited for only once.

@@ -9,7 +9,7 @@ from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import ABSENT, CONDITION_FAILED, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import CHECK, Action, Answer, Request
-from paxoskv.transactions.transaction import Grouping, KeyState, Outcome, Transaction, too_large
+from paxoskv.transactions.transaction import FoundKey, Grouping, Outcome, Transaction, too_large
 
 BLIND_KINDS: Final = (operations.PUT, operations.DELETE, CHECK)
 """Without a condition, these do not need the key's value. An expire does, because it writes the value back."""
@@ -28,7 +28,7 @@ def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max:
     actions, keys = request.actions, request.keys()
     writes = {action.key for action in actions if action.writes}
 
-    def evaluate(states: Mapping[bytes, KeyState], finish: Callable[[Outcome], None]) -> None:
+    def evaluate(states: Mapping[bytes, FoundKey], finish: Callable[[Outcome], None]) -> None:
         finish(_evaluate(request, states, wall_ms, value_bytes_max))
 
     # Rights follow from these fields. Copies of one request agree on them, but not on the hold.
@@ -51,7 +51,7 @@ def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max:
     )
 
 
-def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, value_bytes_max: int) -> Outcome:
+def _evaluate(request: Request, before: Mapping[bytes, FoundKey], wall_ms: int, value_bytes_max: int) -> Outcome:
     states = dict(before)
     writes: dict[bytes, Write] = {}
     results: list[Result] = []
@@ -68,7 +68,7 @@ def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, 
             done = operations.evaluate(operation, value, version, expires_at, value_bytes_max)
             if done.effect:
                 version, expires_at = 0 if done.value is None else next_version, done.expires_at
-                states[key] = KeyState(done.value, version, expires_at, next_version)
+                states[key] = FoundKey(done.value, version, expires_at, next_version)
                 writes[key] = Write(done.value, expires_at)
                 copied += len(done.value or b"")
             result = Result(done.status, done.result, version, expires_at)
@@ -88,7 +88,7 @@ def _evaluate(request: Request, before: Mapping[bytes, KeyState], wall_ms: int, 
     return too_large("return", limit) if len(answer) > limit else Outcome(OK, answer, writes)
 
 
-def _check(action: Action, state: KeyState) -> Result:
+def _check(action: Action, state: FoundKey) -> Result:
     """Test a condition. Without one, the result reveals nothing."""
     if action.condition is None:
         return Result(OK, None, 0)

@@ -9,7 +9,7 @@ from typing import Final
 from paxoskv.core import guard as guards
 from paxoskv.core.guard import Guard, Lock
 from paxoskv.core.operations import GET, LOCKED, OK, Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, PageBuilder, ScanOperation
 from paxoskv.core.slots import key_slot
@@ -29,8 +29,8 @@ class _AnchorRead:
         self.tasks: list[Task] = []
 
 
-_USES_DECISION: Final = Probe("read returns a value from a decision", "transactions")
-_REPEATS: Final = Probe("read repeats after the anchor is released", "transactions")
+_USES_DECISION: Final = RareBranch("read returns a value from a decision", "transactions")
+_REPEATS: Final = RareBranch("read repeats after the anchor is released", "transactions")
 
 
 class Reads:

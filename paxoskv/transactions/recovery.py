@@ -10,16 +10,16 @@ from paxoskv.core import guard, guard_operations
 from paxoskv.core.guard import Decision, Lock
 from paxoskv.core.guard_operations import Evict, GuardOperation, Release
 from paxoskv.core.operations import GUARD, LOCKED, OK, Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
-from paxoskv.transactions.probes import Probes
+from paxoskv.transactions.probes import LockProbes
 from paxoskv.transactions.results import KEY_BUSY, definite, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine, Scheduler, Task
 
 STEP_S_MAX: Final = 3.0
 """The timeout of an operation that no client waits for."""
-_FINISHES: Final = Probe("recovery finishes a decided transaction", "transactions")
-_FINISHES_GROUP: Final = Probe("recovery finishes a group", "transactions")
+_FINISHES: Final = RareBranch("recovery finishes a decided transaction", "transactions")
+_FINISHES_GROUP: Final = RareBranch("recovery finishes a group", "transactions")
 _SENDS_MAX: Final = 3
 
 
@@ -39,7 +39,7 @@ class _Resolution:
 class Recovery:
     """Each routine returns None on success, and otherwise an error for a client that was waiting for the key."""
 
-    def __init__(self, scheduler: Scheduler, probes: Probes, counters: dict[str, int]) -> None:
+    def __init__(self, scheduler: Scheduler, probes: LockProbes, counters: dict[str, int]) -> None:
         self._scheduler = scheduler
         self._probes = probes
         self._counters = counters

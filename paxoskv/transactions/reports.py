@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from paxoskv.transactions.scheduler import Routine, Scheduler
-from paxoskv.transactions.transaction import KeyState
+from paxoskv.transactions.transaction import FoundKey
 
 DELAY_S_MAX: Final = 0.05
 UNDELAYED_S_MIN: Final = 0.2
@@ -92,7 +92,7 @@ class CommitReports:
         """Stop recording for a backup."""
         self._reports.pop(report_id, None)
 
-    def record(self, states: Mapping[bytes, KeyState], reserved: int = 0) -> None:
+    def record(self, states: Mapping[bytes, FoundKey], reserved: int = 0) -> None:
         """Note a transaction's keys, and the highest version that it has reserved (X26), before its Commit is sent.
 
         Those that it does not change count too. If it deletes an absent key, a backup must not keep an older value.

@@ -7,12 +7,12 @@ from typing import Final
 from paxoskv.core.retry import WriteIds
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
-from paxoskv.transactions.probes import Probes
+from paxoskv.transactions.probes import LockProbes
 from paxoskv.transactions.recovery import Recovery
 from paxoskv.transactions.reports import CommitReports
 from paxoskv.transactions.results import NO_ROOM
 from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler
-from paxoskv.transactions.transaction import KeyState, Outcome, Transaction
+from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction
 
 _SMALL_BYTES: Final = 8 * 1024
 # Results may exceed the limit on values by this factor, so that some transactions finish when values have filled it.
@@ -25,7 +25,7 @@ class Services:
 
     scheduler: Scheduler
     claims: Claims
-    probes: Probes
+    probes: LockProbes
     blockers: Blockers
     recovery: Recovery
     reports: CommitReports
@@ -47,7 +47,7 @@ class Services:
         scheduler.retain(read_bytes)
         return True
 
-    def start_evaluation(self, transaction: Transaction, states: Mapping[bytes, KeyState]) -> list[Outcome]:
+    def start_evaluation(self, transaction: Transaction, states: Mapping[bytes, FoundKey]) -> list[Outcome]:
         """Return a list that gets the outcome, at once or later."""
         task = self.scheduler.current
         outcomes: list[Outcome] = []
@@ -73,7 +73,7 @@ class Services:
         yield from scheduler.wait(lambda: outcomes, deadline)
         task.busy_since = NEVER
 
-    def evaluate(self, transaction: Transaction, states: Mapping[bytes, KeyState]) -> Routine[Outcome | None]:
+    def evaluate(self, transaction: Transaction, states: Mapping[bytes, FoundKey]) -> Routine[Outcome | None]:
         """Return the outcome, or None at the deadline."""
         outcomes = self.start_evaluation(transaction, dict(states))
         if not outcomes:

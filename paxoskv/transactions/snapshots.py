@@ -9,7 +9,7 @@ from paxoskv.transactions.reads import Reads
 from paxoskv.transactions.results import OVERLOADED, definite, is_error, result_of
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
-from paxoskv.transactions.transaction import KeyState, Transaction
+from paxoskv.transactions.transaction import FoundKey, Transaction
 
 
 def read_without_locks(services: Services, reads: Reads, transaction: Transaction) -> Routine[Result | None]:
@@ -33,7 +33,7 @@ def read_without_locks(services: Services, reads: Reads, transaction: Transactio
     states = {}
     for key, result in zip(keys, found, strict=True):
         assert not isinstance(result.value, int)
-        states[key] = KeyState(result.value, result.version, result.expires_at, 0)
+        states[key] = FoundKey(result.value, result.version, result.expires_at, 0)
     return result_of((yield from services.evaluate(transaction, states)))
 
 

@@ -24,7 +24,7 @@ class Grouping(Enum):
     """The evaluation is short, but waits for the Redis worker."""
 
 
-class KeyState(NamedTuple):
+class FoundKey(NamedTuple):
     """A key as the transaction has found it."""
 
     value: bytes | None
@@ -53,7 +53,7 @@ def too_large(verb: str, limit: int, remedy: str = _SPLIT) -> Outcome:
     return Outcome(errors.BadRequest.status, reason.encode())
 
 
-Evaluate = Callable[[Mapping[bytes, KeyState], Callable[[Outcome], None]], None]
+Evaluate = Callable[[Mapping[bytes, FoundKey], Callable[[Outcome], None]], None]
 """Evaluates a transaction, and passes the outcome to the callback at once or later. It is called once per attempt, and
 only the last outcome takes effect. The states may disagree with each other if that attempt has been aborted already."""
 

@@ -16,19 +16,19 @@ from paxoskv.core.guard import UNGUARDED, Guard
 from paxoskv.core.guard_operations import Retry
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, GUARD, LOCKED, Operation, value_bytes
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.retry import next_id
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
-from paxoskv.transactions.probes import PLACE, Probes
+from paxoskv.transactions.probes import PLACE, LockProbes
 from paxoskv.transactions.results import ID_REUSED, KEY_BUSY, OVERLOADED, error, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler, Task
 
 IsSameStream = Callable[[Operation, Operation], bool]
 """Whether a client relies on the order of these two writes."""
 
-_REFUSED_AGAIN: Final = Probe("waiting write is refused again", "transactions")
+_REFUSED_AGAIN: Final = RareBranch("waiting write is refused again", "transactions")
 _OVERTAKEN: Final = error(
     errors.Overloaded, "a later write overtook this one while a transaction held the key; nothing was changed"
 )
@@ -68,7 +68,7 @@ class Writes:
         node: int,
         scheduler: Scheduler,
         claims: Claims,
-        probes: Probes,
+        probes: LockProbes,
         blockers: Blockers,
         capacity: Capacity,
         is_same_stream: IsSameStream,

@@ -19,7 +19,7 @@ from paxoskv.core.guard_operations import Change, Receipt, Write
 from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
-from paxoskv.transactions.attempt import Attempt
+from paxoskv.transactions.attempt import TransactionAttempt
 
 OLD = {b"anchor": b"old", b"changed": b"old", b"deleted": b"old", b"read": b"old"}
 NEW = {b"anchor": b"new", b"changed": b"new", b"inserted": b"new", b"read": b"old"}
@@ -56,7 +56,7 @@ def salvage(tmp_path, monkeypatch):
             for index in (0, 1, 2, 0):  # Each change of owner raises a Paxos key's round.
                 async with stage.connect(prefer=index) as pinned:
                     versions[b"changed"] = await pinned.put("changed", "old")
-            monkeypatch.setattr(Attempt, step, hang)
+            monkeypatch.setattr(TransactionAttempt, step, hang)
             change = kv.atomic().put("anchor", "new").put("changed", "new", ttl=3600).delete("deleted").get("read")
             task = asyncio.create_task(change.put("inserted", "new").commit())
             assert await stage.world.wait_until(lambda: stopped, 5, poll_s=0.001)

@@ -16,7 +16,7 @@ from paxoskv.client.requests.rpc import call
 from paxoskv.core.features import TRANSACTIONS
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.transactions import reports as node_reports
-from paxoskv.transactions.attempt import Attempt
+from paxoskv.transactions.attempt import TransactionAttempt
 from paxoskv.wire import backup as wire
 from paxoskv.wire.members import Remove
 
@@ -75,7 +75,7 @@ class Backup:
 
     def hold_commit(self, seconds):
         """Keep the next Commit in flight for this long, or until the returned list is extended again."""
-        commit, events = Attempt.commit, []
+        commit, events = TransactionAttempt.commit, []
 
         def commit_late(attempt, *arguments):
             scheduler = attempt._services.scheduler
@@ -86,7 +86,7 @@ class Backup:
                     yield from scheduler.sleep(0.01)
             return (yield from commit(attempt, *arguments))
 
-        self.patch(Attempt, "commit", commit_late)
+        self.patch(TransactionAttempt, "commit", commit_late)
         return events
 
     async def take(self, kv):

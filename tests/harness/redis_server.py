@@ -18,7 +18,7 @@ from paxoskv.server.redis.atomic.worker import respond
 from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.server.redis.session import Sessions
-from paxoskv.transactions.transaction import KeyState, Transaction
+from paxoskv.transactions.transaction import FoundKey, Transaction
 from paxoskv.wire.net.output_backlog import OutputBudget
 from paxoskv.wire.net.partial_requests import PartialRequests
 
@@ -107,7 +107,7 @@ class Host:
             for key in transaction.keys:
                 value, version, expires_at = self.values.get(key, (None, 0, 0))
                 fetched = value if value is None or key in transaction.reads else b""
-                states[key] = KeyState(fetched, 0 if value is None else version, expires_at, version + 1)
+                states[key] = FoundKey(fetched, 0 if value is None else version, expires_at, version + 1)
             return states
 
         def finish(outcome):

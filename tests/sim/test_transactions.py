@@ -9,7 +9,7 @@ from harness.mutants import planted
 from paxoskv.cli import main
 from paxoskv.core import operations, transaction
 from paxoskv.core.operations import APPEND, DELETE, GET, INCR, PUT
-from paxoskv.core.probes import probe_counts
+from paxoskv.core.rare_branches import branch_counts
 from paxoskv.core.results import Result
 from paxoskv.core.transaction import Action, Answer
 from paxoskv.sim.engine import run, transaction_calls, transaction_history
@@ -30,7 +30,7 @@ def configure(mode, seed, **options):
 
 @pytest.mark.parametrize("mode", MODES)
 def test_random_runs_pass_and_reach_every_probe_of_the_layer(mode):
-    unreached = {*probe_counts("transactions"), "layer holds", "layer snapshots", "layer evictions"}
+    unreached = {*branch_counts("transactions"), "layer holds", "layer snapshots", "layer evictions"}
     if mode == "paxos":
         unreached.remove("commit in doubt is repeated")  # Rare here. In Raft, snapshots lose results.
     for seed in range(RUNS_MAX):

@@ -3,7 +3,7 @@
 from harness.mutants import Mutant
 
 _GUARD = "paxoskv.core.guard:"
-_ATTEMPT = "paxoskv.transactions.attempt:Attempt."
+_ATTEMPT = "paxoskv.transactions.attempt:TransactionAttempt."
 _COMMITTER = "paxoskv.transactions.committer:Committer."
 _GROUP = "paxoskv.transactions.group:GroupCommit."
 _READS = "paxoskv.transactions.reads:Reads."

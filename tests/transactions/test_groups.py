@@ -202,7 +202,13 @@ def test_a_group_is_limited_in_members_keys_and_bytes(count, keys, size):
 
 
 @catches("X25", "no_receipts", STORE, "for receipt in request.receipts:", "for receipt in ():")
-@catches("X25", "no_receipt_on_anchor", "transactions.attempt:Attempt.finish", "self.name, decision,", "self.name, {},")
+@catches(
+    "X25",
+    "no_receipt_on_anchor",
+    "transactions.attempt:TransactionAttempt.finish",
+    "self.name, decision,",
+    "self.name, {},",
+)
 def test_a_resend_of_any_member_returns_its_own_outcome():
     world = World(c=b"10")
     requests = [(incr(A), incr(C)), (incr(A), incr(B)), (incr(B), incr(C))]
@@ -408,7 +414,13 @@ def test_each_writer_of_a_key_gets_its_own_version():
     assert world.call(2, incr(B)).version > versions[-1]
 
 
-@catches("X26", "version_before_lock", "transactions.attempt:Attempt._acquire", " > self.states[key].next_version", "")
+@catches(
+    "X26",
+    "version_before_lock",
+    "transactions.attempt:TransactionAttempt._acquire",
+    " > self.states[key].next_version",
+    "",
+)
 def test_a_version_that_was_reserved_before_the_lock_is_not_used():
     world = World()
     calls = [world.begin(1, incr(A)) for _ in range(2)]

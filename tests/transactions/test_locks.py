@@ -12,7 +12,7 @@ from paxoskv.core.transaction import Action
 
 A, B, C = b"a", b"b", b"c"
 ACQUIRE = "core.guard:_acquire"
-ATTEMPT = "transactions.attempt:Attempt."
+ATTEMPT = "transactions.attempt:TransactionAttempt."
 RECOVERY = "transactions.recovery:Recovery."
 rules = Rules()
 catches = rules.catches

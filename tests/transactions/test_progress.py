@@ -13,7 +13,7 @@ from paxoskv.core.operations import OK
 A, B, C, X, Y = b"a", b"b", b"c", b"x", b"y"
 APPLY = "core.guard:apply"
 BLOCKERS = "transactions.blockers:Blockers."
-PROBES = "transactions.probes:Probes."
+PROBES = "transactions.probes:LockProbes."
 COORDINATOR = "transactions.coordinator:Coordinator."
 DELAY_S_MAX = 0.1
 rules = Rules()
@@ -48,7 +48,7 @@ def test_transactions_that_name_their_keys_in_opposite_orders_do_not_deadlock():
 @catches(
     "X13",
     "waits_with_higher_locks",
-    "transactions.attempt:Attempt._lock_claimed",
+    "transactions.attempt:TransactionAttempt._lock_claimed",
     "failure = yield from self._release(",
     "yield from self._await_turn(keys[refused])\n        failure = yield from self._release(",
 )

@@ -20,14 +20,14 @@ class Task(Protocol):
     def decide(self, budget: int, tick: Tick) -> KeyVerdict: ...
 
 
-class Attempt(NamedTuple):
+class SearchJob(NamedTuple):
     """A task and the number of states that its search may visit."""
 
     task: Task
     budget: int
 
 
-Runner = Callable[[Iterable[Attempt], Callable[[], bool], Tick], Iterator[KeyVerdict]]
+Runner = Callable[[Iterable[SearchJob], Callable[[], bool], Tick], Iterator[KeyVerdict]]
 """Takes attempts, a `should_stop` predicate and a progress callback. Yields one verdict per attempt, in any order."""
 
 STOPPED: Final = "the check was stopped"
@@ -39,7 +39,7 @@ def undecided(task: Task, why: str, sentence: str = "") -> KeyVerdict:
     return KeyVerdict(task.key, Verdict.UNKNOWN, Way.SEARCH, why, len(task), sentence)
 
 
-def run_here(attempts: Iterable[Attempt], should_stop: Callable[[], bool], tick: Tick) -> Iterator[KeyVerdict]:
+def run_here(attempts: Iterable[SearchJob], should_stop: Callable[[], bool], tick: Tick) -> Iterator[KeyVerdict]:
     """The `Runner` that uses the calling thread."""
     for task, budget in attempts:
         yield undecided(task, STOPPED) if should_stop() else _run(task, budget, should_stop, tick)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from paxoskv.check.key_value.normal import Tick
-from paxoskv.check.running.runner import STOPPED, Attempt, Runner, Task
+from paxoskv.check.running.runner import STOPPED, Runner, SearchJob, Task
 from paxoskv.check.verdict import KeyVerdict, Verdict
 
 OnKey = Callable[[KeyVerdict], None]
@@ -61,9 +61,9 @@ class Schedule:
             should_stop = self._is_past_deadline_or_settled
         return [self._verdicts[key] for key in keys]
 
-    def _attempts(self, keys: list[bytes], base: int) -> Iterator[Attempt]:
+    def _attempts(self, keys: list[bytes], base: int) -> Iterator[SearchJob]:
         for task in map(self._load, keys):
-            yield Attempt(task, self._allowance(base, len(task)))
+            yield SearchJob(task, self._allowance(base, len(task)))
 
     def _allowance(self, base: int, operations: int) -> int:
         return min(self._budget, base + _STATES_PER_OPERATION * operations)

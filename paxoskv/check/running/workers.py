@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from paxoskv.check.key_value.normal import Tick
 from paxoskv.check.model.model import ModelError
-from paxoskv.check.running.runner import STOPPED, Attempt, run_here, undecided
+from paxoskv.check.running.runner import STOPPED, SearchJob, run_here, undecided
 from paxoskv.check.running.stopping import GRACE_S, interrupt
 from paxoskv.check.verdict import KeyVerdict, Verdict
 
@@ -65,7 +65,7 @@ class Workers:
         self._states = context.RawArray(ctypes.c_int64, 2 * jobs)
         self._reported = 0
         self._kill_at = math.inf
-        self._running: dict[Future[list[KeyVerdict]], tuple[int, list[Attempt]]] = {}
+        self._running: dict[Future[list[KeyVerdict]], tuple[int, list[SearchJob]]] = {}
         self._pool = ProcessPoolExecutor(jobs, context, _start_worker, (self._stop, self._states))
 
     def close(self) -> None:
@@ -75,7 +75,7 @@ class Workers:
             self._stop_searches()
         self._pool.shutdown(cancel_futures=True)
 
-    def run(self, attempts: Iterable[Attempt], should_stop: Callable[[], bool], tick: Tick) -> Iterator[KeyVerdict]:
+    def run(self, attempts: Iterable[SearchJob], should_stop: Callable[[], bool], tick: Tick) -> Iterator[KeyVerdict]:
         """A `Runner`. It loads only two batches per process at a time, as a history may not fit in memory."""
         batches = _batches(attempts)
         free = list(range(len(self._states)))
@@ -116,7 +116,7 @@ class Workers:
                     with contextlib.suppress(ProcessLookupError):
                         os.kill(process.pid, _KILL)
 
-    def _submit(self, batch: list[Attempt], slot: int) -> Future[list[KeyVerdict]]:
+    def _submit(self, batch: list[SearchJob], slot: int) -> Future[list[KeyVerdict]]:
         try:
             data = pickle.dumps(batch)
         except (pickle.PicklingError, AttributeError, TypeError) as error:
@@ -129,7 +129,7 @@ class Workers:
             return failed
 
 
-def _batches(attempts: Iterable[Attempt]) -> Iterator[list[Attempt]]:
+def _batches(attempts: Iterable[SearchJob]) -> Iterator[list[SearchJob]]:
     batch, total = [], 0
     for attempt in attempts:
         batch.append(attempt)
@@ -181,9 +181,9 @@ def _run_batch(data: bytes, slot: int) -> list[KeyVerdict]:
         signal.signal(_KILL, signal.SIG_IGN)
 
 
-def _load_batch(data: bytes) -> list[Attempt]:
+def _load_batch(data: bytes) -> list[SearchJob]:
     try:
-        batch: list[Attempt] = pickle.loads(data)
+        batch: list[SearchJob] = pickle.loads(data)
     except (AttributeError, ImportError, TypeError) as error:
         raise ModelError(f"{_NOT_PICKLABLE}: {error}") from error
     return batch

@@ -5,7 +5,7 @@ from itertools import accumulate
 from typing import Final, TypeVar
 
 from paxoskv.core.operations import Operation, value_bytes
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import ForwardedOperation, ForwardItem, ForwardReplies, ForwardReply, Forwards
@@ -18,8 +18,8 @@ _FRAME_SLACK_BYTES: Final = 256 * 1024
 OPERATION_BYTES: Final = 48
 """Approximate overhead of one forwarded operation."""
 
-_SPLITS_REPLY: Final = Probe("forward reply split", "paxos")
-_SPLITS_MESSAGE: Final = Probe("message split", "paxos")
+_SPLITS_REPLY: Final = RareBranch("forward reply split", "paxos")
+_SPLITS_MESSAGE: Final = RareBranch("message split", "paxos")
 
 
 class ForwardOutbox:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.ballot import ballot_of
 from paxoskv.paxos.component import Component
@@ -17,7 +17,7 @@ from paxoskv.paxos.read.write_back import WriteBack
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024
 
-_RESENDS_STEP: Final = Probe("non-replica resends a missed write", "paxos")
+_RESENDS_STEP: Final = RareBranch("non-replica resends a missed write", "paxos")
 
 
 class HintedHandoff(Component):

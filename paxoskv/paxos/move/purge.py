@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
 
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.scan import LocalPages
 from paxoskv.core.slots import key_slot
 from paxoskv.paxos.acceptor import Acceptor
@@ -22,7 +22,7 @@ from paxoskv.paxos.move.throttle import Throttle
 
 _RETRY_S: Final = 1.0
 
-_NEXT_PAGE: Final = Probe("purge takes several pages", "paxos")
+_NEXT_PAGE: Final = RareBranch("purge takes several pages", "paxos")
 
 
 class Purge(Component):

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.quorum import ReplicaSet
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
@@ -28,7 +28,7 @@ _JOINER_WAIT_S: Final = 1.0
 _LIFETIME_S: Final = 0.25
 _PAGES_MAX: Final = 4
 
-_SHARES_PAGE: Final = Probe("sync page is shared", "paxos")
+_SHARES_PAGE: Final = RareBranch("sync page is shared", "paxos")
 
 Groups = frozenset[ReplicaSet]
 """The replica sets whose keys a page has."""

@@ -16,7 +16,7 @@ from typing import Final
 from paxoskv.core import operations
 from paxoskv.core.cluster.quorum import is_majority, majority
 from paxoskv.core.operations import Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
@@ -37,9 +37,9 @@ _PROPOSAL_TIMEOUT_S_MAX: Final = 640.0
 _READ_TIMES: Final = 3
 _COMMIT_S_MAX: Final = 5.0
 
-_UNCOMMITTED_VOTE: Final = Probe("sync disputes an uncommitted vote", "paxos")
-_LATER_VOTE: Final = Probe("sync disputes a vote that the sources lack", "paxos")
-_SAVES_CURSOR: Final = Probe("sync saves its cursor midway", "paxos")
+_UNCOMMITTED_VOTE: Final = RareBranch("sync disputes an uncommitted vote", "paxos")
+_LATER_VOTE: Final = RareBranch("sync disputes a vote that the sources lack", "paxos")
+_SAVES_CURSOR: Final = RareBranch("sync saves its cursor midway", "paxos")
 
 
 class Sync(Component):
@@ -199,7 +199,7 @@ class Sync(Component):
             self._requests.record_page(sender, page.start)
         if page is self._merged:
             self._install(page)
-        # Any page of this epoch was read behind the fence, so its request number does not matter.
+        # Any page of this epoch was read after the epoch check, so its request number does not matter.
         elif self._merged is None and page.epoch == context.epoch and page.following != page.start == self._cursor:
             self.steps += sender not in self._received
             self._received[sender] = page

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
@@ -69,7 +69,7 @@ _COUNTERS: Final = (
     "timeouts",
 )
 
-_POSTPONED: Final = Probe("proposal waits for the next iteration", "paxos")
+_POSTPONED: Final = RareBranch("proposal waits for the next iteration", "paxos")
 
 
 class Proposer(Component):

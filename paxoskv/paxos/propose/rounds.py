@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from paxoskv.core.cluster.quorum import ReplicaSet
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
@@ -35,7 +35,7 @@ _ARRIVAL_S_MAX = 30.0
 # Maximum time to keep a chosen batch for a replica's slow commit. Handoff to the other replicas waits as long.
 _COMMIT_S_MAX = 2.0
 
-_BATCH_FULL: Final = Probe("batch of proposals full", "paxos")
+_BATCH_FULL: Final = RareBranch("batch of proposals full", "paxos")
 
 
 class FastPathEvents(Protocol):

@@ -12,7 +12,7 @@ from typing import Any, Final
 from paxoskv.core import errors, guard, operations
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.core.operations import Operation
-from paxoskv.core.probes import Probe
+from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
@@ -32,7 +32,7 @@ _TIMED_OUT: Final = Result(
     errors.Unavailable.status, b"no majority of the key's replicas answered this read in time; try again", 0
 )
 
-_SPARES_REPLICAS = Probe("read asks only a quorum", "paxos")
+_SPARES_REPLICAS = RareBranch("read asks only a quorum", "paxos")
 
 
 def _is_locked(register: bytes) -> bool:

@@ -17,7 +17,7 @@ from paxoskv.server.monitoring.logs import Log
 from paxoskv.wire.security import tls
 from paxoskv.wire.security.node_certificate import CertificateFiles, NodeCertificate, Role
 
-Probe = Callable[[ssl.SSLContext], Awaitable[dict[Address, bool | None]]]
+HandshakeCheck = Callable[[ssl.SSLContext], Awaitable[dict[Address, bool | None]]]
 """Returns for each peer whether a handshake succeeds on both sides, or None if the peer does not answer."""
 
 _INVALID: Final = "running with a certificate that peers refuse"
@@ -29,7 +29,7 @@ _RECHECK_POLLS_MAX: Final = 8
 class Reloader:
     """Holds the certificate in use."""
 
-    def __init__(self, directory: Path, log: Log, get_role: Callable[[], Role], probe: Probe) -> None:
+    def __init__(self, directory: Path, log: Log, get_role: Callable[[], Role], probe: HandshakeCheck) -> None:
         """Raises ConfigurationError if the directory cannot be loaded.
 
         Other flaws are only reported, because the clock may be wrong at boot.

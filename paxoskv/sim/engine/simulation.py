@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.probes import probe_counts
+from paxoskv.core.rare_branches import branch_counts
 from paxoskv.core.results import Result
 from paxoskv.sim.engine.call import RecordedCall
 from paxoskv.sim.engine.carrier import CallCarrier
@@ -99,7 +99,7 @@ class Simulation:
     def run(self) -> Outcome:
         """Run both phases. The caller checks the returned history for linearizability."""
         failure = None
-        probed = self._probe_counts()
+        counts_before = self._branch_counts()
         try:
             self._run_workload()
             self._replication.finish()
@@ -127,18 +127,18 @@ class Simulation:
             self.timeline.steps,
             self._network.frames,
             sum(replica.crashes for replica in self._members.everybody.values()),
-            self._coverage(probed),
+            self._coverage(counts_before),
         )
 
-    def _probe_counts(self) -> dict[str, int]:
-        counts = probe_counts(self.configuration.mode)
-        return counts | probe_counts("transactions") if self.configuration.transactions else counts
+    def _branch_counts(self) -> dict[str, int]:
+        counts = branch_counts(self.configuration.mode)
+        return counts | branch_counts("transactions") if self.configuration.transactions else counts
 
-    def _coverage(self, probed: dict[str, int]) -> Counter[str]:
-        """Return all coverage counters, including those that are zero. `probed` has the counts before this run."""
+    def _coverage(self, counts_before: dict[str, int]) -> Counter[str]:
+        """Return all coverage counters, including those that are zero. `counts_before` has the counts before this run."""
         marks = self._injector.marks()
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
-        marks.update({name: count - probed[name] for name, count in self._probe_counts().items()})
+        marks.update({name: count - counts_before[name] for name, count in self._branch_counts().items()})
         marks.update(self._moves.marks)
         marks.update(self._carrier.retries.marks)
         if self._mode.specification is not None:

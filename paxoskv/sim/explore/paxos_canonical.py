@@ -410,7 +410,7 @@ def _move(walk: _Walk, engine: PaxosEngine, mover: MoveCoordinator) -> Any:
         (engine.cluster_map.encode(), engine.maps.durable.epoch, tuple(sorted(mover._epochs.items()))),
         (mover._is_busy, successor and successor.encode(), tuple(sorted(mover._sent_at))),
         (request, abort._round, abort._may_retry, tuple(sorted(abort.replies.items()))),
-        tuple([(sender, _plain(held)) for sender, held in engine.fence._held]),
+        tuple([(sender, _plain(held)) for sender, held in engine.epoch_check._held]),
     )
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxoskv.client.client import Client
-from paxoskv.core.probes import probe_counts
+from paxoskv.core.rare_branches import branch_counts
 from paxoskv.sim.engine.run import Report
 from paxoskv.sim.system import redis_client
 from paxoskv.sim.system.branches import RARE_BRANCHES
@@ -68,15 +68,15 @@ class _Simulation:
         world, scheduler = self._world, self._world.scheduler
         world.log("director", repr(world.scenario))
         world.marks.update(dict.fromkeys(RARE_BRANCHES[world.scenario.mode], 0))
-        probes_before = probe_counts(world.scenario.mode) | probe_counts("transactions")
+        counts_before = branch_counts(world.scenario.mode) | branch_counts("transactions")
         try:
             world.start_process(world.add_host("director"), self._direct)
             scheduler.run()
             seconds = scheduler.now
         finally:
             world.shut_down()
-        probes = probe_counts(world.scenario.mode) | probe_counts("transactions")
-        world.marks.update({name: count - probes_before[name] for name, count in probes.items()})
+        counts = branch_counts(world.scenario.mode) | branch_counts("transactions")
+        world.marks.update({name: count - counts_before[name] for name, count in counts.items()})
         failure, undecided = world.failure, 0
         if failure is None:
             failure, undecided = world.history.judge(world.trusts_clocks)

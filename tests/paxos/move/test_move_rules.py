@@ -22,7 +22,7 @@ STORE = "paxos.move.store:MapStore."
 MERGE = "paxos.move.merge:merge_pages"
 COLUMNS = "paxos.move.merge:_columns"
 INSTALL = "paxos.engine:PaxosEngine._install_map"
-FENCE = "paxos.move.fence:Fence.admits"
+FENCE = "paxos.move.epoch_check:EpochCheck.admits"
 IMPORTERS = {
     MERGE: ("paxoskv.paxos.move.sync",),
     "core.cluster.quorum:is_quorum": ("paxoskv.paxos.read.reader",),

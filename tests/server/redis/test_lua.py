@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic import process
-from paxoskv.server.redis.atomic.messages import KeyState, Program, Refusal, Request, Script
+from paxoskv.server.redis.atomic.messages import KeyCopy, Program, Refusal, Request, Script
 from paxoskv.server.redis.atomic.worker import respond
 from paxoskv.server.redis.scripting import sandbox
 
@@ -26,7 +26,7 @@ def script(source, *arguments):
 
 
 def request(*steps, protocol=2, value=None):
-    return Request({b"k": KeyState(value, 0, 0)}, [Program(list(steps), protocol, [b"k"], len(steps) > 1)], 1, MIB)
+    return Request({b"k": KeyCopy(value, 0, 0)}, [Program(list(steps), protocol, [b"k"], len(steps) > 1)], 1, MIB)
 
 
 def assert_same_answer(port, step, protocol=2):
@@ -159,7 +159,7 @@ def test_an_integer_of_unclear_origin_is_refused_without_effect(result):
 
 def test_large_replies_end_a_batch():
     programs = [Program([[b"GET", b"k"]], 2, [b"k"])] * 64
-    assert len(respond(Request({b"k": KeyState(bytes(MIB), 0, 0)}, programs, 1, MIB), lambda: 0).replies) == 1
+    assert len(respond(Request({b"k": KeyCopy(bytes(MIB), 0, 0)}, programs, 1, MIB), lambda: 0).replies) == 1
 
 
 def shared(count):

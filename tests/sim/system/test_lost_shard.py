@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from paxoskv import OutcomeUnknown, Unavailable
-from paxoskv.transactions.attempt import Attempt
+from paxoskv.transactions.attempt import TransactionAttempt
 from sim.system.scripted import run
 
 HEALTHY, LOST = 1, 2
@@ -20,15 +20,15 @@ def key_on(kv, node, prefix):
 
 @contextlib.contextmanager
 def shard_lost_at_commit(stage, monkeypatch):
-    commit = Attempt.commit
+    commit = TransactionAttempt.commit
     with contextlib.ExitStack() as outage:
 
         def kill_and_commit(attempt, *arguments):
-            monkeypatch.setattr(Attempt, "commit", commit)
+            monkeypatch.setattr(TransactionAttempt, "commit", commit)
             outage.enter_context(stage.killed(LOST))
             return commit(attempt, *arguments)
 
-        monkeypatch.setattr(Attempt, "commit", kill_and_commit)
+        monkeypatch.setattr(TransactionAttempt, "commit", kill_and_commit)
         yield
 
 

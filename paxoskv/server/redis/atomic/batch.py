@@ -19,7 +19,7 @@ from paxoskv.core.results import Result
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import DEFERRED, Job
 from paxoskv.server.redis.atomic.limits import REMEDY
-from paxoskv.server.redis.atomic.messages import KeyState, Refusal, Request, Response
+from paxoskv.server.redis.atomic.messages import KeyCopy, Refusal, Request, Response
 from paxoskv.server.redis.atomic.process import Worker, WorkerFailed
 from paxoskv.server.redis.host import TIME_POLL_S, Host
 from paxoskv.server.redis.transaction import mark_present
@@ -38,9 +38,9 @@ _USERS_UNKNOWN: Final = Refusal(
     errors.Unavailable.status, "the node cannot reach a majority to confirm users and rights"
 )
 _SCRIPTS_DENIED: Final = Refusal(errors.PermissionDenied.status, "this user may not run scripts")
-_ABSENT: Final = KeyState(None, 0, 0)
+_ABSENT: Final = KeyCopy(None, 0, 0)
 
-LockedStates = Mapping[bytes, layer.KeyState]
+LockedStates = Mapping[bytes, layer.FoundKey]
 Finish = Callable[[layer.Outcome], None]
 
 
@@ -94,7 +94,7 @@ class JobBatch:
         self._events.put_nowait(result)
         return False
 
-    async def _evaluate(self, found: dict[bytes, KeyState], deletes_expired: bool = False) -> Response:
+    async def _evaluate(self, found: dict[bytes, KeyCopy], deletes_expired: bool = False) -> Response:
         """Run the programs in the worker. A failure is a refusal of the first job."""
         host = self._host
         while self._awaits_cluster() and host.now() < self._deadline and not host.stopping:  # noqa: ASYNC110
@@ -154,7 +154,7 @@ class JobBatch:
         while conflicts < _CONFLICTS_BEFORE_LOCKING or not self._host.has_transactions:
             value = current.value
             assert not isinstance(value, int)
-            state = _ABSENT if value is None else KeyState(value, current.expires_at, current.version)
+            state = _ABSENT if value is None else KeyCopy(value, current.expires_at, current.version)
             response = await self._evaluate({key: state})
             results = [_result_of(reply) for reply in response.replies]
             if not response.writes:
@@ -239,7 +239,7 @@ class JobBatch:
             self._events.put_nowait((states, finish))
 
     async def _evaluate_locked(self, locked: LockedStates, is_read_only: bool) -> layer.Outcome:
-        states = {key: KeyState(each.value, each.expires_at, each.version) for key, each in locked.items()}
+        states = {key: KeyCopy(each.value, each.expires_at, each.version) for key, each in locked.items()}
         # A locked value does not expire (X1). Only its deletion makes it absent for nodes with slower clocks too.
         response = await self._evaluate(states, deletes_expired=not is_read_only)
         self._replies = response.replies

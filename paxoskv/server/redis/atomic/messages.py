@@ -43,7 +43,7 @@ class Program(Struct):
     """False while a deletion could overtake earlier commands of the connection; see `server.redis.order`."""
 
 
-class KeyState(Struct, frozen=True):
+class KeyCopy(Struct, frozen=True):
     """The worker's copy of a key."""
 
     value: bytes | None
@@ -56,7 +56,7 @@ class KeyState(Struct, frozen=True):
 class Request(Struct, frozen=True):
     """Programs to evaluate in order, and the state of all their keys."""
 
-    states: dict[bytes, KeyState]
+    states: dict[bytes, KeyCopy]
     programs: list[Program]
     now_ms: int
     """The time at which TTLs start."""

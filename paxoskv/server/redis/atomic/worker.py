@@ -23,7 +23,7 @@ from paxoskv.server.redis.atomic.limits import COVERS_ALL, too_many_bytes, write
 from paxoskv.server.redis.atomic.messages import (
     CPU_S_MAX,
     HEADER_BYTES,
-    KeyState,
+    KeyCopy,
     Program,
     ProgramStep,
     Refusal,
@@ -90,7 +90,7 @@ class _Changes:
     """The keys that one program has written so far."""
 
     def __init__(self) -> None:
-        self.states: dict[bytes, KeyState] = {}
+        self.states: dict[bytes, KeyCopy] = {}
         self.size = 0
 
     def copy(self) -> "_Changes":
@@ -98,7 +98,7 @@ class _Changes:
         other.states, other.size = dict(self.states), self.size
         return other
 
-    def put(self, key: bytes, state: KeyState) -> None:
+    def put(self, key: bytes, state: KeyCopy) -> None:
         if key in self.states:
             self.size -= write_bytes(key, self.states[key].value)
         self.states[key] = state
@@ -228,7 +228,7 @@ class Draft:
                 raise ReplyTooLarge
         if done.effect:
             has_expired = 0 < done.expires_at <= self._host.expiry_ms()
-            state = KeyState(None, 0, None) if has_expired else KeyState(done.value, done.expires_at, None)
+            state = KeyCopy(None, 0, None) if has_expired else KeyCopy(done.value, done.expires_at, None)
             changes.put(key, state)
             if len(changes.states) > 1 and changes.size > (limit := bytes_max(self._host.value_bytes_max)):
                 raise Aborted(too_many_bytes(limit))

@@ -6,7 +6,7 @@ The counts are shared by all engines in a process, and no engine reads them.
 from typing import Final
 
 
-class Probe:
+class RareBranch:
     """Counts how often one branch runs. `modes` names the engines that have the branch."""
 
     __slots__ = ("count", "modes", "name")
@@ -15,16 +15,16 @@ class Probe:
         self.name = name
         self.modes = modes
         self.count = 0
-        _PROBES.append(self)
+        _BRANCHES.append(self)
 
     def hit(self) -> None:
         """Count one visit."""
         self.count += 1
 
 
-_PROBES: Final[list[Probe]] = []
+_BRANCHES: Final[list[RareBranch]] = []
 
 
-def probe_counts(mode: str) -> dict[str, int]:
-    """Return the counts of the mode's probes since the process began. Its engine must have been imported."""
-    return {probe.name: probe.count for probe in _PROBES if mode in probe.modes}
+def branch_counts(mode: str) -> dict[str, int]:
+    """Return the counts of the mode's rare branches since the process began. Its engine must have been imported."""
+    return {branch.name: branch.count for branch in _BRANCHES if mode in branch.modes}

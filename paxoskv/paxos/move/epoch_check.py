@@ -1,6 +1,6 @@
 """Rule M2: an acceptor serves only requests that were built under its own, durable map.
 
-Replies need no fence: a node forgets its outstanding requests when it installs a map (M3).
+Replies need no check: a node forgets its outstanding requests when it installs a map (M3).
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from paxoskv.paxos.messages import Message, Reads
 _HELD_MAX: Final = 128
 
 
-class Fence(Component):
+class EpochCheck(Component):
     """Checks the epoch of each request. `exchange_maps` is called for a sender that has another map."""
 
     def __init__(self, context: Context, exchange_maps: Callable[[int], None]) -> None:
@@ -25,7 +25,7 @@ class Fence(Component):
         self.rejected = 0
 
     def admits(self, sender: int, request: Any) -> bool:
-        """Return whether to serve a request of one of the `FENCED` types now."""
+        """Return whether to serve a request of one of the `EPOCH_CHECKED` types now."""
         context = self._context
         if (request.epoch == context.epoch and context.serving) or (type(request) is Reads and not request.keys):
             return True

@@ -1,16 +1,16 @@
-"""Random seeds reach every rare branch that has a probe."""
+"""Random seeds reach every rare branch."""
 
 from collections.abc import Iterator
 from itertools import chain, count, islice
 
 import pytest
 
-from paxoskv.core.probes import probe_counts
+from paxoskv.core.rare_branches import branch_counts
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.parameters import Configuration
 
 RUNS_MAX = 150
-# These Paxos seeds reach every probe between them. Trying them first saves time, and the search goes on if they do not.
+# These Paxos seeds reach every branch together. Trying them first saves time, and the search goes on if they do not.
 FIRST_SEEDS = {"paxos": (21, 13, 37, 7, 12, 115), "raft": ()}
 
 
@@ -26,7 +26,7 @@ def stalling_runs(mode: str) -> Iterator[Configuration]:
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_random_runs_reach_every_probe(mode: str) -> None:
-    unreached = set(probe_counts(mode))
+    unreached = set(branch_counts(mode))
     assert "scan stops at its end key" in unreached
     for configuration in islice(stalling_runs(mode), RUNS_MAX):
         report = run.simulate(configuration)
