@@ -12,7 +12,7 @@ from bench import measuring
 from bench.engine import VALUE_BYTES, Cluster
 from bench.measuring import Figures
 from paxoskv.core.operations import INCR, PUT, Operation
-from paxoskv.core.retry import WriteIds
+from paxoskv.core.retry import ID_BYTES, SettledIds, WriteIds
 
 BATCH: Final = 64
 WALL_MS: Final = 1_800_000_000_000
@@ -32,6 +32,7 @@ class Writes:
         self.kind = kind
         self.keys = [b"key%d" % (number % keys) for number in range(BATCH)]
         self.clients = itertools.cycle([WriteIds(number << 64) for number in range(clients)])
+        self.settled = SettledIds()
         self.batches = batches
         self.cluster = Cluster(packed=True, cold=False)
         for node in self.cluster.nodes.values():
@@ -45,7 +46,7 @@ class Writes:
             ids = next(self.clients, None)
             if ids is not None:
                 for write in writes:
-                    write.retry = ids.issue(write.key, WALL_MS)
+                    write.retry = self.settled.attach(write.key, ids.issue(WALL_MS))
             began = time.process_time()
             self.cluster.submit(1, writes)
             self.cluster.settle()
@@ -53,7 +54,7 @@ class Writes:
             assert all(write.done for write in writes)
             if ids is not None:
                 for write in writes:
-                    ids.acknowledge(write.key, write.retry)
+                    self.settled.add([(write.key, write.retry[:ID_BYTES])], 0.0)
         return seconds * 1e6 / self.batches / BATCH
 
     def register_bytes(self) -> int:

@@ -71,7 +71,7 @@ class Report:
         request = self.request
         if isinstance(request, FirstAttempt):
             if not isinstance(request.outcome, RetryingRequest):
-                return request.link.address, 1
+                return request.lane.link.address, 1
             request = request.outcome
         if request is None or (link := request.answered_by or request.last_link) is None:
             return None, 0

@@ -5,11 +5,12 @@
     timestamp  u48  milliseconds since the Unix epoch, by the cluster's time
     serial     u80  a counter that each client starts at a random value
     resent     u8   0 in the first copy of a write, 1 in all others
-    acknowledgements: the ids of the client's earlier writes on this key whose results it no longer needs
+    acknowledgements: the ids of earlier writes on this key, by any client, whose results are no longer needed
 
 The timestamp and serial together are the operation id.
 """
 
+from collections.abc import Iterable
 from enum import Enum
 from typing import Final
 
@@ -30,12 +31,9 @@ VALUE_UNAVAILABLE: Final = errors.ValueUnavailable.status
 _SERIAL_BITS: Final = 80
 _CHAIN_BYTES: Final = 2
 _SIZES: Final = frozenset([HEADER_BYTES + count * ID_BYTES for count in range(ACKNOWLEDGEMENTS_MAX + 1)])
-_UNSENT_BYTES_MAX: Final = 8 * 1024 * 1024
-# A key's acknowledgements are dropped once the first is this old. Its next write evicts old entries anyway (R15).
-_UNSENT_MS: Final = 60_000
-# Only one write in this many looks for such acknowledgements.
-_PRUNE_WRITES: Final = 256
-# Memory overhead per key with unsent acknowledgements.
+_GENERATION_BYTES: Final = 8 * 1024 * 1024
+_GENERATION_S: Final = 30.0
+# Memory overhead of one key in `SettledIds`.
 _KEY_BYTES: Final = 128
 
 
@@ -82,51 +80,42 @@ class WriteIds:
     def __init__(self, seed: int) -> None:
         """`seed` is SEED_BITS random bits."""
         self._serial = seed
-        self._unsent: dict[bytes, bytes] = {}
-        """Acknowledgements that wait for the next write on their key."""
-        self._unsent_bytes = 0
-        self._pruned_ms = 0
 
-    def issue(self, key: bytes, timestamp_ms: int) -> bytes:
+    def issue(self, timestamp_ms: int) -> bytes:
         """Return `Operation.retry` for the first copy of a new write. It may be sent only once (R1)."""
-        # The clock may also step back, or differ between the nodes from which timestamps are taken.
-        if not self._serial % _PRUNE_WRITES and abs(timestamp_ms - self._pruned_ms) >= _UNSENT_MS:
-            self._prune(timestamp_ms, key)
         self._serial += 1
-        header = ((timestamp_ms << _SERIAL_BITS | self._serial) << 8).to_bytes(HEADER_BYTES, "big")
-        acknowledged = self._unsent.pop(key, None)
-        if acknowledged is None:
-            return header
-        self._unsent_bytes -= _KEY_BYTES + len(key) + len(acknowledged)
-        return header + acknowledged
+        return ((timestamp_ms << _SERIAL_BITS | self._serial) << 8).to_bytes(HEADER_BYTES, "big")
 
-    def acknowledge(self, key: bytes, first: bytes) -> None:
-        """Release the stored result of a write that was sent exactly once and has been answered (R8)."""
-        if self._unsent_bytes > _UNSENT_BYTES_MAX:
-            # A lost acknowledgement only leaves its entry to be evicted.
-            self._unsent, self._unsent_bytes = {}, 0
-        earlier = self._unsent.get(key)
-        if earlier is None:
-            self._unsent[key] = first[:ID_BYTES]
-            self._unsent_bytes += _KEY_BYTES + len(key) + ID_BYTES
-        elif len(earlier) < ACKNOWLEDGEMENTS_MAX * ID_BYTES:
-            self._unsent[key] = earlier + first[:ID_BYTES]
-            self._unsent_bytes += ID_BYTES
 
-    def _prune(self, now_ms: int, written: bytes) -> None:
-        """Drop old acknowledgements, except those of the key being written. Most keys may never be written again.
+class SettledIds:
+    """The settled ids that a node knows of. The next write on their key acknowledges them, whoever sends it (R16).
 
-        Keys are in order of acknowledgement, so the search ends at the first recent one.
-        """
-        self._pruned_ms = now_ms
-        old: list[bytes] = []
-        for key, ids in self._unsent.items():
-            if abs(now_ms - int.from_bytes(ids[:TIMESTAMP_BYTES], "big")) < _UNSENT_MS:
-                break
-            if key != written:
-                old.append(key)
-        for key in old:
-            self._unsent_bytes -= _KEY_BYTES + len(key) + len(self._unsent.pop(key))
+    Most keys may never be written again, so the ids are kept in two generations, and the older one is dropped when the
+    newer one is full or old. Dropping an id only leaves its result to be evicted (R15).
+    """
+
+    def __init__(self) -> None:
+        self._newer: dict[bytes, bytes] = {}
+        self._older: dict[bytes, bytes] = {}
+        self._added_bytes = 0
+        self._rotate_at = 0.0
+
+    def add(self, settled: Iterable[tuple[bytes, bytes]], now: float) -> None:
+        """Add keys with their concatenated ids. The writes must have been sent exactly once, and answered (R8)."""
+        if self._added_bytes > _GENERATION_BYTES or now >= self._rotate_at:
+            self._older, self._newer = self._newer, {}
+            self._added_bytes, self._rotate_at = 0, now + _GENERATION_S
+        newer, size = self._newer, 0
+        for key, ids in settled:
+            newer[key] = (newer[key] + ids)[-ACKNOWLEDGEMENTS_MAX * ID_BYTES :] if key in newer else ids
+            size += _KEY_BYTES + len(key) + len(ids)
+        self._added_bytes += size
+
+    def attach(self, key: bytes, retry: bytes) -> bytes:
+        """Return a write's `Operation.retry` with its key's settled ids, unless it has acknowledgements of its own."""
+        if len(retry) != HEADER_BYTES:
+            return retry
+        return retry + (self._older.pop(key, b"") or self._newer.pop(key, b""))
 
 
 class Verdict(Enum):

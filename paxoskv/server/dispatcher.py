@@ -12,6 +12,7 @@ from paxoskv.core import errors, features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import ERROR_STATUS_MIN, OK, TRANSACTION, Operation
 from paxoskv.core.results import Result
+from paxoskv.core.retry import SettledIds
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.transaction import KEYS_MAX
 from paxoskv.server.auth.login import Authenticator
@@ -82,6 +83,7 @@ class Dispatcher:
         self.policy = RequestPolicy(context, driver, cluster, self.access)
         self.stats: RequestStats | None = None
         self.calls = CallTable()
+        self.settled = SettledIds()
         self._context = context
         self._driver = driver
         self._cluster = cluster
@@ -157,7 +159,7 @@ class Dispatcher:
 
     def hello_for(self, client: wire.ClientHello) -> wire.NodeHello:
         """Build the reply to a client's handshake."""
-        available = (wire.CLUSTER_ID, LOCK_QUEUES, wire.PROGRESS, *self._cluster.features)
+        available = (wire.CLUSTER_ID, LOCK_QUEUES, wire.PROGRESS, wire.SETTLED_IDS, *self._cluster.features)
         common = tuple([name for name in available if name in client.capabilities])
         return wire.NodeHello(
             self._context.config.cluster,

@@ -13,7 +13,7 @@ from paxoskv.core.guard_operations import Change, Commit
 from paxoskv.core.operations import ABORTED, COMMITTED, CONDITION_FAILED, OK, UNCHANGED
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
-from paxoskv.core.retry import REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
+from paxoskv.core.retry import ID_BYTES, REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
 from paxoskv.transactions.attempt import TransactionAttempt
 from paxoskv.transactions.results import COMMIT_UNKNOWN, ID_REUSED, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
@@ -56,7 +56,8 @@ class Committer:
         if not self._is_clients:
             # The id only lets this node find out what became of its Commit.
             timestamp = self._timestamp or services.scheduler.wall_ms
-            self._retry = services.ids.issue(anchor, timestamp) if outcome.writes or decision else b""
+            first_copy = services.ids.issue(timestamp) if outcome.writes or decision else b""
+            self._retry = services.settled.attach(anchor, first_copy)
         resends = 0
         while True:
             if outcome.writes and len(attempt.states) > 1:
@@ -67,7 +68,7 @@ class Committer:
                 if result.version != request.name:
                     return Verdict(result_of_other_copy(self._transaction, result))
                 if retry and not resends and not self._is_clients:
-                    services.ids.acknowledge(anchor, retry)
+                    services.settled.add([(anchor, retry[:ID_BYTES])], services.scheduler.now)
                 services.probes.announce_turn(result.expires_at, anchor)
                 return own
             if result.status == ABORTED:

@@ -14,7 +14,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, LOCKED, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.retry import SEED_BITS, WriteIds
+from paxoskv.core.retry import SEED_BITS, SettledIds, WriteIds
 from paxoskv.core.scan import ScanOperation
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
@@ -93,6 +93,7 @@ class TransactionLayer:
             recovery,
             self.reports,
             ids,
+            SettledIds(),
             counters,
             value_bytes_max,
             capacity.answer_bytes,

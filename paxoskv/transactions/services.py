@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.core.retry import WriteIds
+from paxoskv.core.retry import SettledIds, WriteIds
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.probes import LockProbes
@@ -31,6 +31,7 @@ class Services:
     reports: CommitReports
     ids: WriteIds
     """Operation ids for transactions whose client sends none."""
+    settled: SettledIds
     counters: dict[str, int]
     value_bytes_max: int
     read_bytes_max: int

@@ -3,6 +3,7 @@
     Client sends                    Node replies
     [HELLO, *ClientHello]           [HELLO, version, *NodeHello], and again when the id, features or map change
     [REQUESTS, [Request, ...]]      [ANSWERS, [Answer, ...]], in any order and grouping
+    [SETTLED, *Settled]             nothing
     [SCAN, *ScanRequest]            [PAGE, *Page]
     [CALL, *CallRequest]            [REPLY, *CallReply]
     [CANCEL, call id]               nothing
@@ -20,7 +21,7 @@
 
 Trailing fields that have a default may be omitted. Version 4 adds negotiation, the cluster id, CALL, CANCEL and PING.
 A node reports an empty cluster id until it has one. A client may repeat HELLO to pin an id on an open connection.
-RECEIPT, and PING with keys, need the capability PROGRESS.
+RECEIPT, and PING with keys, need the capability PROGRESS, and SETTLED needs SETTLED_IDS.
 """
 
 import hashlib
@@ -37,6 +38,7 @@ from paxoskv.core.cluster.map import Member
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.core.operations import Argument, Condition, Expiry
+from paxoskv.core.retry import ACKNOWLEDGEMENTS_MAX, ID_BYTES
 from paxoskv.wire import framing
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.lock_queue import LOCK_QUEUES
@@ -50,7 +52,8 @@ LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
 
 CLUSTER_ID: Final = "cluster-id"
 PROGRESS: Final = "progress"
-CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, *features.ALL)
+SETTLED_IDS: Final = "settled-ids"
+CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, *features.ALL)
 """The features that this release's client can use."""
 
 HELLO: Final = 0
@@ -69,6 +72,7 @@ REPLY: Final = 12
 CANCEL: Final = 13
 PING: Final = 14
 RECEIPT: Final = 15
+SETTLED: Final = 16
 
 REDIS_FIRST_BYTES: Final = frozenset(b"\t\r\n\v\f" + bytes(range(0x20, 0x7F)))
 """A Redis command starts with printable ASCII or whitespace. The length prefix of a native frame never does."""
@@ -113,6 +117,14 @@ class Answer(Fields):
     expires_at: int = 0
     left_ms: int = 0
     """Remaining time to live, by the node's clock."""
+
+
+class Settled(Fields):
+    """Writes that were sent once and have been answered, so that their stored results may be discarded."""
+
+    keys: Annotated[list[bytes], Meta(max_length=ACKNOWLEDGEMENTS_MAX)]
+    ids: list[bytes]
+    """For each key, its concatenated operation ids."""
 
 
 class ScanRequest(Fields):
@@ -187,6 +199,7 @@ TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 """Sent at the connection limit when the client's protocol is not known yet."""
 
 _REQUESTS: Final = Decoder(tuple[int, Annotated[list[Request], Meta(max_length=REQUESTS_MAX)]])
+_SETTLED_SIZES: Final = frozenset([count * ID_BYTES for count in range(1, ACKNOWLEDGEMENTS_MAX + 1)])
 _ANSWERS: Final = Decoder(tuple[int, list[Answer]])
 
 
@@ -283,6 +296,14 @@ def parse_requests(body: bytes) -> list[Request]:
         if not operations.is_well_formed(request.kind, request.argument, request.condition, expiry):
             raise ProtocolError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[request.kind]}")
     return requests
+
+
+def parse_settled(body: tuple[Any, ...]) -> Settled:
+    """Decode a SETTLED frame. Raises ProtocolError."""
+    settled = validate(body[1:], Settled, "SETTLED")
+    if len(settled.keys) != len(settled.ids) or not _SETTLED_SIZES.issuperset(map(len, settled.ids)):
+        raise ProtocolError(f"malformed SETTLED, expected 1 to {ACKNOWLEDGEMENTS_MAX} ids of {ID_BYTES} bytes per key")
+    return settled
 
 
 def _shape(kind: type[Fields]) -> str:

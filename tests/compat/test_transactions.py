@@ -206,7 +206,7 @@ async def resend_through_every_node(cluster):
             for each in cluster.endpoints
         ]
         source = WriteIds(1)
-        ids = [as_resend(source.issue(b"a", int(time.time() * 1000))) for _ in range(8)]
+        ids = [as_resend(source.issue(int(time.time() * 1000))) for _ in range(8)]
         for kv in clients:
             kv._router.write_ids = mock.Mock(issue=mock.Mock(side_effect=ids))
         await asyncio.gather(*[kv.atomic().incr("a").incr("b").commit() for kv in clients for _ in ids])

@@ -1,49 +1,26 @@
 """State that is kept per key does not pile up when every key is new and the live data stays small."""
 
-from paxoskv.core.retry import HEADER_BYTES, ID_BYTES, WriteIds
+from paxoskv.core.retry import HEADER_BYTES, ID_BYTES, SettledIds
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos.records import Records
 
-START_MS = 1_800_000_000_000
+COPY, ID = bytes(HEADER_BYTES), b"i" * ID_BYTES
 
 
-def write(ids, key, seconds):
-    first = ids.issue(key, START_MS + 1000 * seconds)
-    ids.acknowledge(key, first)
-    return first
-
-
-def test_a_client_drops_old_acknowledgements_and_keeps_recent_ones():
-    ids = WriteIds(1)
+def test_a_node_drops_old_settled_ids_and_keeps_recent_ones():
+    settled = SettledIds()
     for second in range(1000):
-        write(ids, b"%d" % second, second)
-    kept = [second for second in range(1000) if ids.issue(b"%d" % second, START_MS + 1_000_000)[HEADER_BYTES:]]
-    assert len(kept) <= 60 + 256
-    assert kept[-50:] == list(range(950, 1000))
+        settled.add([(b"%d" % second, ID)], second)
+    kept = [second for second in range(1000) if settled.attach(b"%d" % second, COPY) == COPY + ID]
+    assert len(kept) <= 60
+    assert kept[-30:] == list(range(970, 1000))
 
 
-def test_one_timestamp_in_the_future_does_not_stop_the_dropping():
-    ids = WriteIds(1)
-    write(ids, b"future", 30_000)
-    for second in range(1000):
-        write(ids, b"%d" % second, second)
-    assert not ids.issue(b"0", START_MS + 1_000_000)[HEADER_BYTES:]
-
-
-def test_most_acknowledgements_are_sent_although_timestamps_alternate_between_two_clocks():
-    ids = WriteIds(1)
-    sent = [write(ids, b"%d" % (number % 5), 70 * (number % 2))[HEADER_BYTES:] for number in range(2000)]
-    assert sum(map(bool, sent)) > 1900
-
-
-def test_a_key_that_is_written_regularly_loses_no_acknowledgement():
-    ids = WriteIds(1)
-    previous = write(ids, b"regular", 0)
-    for second in range(1, 1000):
-        write(ids, b"%d" % second, second)
-        if second % 30 == 0:
-            acknowledged, previous = previous[:ID_BYTES], write(ids, b"regular", second)
-            assert previous[HEADER_BYTES:] == acknowledged
+def test_settled_ids_are_limited_by_the_size_of_their_keys():
+    settled, keys = SettledIds(), [b"%065536d" % number for number in range(500)]
+    for key in keys:
+        settled.add([(key, ID)], 0)
+    assert 8 << 20 <= sum([len(key) for key in keys if settled.attach(key, COPY) != COPY]) <= 16 << 20
 
 
 def test_the_scan_index_forgets_keys_that_have_been_saved():

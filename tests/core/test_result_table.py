@@ -21,10 +21,11 @@ def test_malformed_ids_are_rejected(bad):
 
 
 def test_acknowledgements_are_bounded_and_sent_once_with_their_own_key():
-    ids = WriteIds(2**retry.SEED_BITS - 1)
-    for first in [ids.issue(b"k", 1) for _ in range(600)]:
-        ids.acknowledge(b"k", first)
-    other, loaded, following = ids.issue(b"other", 1), ids.issue(b"k", retry.TIMESTAMP_MAX), ids.issue(b"k", 1)
+    ids, settled = WriteIds(2**retry.SEED_BITS - 1), retry.SettledIds()
+    settled.add([(b"k", ids.issue(1)[: retry.ID_BYTES]) for _ in range(600)], 0)
+    for unchanged in (b"", b"malformed", ids.issue(1) + bytes(retry.ID_BYTES)):
+        assert settled.attach(b"k", unchanged) == unchanged
+    other, loaded, following = [settled.attach(key, ids.issue(retry.TIMESTAMP_MAX)) for key in (b"other", b"k", b"k")]
     assert len(other) == len(following) == retry.HEADER_BYTES < len(loaded)
     assert retry.is_well_formed(loaded)
     assert retry.timestamp_of(loaded) == retry.TIMESTAMP_MAX
@@ -33,7 +34,7 @@ def test_acknowledgements_are_bounded_and_sent_once_with_their_own_key():
 @pytest.mark.parametrize("value", [None, bytes(64)], ids=type)
 def test_a_table_stays_within_its_limits_and_keeps_the_latest_results(value):
     ids, table, result = WriteIds(0), ResultTable(), Result(0, value, 1)
-    writes = [ids.issue(b"k", timestamp) for timestamp in range(1, 1000)]
+    writes = [ids.issue(timestamp) for timestamp in range(1, 1000)]
     for first in writes:
         table.record(first, result)
     encoded = table.trim_and_encode(1000, Retention())
@@ -46,7 +47,7 @@ def test_a_table_stays_within_its_limits_and_keeps_the_latest_results(value):
 def test_no_order_of_copies_clocks_evictions_and_collections_executes_a_write_twice():
     rng, ids, executions = random.Random(0), WriteIds(0), Counter()
     for _ in range(500):
-        copies = [ids.issue(b"k", rng.randrange(1, 4000, 500)) for _ in range(4)]
+        copies = [ids.issue(rng.randrange(1, 4000, 500)) for _ in range(4)]
         copies += [WriteCopies(first).resend() for first in copies * 2]
         rng.shuffle(copies)
         encoded = b""
@@ -64,11 +65,11 @@ def test_no_order_of_copies_clocks_evictions_and_collections_executes_a_write_tw
 def random_copies():
     """Yield copies of three clients' writes on one key, with the time: late, repeated, resent and with odd clocks."""
     rng, now_ms, late = random.Random(0), 10_000, []
-    clients = [WriteIds(number << 32) for number in range(3)]
+    clients = [(WriteIds(number << 32), retry.SettledIds()) for number in range(3)]
     for _ in range(4000):
         now_ms += rng.choice((0, 0, 1, 5000, -1000))
-        ids = clients[rng.choice((0, 0, 0, 1, 2))]
-        copy = ids.issue(b"k", now_ms + rng.choice((0, 0, 0, 0, -5000, -4999, 1000, 1001)))
+        ids, settled = clients[rng.choice((0, 0, 0, 1, 2))]
+        copy = settled.attach(b"k", ids.issue(now_ms + rng.choice((0, 0, 0, 0, -5000, -4999, 1000, 1001))))
         if rng.random() < 0.2:
             late.append(copy)
             copy = rng.choice((copy, WriteCopies(copy).resend()))
@@ -76,7 +77,7 @@ def random_copies():
             copy = late.pop()
         yield copy, now_ms, rng
         if rng.random() < 0.7:
-            ids.acknowledge(b"k", copy)
+            settled.add([(b"k", copy[: retry.ID_BYTES])], 0)
 
 
 def test_the_shortcut_for_encoded_tables_gives_the_same_bytes_as_the_table():

@@ -21,6 +21,7 @@ DEFINITIONS = {
     "HELLO reply": ("version", *wire.NodeHello.__struct_fields__),
     "Request": wire.Request.__struct_fields__,
     "Answer": wire.Answer.__struct_fields__,
+    "SETTLED": wire.Settled.__struct_fields__,
     "SCAN": wire.ScanRequest.__struct_fields__,
     "PAGE": wire.Page.__struct_fields__,
     "CALL": wire.CallRequest.__struct_fields__,

@@ -138,7 +138,7 @@ class World:
 
     def new_id(self):
         """Return the operation id for the first copy of a request."""
-        return self.ids.issue(b"", self.wall_ms)
+        return self.ids.issue(self.wall_ms)
 
     def begin(self, node, *actions, retry=b"", evaluation_s=0.0, timeout_s=TIMEOUT_S, **options):
         """Start a transaction. `options` are fields of `Request`."""

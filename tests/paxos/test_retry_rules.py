@@ -7,7 +7,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.limits import Capacity, Retention
 from paxoskv.core.operations import ABSENT, CAS, DELETE, INCR, OK, PUT, SWAP, Operation
 from paxoskv.core.result_table import ResultTable
-from paxoskv.core.retry import REFUSED, VALUE_UNAVAILABLE, Verdict, WriteCopies, WriteIds
+from paxoskv.core.retry import ID_BYTES, REFUSED, VALUE_UNAVAILABLE, Verdict, WriteCopies, WriteIds
 from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.messages import Accepted, ForwardReplies
@@ -41,7 +41,7 @@ class RetryCluster(MovingCluster):
             self.engine(node).wall(wall_ms)
 
     def new_write(self, timestamp=NOW):
-        first = self.ids.issue(KEY, timestamp)
+        first = self.ids.issue(timestamp)
         return first, WriteCopies(first)
 
     def start(self, node, copy, kind=INCR, argument=1):
@@ -178,9 +178,7 @@ def test_a_write_that_was_resent_is_not_acknowledged():
     first, copies = cluster.new_write()
     late = copies.resend()
     assert copies.on_result(cluster.send(1, first)) is Verdict.DONE
-    if copies.may_acknowledge:
-        cluster.ids.acknowledge(KEY, first)
-    cluster.send(1, cluster.new_write()[0])
+    cluster.send(1, cluster.new_write()[0] + (first[:ID_BYTES] if copies.may_acknowledge else b""))
     assert cluster.send(2, late).value == 1
 
 
@@ -312,10 +310,10 @@ def test_a_scan_reads_stored_registers_that_have_a_table(keys_only):
 def test_a_key_with_one_writer_grows_by_at_most_48_bytes():
     plain, cluster = RetryCluster(), RetryCluster()
     plain.put(ALL, b"value")
+    first = b""
     for _ in range(5):
-        first, _ = cluster.new_write()
+        first = cluster.new_write()[0] + first[:ID_BYTES]
         cluster.send(1, first, PUT, b"value")
-        cluster.ids.acknowledge(KEY, first)
     assert 0 < len(cluster.record(1).register) - len(plain.record(1).register) <= 48
 
 

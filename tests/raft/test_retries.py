@@ -20,7 +20,7 @@ from paxoskv.raft.records import Record, Records
 from paxoskv.raft.retries import RESULT_LOST, Retries, decode_retries
 from paxoskv.wire import raft
 
-FIRST = WriteIds(0).issue(KEY, 1)
+FIRST = WriteIds(0).issue(1)
 RESENT = WriteCopies(FIRST).resend()
 
 
@@ -67,7 +67,7 @@ def random_batches(rng, kind):
     ids, copies = WriteIds(0), []
     for serial in range(20):
         key = rng.choice((b"a", b"b"))
-        first = ids.issue(key, serial + rng.randint(1, 4))
+        first = ids.issue(serial + rng.randint(1, 4))
         both = (first, WriteCopies(first).resend())
         copies += [(serial + rng.uniform(0, 8), key, bytes([serial]), retry) for retry in both]
     copies.sort()
@@ -136,7 +136,7 @@ def test_replay_from_any_base_over_newer_records_reaches_the_same_state():
 def test_full_tables_fit_in_the_smallest_frame_and_keep_the_newest_results():
     retries, ids = Retries(Retention().entries), WriteIds(0)
     result = Result(operations.OK, bytes(64), 2**62, 2**42)
-    writes = [(b"%d" % number, WriteCopies(ids.issue(b"", number)).resend()) for number in range(1, 40_000)]
+    writes = [(b"%d" % number, WriteCopies(ids.issue(number)).resend()) for number in range(1, 40_000)]
     for version, (key, retry) in enumerate(writes, 1):
         assert retries.check(key, retry, version, version) is None
         retries.record(key, retry, version, result)

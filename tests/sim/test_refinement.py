@@ -150,7 +150,7 @@ def take_over_at_a_voter_that_has_collected(clause: str) -> str:
     cluster = RefinedCluster()
     cluster.put((2, 1), b"", KEY if clause == "base" else b"warm")
     cluster.put((2, 1, 3), b"", b"other")
-    delete = Operation(DELETE, b"other", deadline=cluster.now + 5, retry=WriteIds(1).issue(b"other", 1))
+    delete = Operation(DELETE, b"other", deadline=cluster.now + 5, retry=WriteIds(1).issue(1))
     cluster.submit(1, delete)
     cluster.engine(2).handoff.map_changed()
     cluster.engine(2).proposer.rounds.clear()

@@ -129,7 +129,7 @@ RAFT = (
         "X11",
         _COMMITTER + "commit",
         "next_id(self._retry), 0",
-        "self._retry and services.ids.issue(anchor, services.scheduler.wall_ms), 0",
+        "self._retry and services.ids.issue(services.scheduler.wall_ms), 0",
     ),
     Mutant(
         "commit in doubt fails definitely",

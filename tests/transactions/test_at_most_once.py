@@ -78,7 +78,7 @@ def test_a_resend_learns_of_the_commit_if_the_outcome_was_too_large_to_store():
     "private_ids_of_commits",
     COMMITTER + "commit",
     "next_id(self._retry)",
-    "services.ids.issue(anchor, services.scheduler.wall_ms)",
+    "services.ids.issue(services.scheduler.wall_ms)",
 )
 @catches("X11", "aborted_id_reused", COMMITTER + "commit", "next_id(self._retry)", "self._retry")
 def test_copies_of_a_transaction_continue_with_the_same_id_after_an_abort():

@@ -83,7 +83,7 @@ def test_an_absent_key_is_collected_only_after_its_release(build):
 @both_engines
 def test_a_resent_commit_does_not_execute_after_its_anchor_was_collected(build):
     cluster = build(sweeps=build is RaftCluster)
-    first = WriteIds(1).issue(KEY, START_MS)
+    first = WriteIds(1).issue(START_MS)
     assert cluster.execute(1, commit(cluster.lock(1), None, retry=first)).status == COMMITTED
     cluster.set_clocks(START_MS + 60_000)
     cluster.collect_tombstone()
@@ -222,7 +222,7 @@ def test_the_sweep_reports_a_lock_that_no_checkpoint_has_saved(build):
 @catches("X25", "paxos_drops_receipts", EVALUATE + "_use_table", "receipts.store(table, request)", "pass", PaxosCluster)
 @both_engines
 def test_a_receipt_and_a_reserved_version_survive_a_restart(build):
-    cluster, first = build(), WriteIds(0).issue(KEY, START_MS)
+    cluster, first = build(), WriteIds(0).issue(START_MS)
     granted = cluster.execute(1, acquire(ids=(first,)))
     name, version = guard.granted(granted)[0], cluster.execute(1, reserve()).version
     assert (granted.status, version > name) == (OK, True)

@@ -11,7 +11,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.guard_operations import Acquire, Commit, Release, Reserve
 from paxoskv.core.limits import Retention
 from paxoskv.core.operations import CONDITION_FAILED, DELETE, NOT_AN_INTEGER, OK
-from paxoskv.core.retry import as_resend
+from paxoskv.core.retry import ID_BYTES, as_resend
 from paxoskv.core.transaction import Action
 from paxoskv.transactions.queue import MEMBERS_MAX
 
@@ -322,7 +322,7 @@ def test_two_requests_with_one_id_commit_once():
 @catches("X24", "future_id", GROUP + "_collect_needs", "retry[:TIMESTAMP_BYTES] > latest", "False")
 def test_a_member_with_an_id_from_the_future_is_refused():
     world = World()
-    member = begin_pair(world, world.ids.issue(B, world.wall_ms + 60_000))
+    member = begin_pair(world, world.ids.issue(world.wall_ms + 60_000))
     assert world.settle() == {"a": b"1", "d": b"1"}
     assert member.status == errors.TimestampRefused.status
 
@@ -384,11 +384,10 @@ def test_a_repeated_release_does_not_crowd_the_result_table():
 
 @catches("X25", "no_acknowledgements", STORE, "table.acknowledge(retry)", "pass")
 def test_a_receipt_brings_its_acknowledgements():
-    world = World()
+    world, first = World(), b""
     for _ in range(3):
-        first = world.ids.issue(B, world.wall_ms)
+        first = world.ids.issue(world.wall_ms) + first[:ID_BYTES]
         world.wait(begin_pair(world, first))
-        world.ids.acknowledge(B, first)
         world.settle()
     assert len(world.registers[B].table.results) == 1
 

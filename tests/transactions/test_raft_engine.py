@@ -13,7 +13,7 @@ from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.records import Record, Records, parse
 
 MACHINE = "raft.machine:StateMachine."
-FIRST = WriteIds(0).issue(KEY, START_MS)
+FIRST = WriteIds(0).issue(START_MS)
 rules = Rules()
 catches = rules.catches
 

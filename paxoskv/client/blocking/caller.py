@@ -177,7 +177,7 @@ class BlockingCaller(KeyOperations):
                     if os.getpid() != thread.process:
                         break  # A signal handler has forked, and the reply is the parent's.
                     now = real_monotonic() + offset_s
-                    if (reply := lent.receive(ids, now)) is not None:
+                    if (reply := lent.receive(now)) is not None:
                         return reply
             finally:
                 thread.borrower = 0
@@ -190,10 +190,10 @@ class BlockingCaller(KeyOperations):
 
     def _hand_over(self, loan: Loan[_Socket], lent: LentConnection[_Socket], attempt: FirstAttempt) -> Answered:
         """Let the loop continue a call that may have been sent."""
-        kind = attempt.operands[0]
+        kind, timeout = attempt.kind, attempt.lane.timeout
         try:
             self.thread.check_caller()
-            return self.thread.run_operation(attempt.operands, attempt.timeout, partial(loan.take_over, lent, attempt))
+            return self.thread.run_operation(attempt.operands, timeout, partial(loan.resume, lent, attempt))
         except ClientClosed:
             if kind == GET:
                 raise

@@ -24,8 +24,8 @@ from typing import Final, Generic, Protocol, TypeVar
 from paxoskv.client.answers import Answered
 from paxoskv.client.nodes.causes import explain
 from paxoskv.client.nodes.connection import LOST, PAUSE_S, Connection
-from paxoskv.client.nodes.link import Link, node_timeout_ms
-from paxoskv.client.requests.first_attempt import FirstAttempt, FirstAttempts, Operands, Waiter, prepare
+from paxoskv.client.nodes.link import Link
+from paxoskv.client.requests.first_attempt import FirstAttempt, FirstAttempts, Lane, Operands, Waiter
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import GET
 from paxoskv.core.retry import WriteIds
@@ -95,16 +95,17 @@ class LentConnection(Generic[ChannelT]):
         if is_free:
             kind, key, argument, condition, expiry, lifetime_ms = attempt.operands
             identifier = attempt.identifier = self.connection.next_id()
-            timeout_ms = node_timeout_ms(attempt.timeout)
-            request = wire.Request(
-                identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms, attempt.retry
-            )
+            timeout_ms = attempt.lane.node_timeout_ms
+            retry, settled = attempt.retry, self.connection.settled
+            if retry and not settled.is_supported:
+                retry += settled.take(key)
+            request = wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms, retry)
             self._unanswered.append(attempt)
-            self._write(wire.pack_requests((request,)))
+            self._write(settled.pack() + wire.pack_requests((request,)))
         self._lock.release()
         return is_free
 
-    def receive(self, ids: WriteIds, now: float) -> Answered | None:
+    def receive(self, now: float) -> Answered | None:
         """Read once, and return the attempt's result if it has arrived. Otherwise wait again, unless `needs_loop`."""
         if not self._lock.acquire(False):
             self.needs_loop = True
@@ -114,7 +115,7 @@ class LentConnection(Generic[ChannelT]):
         if len(data := self._input) >= LENGTH_BYTES:
             size = LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES])
             if len(data) == size:
-                reply = self._settle(data[LENGTH_BYTES:], ids, now)
+                reply = self._complete(data[LENGTH_BYTES:], now)
             if reply is not None:
                 self._input, self._heard_at = b"", now
             elif len(data) >= size or size > _REPLY_BYTES_MAX:
@@ -122,7 +123,7 @@ class LentConnection(Generic[ChannelT]):
         self._lock.release()
         return reply
 
-    def _settle(self, body: bytes, ids: WriteIds, now: float) -> Answered | None:
+    def _complete(self, body: bytes, now: float) -> Answered | None:
         """Complete the unanswered attempt, if this frame is its result and nothing else."""
         if body[:2] != wire.ANSWERS_BEGIN:
             return None
@@ -130,20 +131,18 @@ class LentConnection(Generic[ChannelT]):
             answers = wire.parse_answers(body)
         except ProtocolError:
             return None
-        if len(answers) != 1 or (attempt := self._claim()) is None:
+        if len(answers) != 1 or (attempt := self._take_unanswered()) is None:
             return None
         [answer] = answers
-        reply: Answered = (answer.status, answer.value, answer.version)
-        if answer.expires_at:
-            reply = (answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
         if now >= self._sample_at:
             self._sample_at, self.link.health.samples = now + _SAMPLE_S, [True, True]
-        if answer.id == attempt.identifier and attempt.accept(reply, ids, now):
+        if answer.id == attempt.identifier and (reply := attempt.accept(answer)) is not None:
+            attempt.record_results(1, now)
             return reply
         self._unanswered.append(attempt)
         return None
 
-    def _claim(self) -> FirstAttempt | None:
+    def _take_unanswered(self) -> FirstAttempt | None:
         """Take the unanswered attempt, unless the other thread has (rule 3)."""
         try:
             return self._unanswered.pop()
@@ -208,7 +207,7 @@ class LentConnection(Generic[ChannelT]):
 
     def hand_in(self, first_attempts: FirstAttempts) -> None:
         """Make the unanswered attempt, if there is one, the loop's."""
-        if (attempt := self._claim()) is None:
+        if (attempt := self._take_unanswered()) is None:
             return
         first_attempts.adopt(attempt)
         if self.connection.closed:
@@ -247,10 +246,11 @@ class Loan(Generic[ChannelT]):
         self, operands: Operands, timeout: float, ids: WriteIds, now: float
     ) -> tuple[LentConnection[ChannelT], FirstAttempt] | None:
         """On the borrower's thread: create an attempt, if the connection that it belongs on is lent."""
-        lent = self._lent.get(self._router.pick_sound(operands[1], operands[0] == GET))
+        kind, key = operands[:2]
+        lent = self._lent.get(self._router.pick_sound(key, kind == GET))
         if lent is None:
             return None
-        attempt = prepare(self._router, lent.link, lent.connection, ids, operands, timeout, now)
+        attempt = Lane(self._router, lent.link, lent.connection, ids, kind == GET, timeout, now).prepare(operands, now)
         return None if attempt is None else (lent, attempt)
 
     def end(self) -> None:
@@ -271,7 +271,7 @@ class Loan(Generic[ChannelT]):
         for connection in connections:
             connection.refresh_clock()
 
-    def take_over(self, lent: LentConnection[ChannelT], attempt: FirstAttempt, waiter: Waiter) -> FirstAttempt:
+    def resume(self, lent: LentConnection[ChannelT], attempt: FirstAttempt, waiter: Waiter) -> FirstAttempt:
         """Continue an attempt that the borrower has sent and could not complete."""
         self.end()
         lent.hand_in(self._first_attempts)  # A stuck borrower may have listed it after the end.

@@ -138,6 +138,11 @@ class Link:
         return self.connection is not None and self.connection.probes.backlog_s(now) > seconds
 
     @property
+    def calls_max(self) -> int:
+        """The number of operations in flight at which further ones must wait."""
+        return _IN_FLIGHT_MAX
+
+    @property
     def has_room(self) -> bool:
         """Whether another operation may be sent now."""
         connection = self.connection
@@ -205,7 +210,7 @@ class Link:
             backoff = await self._wait_for_next_dial(backoff)
 
     async def _wait_for_next_dial(self, backoff: float) -> float:
-        """Return the next backoff, once the connection is lost or has stalled and this one has passed."""
+        """Wait until the connection is lost or has stalled, and then for `backoff`. Returns the next backoff."""
         loop = asyncio.get_running_loop()
         while True:
             if self.connection is not None:
@@ -237,7 +242,7 @@ class Link:
             self.cause = "login" if isinstance(error, CallsUnsupported) else "unreachable"
 
     async def _adopt(self, connection: Connection) -> None:
-        """Start using a new connection, unless the one that it was dialed beside has answered too."""
+        """Start using a new connection, unless the silent connection that it replaces has answered meanwhile."""
         try:
             if self.connection is not None:
                 await self._close_if_still_silent(self.connection, connection)
@@ -262,14 +267,14 @@ class Link:
                 connection.loop.call_later(CONNECT_S, self._probe_while_unverified, connection)
 
     def _probe_while_unverified(self, connection: Connection) -> None:
-        """No request is sent before the node announces its cluster id, so nothing else would soon show a dead path."""
+        """Probe a node that has not announced its cluster id. It gets no requests that would reveal a dead path."""
         if connection is self.connection and not connection.closed and not connection.verified:
             connection.probe()
             self.health.watch(connection)
             connection.loop.call_later(CONNECT_S, self._probe_while_unverified, connection)
 
     async def _close_if_still_silent(self, old: Connection, new: Connection) -> None:
-        """A node that resumes from a pause answers on both connections, and the old one has the pending requests."""
+        """Give the old connection, which has the pending requests, time to answer: a resumed node answers on both."""
         heard_at, can_resend = old.heard_at, self._hooks.resends_writes and old.takes_ids
         # After an outage, TCP's next retransmission can be as far away as the outage was long.
         grace_s = CHECK_S if can_resend or not old.in_flight else self.health.quiet_s(old)
@@ -448,7 +453,7 @@ class Link:
             return self._down(str(error), cause_of(error))
 
     def _may_yet_connect(self) -> bool:
-        """Whether only time has been missing. If no node answers, the delay may be on this side of the network."""
+        """Whether connecting may still succeed. If no node answers, the delay may be in the client's own network."""
         if self.health not in self._group:
             return False
         is_slow = self._name.is_resolving or (self._has_timed_out and not self._hooks.is_connected())

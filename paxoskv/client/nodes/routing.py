@@ -40,7 +40,9 @@ CLOSED: Final = "the client is closed; create a new one with connect()"
 # Once one node has connected, the others get twice as long as it took, within these bounds.
 _GRACE_S_MIN: Final = 0.01
 _GRACE_S_MAX: Final = 0.1
+# A client with fewer calls in flight cannot overload the cluster with hedges, so it ignores a backoff.
 _BACKLOG_CALLS: Final = 4
+# How long connecting waits for the node that `prefer` names.
 _CHOSEN_S: Final = 0.25
 _SUMMARIES: Final = {
     "login": "no node accepted the login",
@@ -70,7 +72,7 @@ class Router:
         self.fence_window = KeyWindow(FENCED_MAX)
         self.hedging = Hedging()
         self.timers = [Deadlines() for _ in self.hedging.delays_s]
-        """By request class, since only similar timeouts can share a timer."""
+        """One `Deadlines` for each request class, since only similar timeouts can share a timer."""
         self.closed = False
         self.has_sent = False
         """Whether any request was sent, which commits the client to the pinned cluster."""
@@ -100,13 +102,13 @@ class Router:
         """The endpoint that `prefer` names. `_chosen` follows its node to a new address."""
         self._leader: Link | None = None
         self._leader_first: list[Link] = []
-        """In Raft mode, this takes the place of `Route.readers`."""
+        """The order of readers in Raft mode, where it replaces `Route.readers`."""
         self._conflict = ""
         """Set permanently if the endpoints turn out to span clusters before the first request."""
         self._has_inherited = False
 
     def inherit(self, parent: "Router") -> None:
-        """In a forked child, before `start`: take over the parent's addresses if it depends on them.
+        """In a forked child, before `start`: copy the parent's discovered addresses, if the parent depends on them.
 
         The endpoints may all be out of date by now. The addresses are valid only for the parent's cluster.
         """
@@ -148,7 +150,7 @@ class Router:
             raise self.unreachable(timeout) from None
         if self._chosen is not None and not self._chosen.usable:
             await self._chosen.first_attempt(min(_CHOSEN_S, timeout))
-        # This lets keys start at their usual coordinators, and exposes mixed endpoints before any write.
+        # The grace period lets keys start at their usual coordinators, and exposes mixed clusters before any write.
         grace = min(max(_GRACE_S_MIN, 2 * (loop.time() - began)), _GRACE_S_MAX, timeout)
         if self._topology.fetch is not None:
             await asyncio.wait([self._topology.fetch], timeout=grace)
@@ -224,7 +226,7 @@ class Router:
         return self._topology.replicas(key)
 
     def has_spare_replica(self, key: bytes) -> bool:
-        """Whether the key's replicas could lose another node. One that the client has never reached counts as up."""
+        """Whether the key's replicas could lose another node. A node that was never reached counts as up."""
         if (replicas := self.replicas(key)) is None:
             return True
         up = [node for node in replicas.nodes if (link := self.link_to(node)) is None or link.usable]
@@ -257,6 +259,21 @@ class Router:
                 return None if each.health.is_slow(is_read) else each
         return None
 
+    def shared_calls_max(self, link: Link, key: bytes, is_read: bool) -> int:
+        """Return up to how many calls in flight every other key would get `link` too, which was picked for `key`.
+
+        It is 0 if the choice depends on the key, or if a slow node must be considered for each call.
+        """
+        if link is not self.pick_sound(key, is_read):
+            return 0
+        if link is self._chosen_for(is_read):
+            return link.calls_max
+        if self.is_sharded or not (route := self.route(key)).preferred:
+            return 0
+        if is_read:
+            return BATCH_CALLS if link is self.pick_reader(route) else 0
+        return link.calls_max
+
     def pick_for_transaction(self, key: bytes, now: float) -> Link | None:
         """Return the best link for a new transaction that takes locks, if it can take one right now."""
         route = self.route(key)
@@ -274,7 +291,7 @@ class Router:
         for link in self._leader_first or route.readers:
             connection = link.connection
             if connection is not None and len(connection.in_flight) < BATCH_CALLS and link.usable:
-                # Spreading gives a slow node its trial calls.
+                # Reads go by hash while the node is slow, so that it gets its trial calls.
                 return None if link.health.is_slow(True) else link
         return None
 
@@ -309,12 +326,16 @@ class Router:
     def _chosen_for(self, is_read: bool) -> Link | None:
         return self._chosen or (None if is_read else self._leader)
 
-    def record_latency(self, link: Link, request_class: int, seconds: float, now: float) -> None:
-        """Add a sample of a small request to the client's estimates, and to the node's if it wants one."""
+    def record_latency(self, link: Link, request_class: int, seconds: float, now: float, replies: int = 1) -> None:
+        """Add a small request's latency, which stands for this many replies, to the estimates that are due."""
         is_read = request_class in (READ, SCAN)
         backoff = self.hedging.backoffs[request_class]
         backoff.record_latency(seconds, now)
-        if backoff.futile_hedges and self.hedging.replies % SAMPLE_EVERY and not link.health.samples[is_read]:
+        if (
+            backoff.futile_hedges
+            and self.hedging.replies % SAMPLE_EVERY >= replies
+            and not link.health.samples[is_read]
+        ):
             return  # Only the backoff wants every sample. One stall would raise the delay with each of its calls.
         # The stalls of a node that calls avoid would raise the delay until they were no longer hedged.
         if not link.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in self.links]):
@@ -345,7 +366,7 @@ class Router:
         return wait_s if in_flight >= _BACKLOG_CALLS else 0.0
 
     def slow_write_s(self) -> float:
-        """Return the time after which a write is overdue. Handshakes tell that before any write has been timed."""
+        """Return the time after which a write is overdue. Handshakes give an estimate before the first write."""
         handshake_s = min([link.handshake_s for link in self.links])
         return max(self.hedging.delays_s[WRITE], handshake_s if handshake_s < math.inf else 0.0)
 

@@ -48,9 +48,9 @@ Reply = tuple[Any, ...]
 _ATTEMPT_S_MIN: Final = 0.2
 _ATTEMPTS_IN_FLIGHT_MAX: Final = 3
 _BARE_QUORUM_PATIENCE_S: Final = 1.0
-# uvloop rounds timers to this, and would spin on a shorter one.
+# The shortest timer. uvloop rounds timers to milliseconds, and would spin on a shorter one.
 _TICK_S: Final = 0.001
-# How long to wait for the copy that executed a write, when another reports only that it did.
+# How long to wait for the copy that executed a write, when another copy reports the execution without its value.
 _VALUE_S: Final = 1.0
 _NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
 
@@ -58,7 +58,7 @@ _NO_RESULTS: Final = "the transaction took effect once, but it was resent and it
 class RetryingRequest:
     """The attempts of one request."""
 
-    # Most calls never change these.
+    # These defaults are class attributes, because most calls never change them.
     _hedge_at = 0.0
     """The earliest time for the next hedge."""
     _has_hedged_in_vain = False
@@ -90,10 +90,12 @@ class RetryingRequest:
         self._backoff = router.hedging.backoffs[request.request_class]
         self._window = router.key_window
         if type(request) is TransactionRequest:
-            # The calls in either window may be waiting for this one's hold.
+            # A transaction with a hold skips the windows, because the calls in them may be waiting for that hold.
             self._window = None if request.has_hold else router.transaction_window
         self._first = b""
         """The first copy's operation id, if the write has one."""
+        self._reported: dict[bytes, bytes] = {}
+        """The settled ids, by key, that were reported together with the first copy."""
         self._attempts: list[Attempt] = []
         self._failover = Failover(router)
         self._waiter: asyncio.Future[None] = loop.create_future()
@@ -103,15 +105,23 @@ class RetryingRequest:
         if not self._waiter.done():
             self._waiter.set_result(None)
 
-    def adopt(self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float) -> Attempt:
-        """Take over a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
+    def adopt(
+        self,
+        link: Link,
+        connection: Connection,
+        identifier: int,
+        first: bytes,
+        sent_at: float,
+        reported: dict[bytes, bytes],
+    ) -> Attempt:
+        """Continue a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
         attempt = Attempt(self.wake, link, connection, sent_at, self._limits(link, self._timeout))
         attempt.identifier = identifier
         if identifier in connection.in_flight:
             connection.in_flight[identifier] = attempt.on_reply
         self._attempts.append(attempt)
         self.last_link, self.sent = link, 1
-        self._first, self._deadline = first, sent_at + self._timeout
+        self._first, self._reported, self._deadline = first, reported, sent_at + self._timeout
         self._is_in_window = not self._is_read
         self.wake()
         return attempt
@@ -177,7 +187,7 @@ class RetryingRequest:
     def _first_link(self, preferred: Link | None) -> Link | None:
         """Return the link for the first attempt, if one can take it right now."""
         link, request = preferred, self._request
-        # Holding takes replicated writes, and the commit will go to the same node.
+        # A read that holds its keys is routed like a write, because its commit must go to the same node.
         if link is None and type(request) is TransactionRequest and (request.has_hold or not request.is_read):
             link = self._router.pick_for_transaction(request.key, self._loop.time())
         if link is None or self._router.closed or not (link.usable and link.is_ready):
@@ -192,10 +202,13 @@ class RetryingRequest:
         request.check_limits(link)
         copy = b""
         if self._first:
-            copy = self._write_copies().resend()
+            # The first node may have failed before it acknowledged the key's settled ids. Their results would then take
+            # the room in the result table that the resends need.
+            copy = self._write_copies().resend() + self._reported.pop(request.key, b"")
         elif not self._is_read and connection.takes_ids and router.write_ids is not None:
             timestamp = self._timestamp or connection.time_ms(now)
-            copy = self._first = router.write_ids.issue(request.key, timestamp)
+            copy = self._first = router.write_ids.issue(timestamp)
+            self._reported = connection.settled.by_key
         router.has_sent = True
         self.last_link, self.sent = link, self.sent + 1
         attempt = Attempt(self.wake, link, connection, now, self._limits(link, self._deadline - now))
@@ -227,9 +240,10 @@ class RetryingRequest:
     def _finish(self, attempt: Attempt) -> Reply:
         """Return or raise the result of the attempt that was executed."""
         router, request, reply = self._router, self._request, attempt.reply
+        status, value = reply[:2]
         self._doubt, self.answered_by = None, attempt.link
-        if self._first and router.write_ids is not None and (self._copies is None or self._copies.may_acknowledge):
-            router.write_ids.acknowledge(request.key, self._first)
+        if self._first and (self._copies is None or self._copies.may_acknowledge):
+            attempt.connection.settle(request.key, self._first)
         # Nodes take turns on a contended key, so a copy may win by chance against one whose queue is moving.
         if attempt is not self._attempts[0] and self._attempts[0].progress_at <= attempt.sent_at:
             self._mark_slow(self._attempts[0].link, self._loop.time())
@@ -242,10 +256,10 @@ class RetryingRequest:
         if is_wanted or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
             self._record_latency(attempt)
         if request.request_class == TRANSACTION:
-            return reply  # Only its decoded value tells which action has failed.
-        if reply[0] >= CONDITION_FAILED:
+            return reply  # The caller decodes the value, which tells whether an action has failed.
+        if status >= CONDITION_FAILED:
             raise self._error_of(reply, attempt.link.address)
-        if is_on_one_key and type(reply[1]) not in answers.TYPES[request.kind]:
+        if is_on_one_key and type(value) not in answers.TYPES[request.kind]:
             name = operations.KIND_NAMES[request.kind]
             raise OutcomeUnknown(f"a node answered the {name} with a value of the wrong type")
         return reply
@@ -407,7 +421,8 @@ class RetryingRequest:
         elif all([attempt.link.health.has_stopped(attempt.connection, now) for attempt in attempts]) or (
             len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and (self._is_stuck(now) or router.hedging.take_token(now))
         ):
-            # While limits are being changed, nodes differ. That error would be definite, but a copy is in flight.
+            # Nodes differ while their limits are being changed. OutOfLimits is a definite error, so it must not be
+            # raised while another copy is in flight.
             with contextlib.suppress(OutOfLimits):
                 self._send(link, now)
 

@@ -171,7 +171,9 @@ class ClientConnection(asyncio.Protocol):
 
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]
-        if kind == wire.SCAN:
+        if kind == wire.SETTLED:
+            self._settle(wire.parse_settled(body))
+        elif kind == wire.SCAN:
             self._scan(validate(body[1:], wire.ScanRequest, "SCAN"))
         elif kind == wire.CALL:
             self._calls.start(validate(body[1:], wire.CallRequest, "CALL"))
@@ -245,8 +247,16 @@ class ClientConnection(asyncio.Protocol):
         else:
             self.close()
 
+    def _settle(self, settled: wire.Settled) -> None:
+        """Keep the client's settled ids. Acknowledging them changes their key, so that needs the write right."""
+        session = self._session
+        if self._dispatcher.policy.check_access(session, Access.USER) is None:
+            pairs = zip(settled.keys, settled.ids, strict=True)
+            allowed = pairs if session.is_admin else [(key, ids) for key, ids in pairs if session.may_write(key)]
+            self._dispatcher.settled.add(allowed, self._dispatcher.now())
+
     def _submit(self, requests: list[wire.Request]) -> None:
-        knows_time = self._dispatcher.knows_time()
+        knows_time, settled = self._dispatcher.knows_time(), self._dispatcher.settled
         now, wall_ms = self._dispatcher.now(), self._dispatcher.wall_ms()
         operations = [
             Operation(
@@ -258,7 +268,7 @@ class ClientConnection(asyncio.Protocol):
                 (self, request),
                 # Fix the expiry now, because the operation may be forwarded.
                 request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms,
-                request.retry,
+                request.retry and settled.attach(request.key, request.retry),
             )
             for request in requests
         ]

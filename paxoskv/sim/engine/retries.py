@@ -15,7 +15,7 @@ from typing import Final
 from paxoskv.core import errors, operations, retry
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.retry import Verdict, WriteCopies, WriteIds
+from paxoskv.core.retry import SettledIds, Verdict, WriteCopies, WriteIds
 from paxoskv.sim.engine.members import Members
 from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
@@ -64,6 +64,8 @@ class RetryingClients:
         self._configuration = configuration
         self._rng = random.Random(f"{configuration.seed} resends")
         self._ids = WriteIds(self._rng.getrandbits(retry.SEED_BITS))
+        self._settled = SettledIds()
+        """Shared by all nodes, so that results are acknowledged as early as possible."""
         self._round_s = 2 * configuration.wire.delay_s_max + configuration.commit_s_max
         self._pending: dict[Operation, tuple[int, _Write]] = {}
         """The copies that a node has received and not answered."""
@@ -77,7 +79,7 @@ class RetryingClients:
         rng, error_ms = self._rng, self._configuration.clock_error_ms
         timestamp = timestamp or max(1, self._members.everybody[node].wall_ms() + rng.randint(-error_ms, error_ms))
         call.ids_used += 1
-        write = _Write(call, self._ids.issue(call.request[1], timestamp))
+        write = _Write(call, self._settled.attach(call.request[1], self._ids.issue(timestamp)))
         self._send(write, node, write.first)
         for _ in range(rng.randrange(_COPIES_MAX)):
             self._timeline.after(self._round_s * rng.choice((1, 4, 20)) * rng.random(), self._hedge, write)
@@ -148,7 +150,7 @@ class RetryingClients:
         write.verdict = verdict
         if verdict is Verdict.DONE:
             if write.copies.may_acknowledge:
-                self._ids.acknowledge(call.request[1], write.first)
+                self._settled.add([(call.request[1], write.first[: retry.ID_BYTES])], self._timeline.now)
             call.finish(result)
         elif verdict is Verdict.UNKNOWN:
             call.finish(_UNKNOWN)

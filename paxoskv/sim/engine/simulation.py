@@ -135,7 +135,7 @@ class Simulation:
         return counts | branch_counts("transactions") if self.configuration.transactions else counts
 
     def _coverage(self, counts_before: dict[str, int]) -> Counter[str]:
-        """Return all coverage counters, including those that are zero. `counts_before` has the counts before this run."""
+        """Return all coverage counters, including those that are zero. `counts_before` is from before this run."""
         marks = self._injector.marks()
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
         marks.update({name: count - counts_before[name] for name, count in self._branch_counts().items()})

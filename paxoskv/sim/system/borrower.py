@@ -123,7 +123,7 @@ class Borrower(KeyOperations):
                     if not lent.send(attempt):
                         attempt = None
                     else:
-                        reply = await self._receive(lent, attempt, ids)
+                        reply = await self._receive(lent, attempt)
             finally:
                 self._ids.append(ids)
             if attempt is None:
@@ -131,7 +131,7 @@ class Borrower(KeyOperations):
             self._marks["loan: call completed" if reply else "loan: call handed over"] += 1
             if reply is None:
                 waiter: asyncio.Future[Answered | RetryingRequest] = loop.create_future()
-                loan.take_over(lent, attempt, waiter)
+                loan.resume(lent, attempt, waiter)
                 outcome = await waiter
                 reply = outcome if isinstance(outcome, tuple) else await outcome.run()
         except (_Interrupt, asyncio.CancelledError) as error:
@@ -145,14 +145,14 @@ class Borrower(KeyOperations):
             raise error_of(reply[0], reply[1], reply[2], "")
         return reply
 
-    async def _receive(self, lent: LentConnection[_Channel], attempt: FirstAttempt, ids: WriteIds) -> Answered | None:
+    async def _receive(self, lent: LentConnection[_Channel], attempt: FirstAttempt) -> Answered | None:
         loop, channel = asyncio.get_running_loop(), lent.channel
 
         def read() -> None:
             # The loan may end during `receive`, but only `receive` can tell who has the attempt.
             woken, self._woken = self._woken, None
             try:
-                outcome: Answered | _Interrupt | None = lent.receive(ids, loop.time())
+                outcome: Answered | _Interrupt | None = lent.receive(loop.time())
             except _Interrupt as interrupt:
                 assert self._loan is not None
                 self._loan.is_interrupted, outcome = True, interrupt

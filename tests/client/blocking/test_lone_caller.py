@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 from dataclasses import dataclass
+from unittest import mock
 
 import pytest
 from click.testing import CliRunner
@@ -265,7 +266,7 @@ def test_ctrl_c_at_any_line_leaves_the_client_exact(access, key, steady, monkeyp
     monkeypatch.setattr(caller, "LONE_CALLS", 10**9 if path == "queued" else 0)
     monkeypatch.setattr("paxoskv.client.nodes.link._BACKOFF_S_MAX", 0.002)
     if path == "handed over":
-        monkeypatch.setattr(loan.LentConnection, "_settle", lambda *_: None)
+        monkeypatch.setattr(loan.LentConnection, "_complete", lambda *_: None)
     with access.connect() as kv:
         for step in itertools.count():
             own = key + b"%d" % step
@@ -345,9 +346,9 @@ def test_a_reply_that_the_borrower_reads_after_the_loop_took_over_is_not_its_res
         lent = borrow(kv, key)._lent[router.links[0]]
         recv = lent.channel.recv
         lent.channel.recv = lambda size: (recv(size), kv.status())[0]
-        assert kv.incr(key).value == 1
-        assert not kv._caller._ids[0]._unsent, "the write was sent twice, so it must not be acknowledged"
-        assert not router.write_ids._unsent
+        with mock.patch("paxoskv.client.nodes.settled.SettledReport.add") as settle:
+            assert kv.incr(key).value == 1
+        assert not settle.called, "the write was sent twice, so it must not be acknowledged"
         assert_nothing_is_held(kv)
 
 

@@ -393,7 +393,7 @@ kv = paxoskv.connect(sys.argv[1], timeout=30)
 
 async def work():
     async with kv, kv.lock("preloaded/lock"):
-        print(kv._router.write_ids.issue(b"key", 0).hex(), (await kv.get("preloaded/lock")).value.decode(), flush=True)
+        print(kv._router.write_ids.issue(0).hex(), (await kv.get("preloaded/lock")).value.decode(), flush=True)
 
 workers = [multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(work())) for _ in range(2)]
 for worker in workers:

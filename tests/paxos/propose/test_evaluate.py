@@ -39,7 +39,7 @@ def test_the_shortcut_for_a_single_write_agrees_with_a_draft(seed):
     version, register, retry = ballots.make_ballot(1, 1) << ballots.STEP_BITS, registers.beginning(0), b""
     for _ in range(200):
         context.wall_ms += rng.choice((0, 1, 5, 100_000))
-        retry = rng.choice((b"", retry, ids.issue(b"k", context.wall_ms)))
+        retry = rng.choice((b"", retry, ids.issue(context.wall_ms)))
         kind, argument = rng.choice(
             ((operations.PUT, b"7"), (operations.APPEND, b"x"), (operations.INCR, 2), (operations.DELETE, None))
         )

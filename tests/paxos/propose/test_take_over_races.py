@@ -68,7 +68,7 @@ def resend_through_a_node_that_has_only_the_floor():
     for nodes in (ABC, (2, 1, 3), ABC):
         cluster.put(nodes, b"", OTHER)
         cluster.run_among(seconds=0.02)
-    first_copy = WriteIds(1).issue(KEY, NOW_MS)
+    first_copy = WriteIds(1).issue(NOW_MS)
     cluster.submit(1, written := append(cluster, b"once", retry=first_copy))
     cluster.run_among((1, 2), until=lambda: written.done)
     assert cluster.result(written).status == OK

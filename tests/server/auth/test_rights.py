@@ -73,7 +73,7 @@ def test_every_frame_that_reveals_or_changes_state_needs_a_login(connect):
     for frame in ((wire.FAULT, 1, "disk-stall", False), (wire.COMMAND, 1, "raft-transfer", 1)):
         assert "authentication required" in anonymous.ask(*frame)[2]
         assert "admin right" in connect("both").ask(*frame)[2]
-    checked = {wire.SCAN, wire.STATUS, wire.FAULT, wire.COMMAND, wire.REQUESTS, wire.CALL}
+    checked = {wire.SCAN, wire.STATUS, wire.FAULT, wire.COMMAND, wire.REQUESTS, wire.CALL, wire.SETTLED}
     for kind in set(range(32)) - checked - {wire.HELLO, wire.PING, wire.CANCEL}:
         assert "unknown" in connect().ask(kind, 1)[1]
 
@@ -146,11 +146,24 @@ def test_scans_and_cursors_show_only_readable_keys(connect):
 def test_a_reused_write_id_reveals_no_value_without_the_read_right(connect):
     both, writer = connect("both"), connect("writer")
     both.run(op.PUT, b"a/retry", b"secret")
-    first = retry.WriteIds(secrets.randbits(64)).issue(b"a/retry", time.time_ns() // 1_000_000)
+    first = retry.WriteIds(secrets.randbits(64)).issue(time.time_ns() // 1_000_000)
     original = both.run(op.SWAP, b"a/retry", b"new", retry=first)
     resent = writer.run(op.PUT, b"a/retry", b"new", retry=first[:-1] + b"\x01")
     assert (original.value, resent.value, resent.version) == (b"secret", None, original.version)
     assert both.run(op.PUT, b"a/retry", b"", retry=b"short").status == errors.BadRequest.status
+
+
+@pytest.mark.parametrize(("name", "is_kept"), [(None, False), ("reader", False), ("writer", True), ("root", True)])
+def test_settling_an_id_needs_the_write_right(connect, served, name, is_kept):
+    connection, copy = connect(name), bytes(retry.HEADER_BYTES)
+    connection.send(wire.SETTLED, [b"a/settled"], [bytes(retry.ID_BYTES)])
+    connection.ask(wire.PING, 1)
+    assert (served[0].dispatcher.settled.attach(b"a/settled", copy) != copy) == is_kept
+
+
+@pytest.mark.parametrize("sizes", [[], [0], [17], [16, 16], [16 * 513]], ids=str)
+def test_malformed_ids_never_reach_the_write_of_another_client(connect, sizes):
+    assert "malformed SETTLED" in connect("writer").ask(wire.SETTLED, [b"a/k"], [*map(bytes, sizes)])[1]
 
 
 def test_changes_apply_to_open_connections(connect):

@@ -26,7 +26,7 @@ def run(connection, *actions, retry=b"", **fields):
 
 
 def new_id(key):
-    return retry.WriteIds(secrets.randbits(64)).issue(key, time.time_ns() // 1_000_000)
+    return retry.WriteIds(secrets.randbits(64)).issue(time.time_ns() // 1_000_000)
 
 
 def test_every_action_needs_its_rights(connect):

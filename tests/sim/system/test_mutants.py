@@ -126,7 +126,7 @@ async def wait_for_ever(self, connection):
 
 
 def hand_in_as_unsent(self, first_attempts):
-    if (attempt := self._claim()) is not None:
+    if (attempt := self._take_unanswered()) is not None:
         first_attempts.adopt(attempt)
         self.connection.in_flight.pop(attempt.identifier)(UNSENT, b"", 0)
 
