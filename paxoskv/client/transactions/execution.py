@@ -1,9 +1,8 @@
 """Sends a transaction's actions, and turns the answer into results or an error."""
 
 import asyncio
-import contextlib
 import functools
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -74,7 +73,8 @@ async def execute(
         return []
     actions, deadline = list(actions), loop.time() + timeout
     # A hold has had its turn.
-    async with _taking_turns(client, fences.values() if hold is None else (), timeout):
+    turns = await _take_turns(client, fences.values(), timeout) if fences and hold is None else ()
+    try:
         while True:
             for position, fence in fences.items():
                 fence.check_owner(client)
@@ -83,24 +83,37 @@ async def execute(
             # A last-moment attempt would turn a definite failure into an unknown outcome.
             seconds = max(deadline - loop.time(), timeout / 4) if fences else timeout
             try:
-                return (await _send(client, request, None if hold is None else hold.link, seconds))[0].results
+                return (await _send(client, loop, request, None if hold is None else hold.link, seconds))[0].results
             except ConditionFailed as conflict:
                 if conflict.action is None or conflict.action not in fences:
                     raise
                 failed, value = conflict.action, conflict.value
             await _wait_for_renewal(fences[failed], actions[failed].condition, value, deadline)
+    finally:
+        _end_turns(client, turns)
 
 
-@contextlib.asynccontextmanager
-async def _taking_turns(client: Owner, fences: Iterable[Fence], timeout: float) -> AsyncIterator[None]:
-    """Keep a backlog of transactions in the client, where it cannot delay the renewal of the lock that they check."""
+async def _take_turns(client: Owner, fences: Collection[Fence], timeout: float) -> list[bytes]:
+    """Take a place in the window of each fence's key, and return the keys for `_end_turns`.
+
+    A backlog of transactions thus stays in the client, where it cannot delay the renewal of the lock that they check.
+    """
     window = client._router.fence_window
-    with contextlib.ExitStack() as places:
+    taken: list[bytes] = []
+    try:
         for key in sorted({fence.tenure.key for fence in fences}):
             if not window.try_acquire(key):
                 await window.wait(key, timeout)
-            places.callback(window.release, key)
-        yield
+            taken.append(key)
+    except BaseException:
+        _end_turns(client, taken)
+        raise
+    return taken
+
+
+def _end_turns(client: Owner, keys: Sequence[bytes]) -> None:
+    for key in reversed(keys):
+        client._router.fence_window.release(key)
 
 
 async def _wait_for_renewal(fence: Fence, failed: bytes | int | None, value: bytes | None, deadline: float) -> None:
@@ -120,7 +133,7 @@ async def begin_hold(
     client: Owner,
     keys: Collection[bytes],
     reads: Collection[bytes],
-    fences: Iterable[Fence],
+    fences: Collection[Fence],
     timeout: float,
     only_if_needed: bool,
     hold_ms: int,
@@ -129,14 +142,17 @@ async def begin_hold(
 
     With `only_if_needed`, there is no hold if the node could read the keys without locks.
     """
-    client._start()
+    loop = client._start()
     client._router.check_open()
     number = 1 + current_machine().rng.getrandbits(62)
     actions = [Action(GET if key in reads else CHECK, key) for key in keys]
     is_longer = hold_ms > HOLD_MS_MIN and client._router.has_feature(features.TRANSACTION_GROUPS)
     request = Request(actions, True, number, True, only_if_needed, hold_ms if is_longer else 0)
-    async with _taking_turns(client, fences, timeout):
-        answer, link = await _send(client, request, None, timeout)
+    turns = await _take_turns(client, fences, timeout) if fences else ()
+    try:
+        answer, link = await _send(client, loop, request, None, timeout)
+    finally:
+        _end_turns(client, turns)
     entries = {key: entry_of(result) for key, result in zip(keys, answer.results, strict=True) if key in reads}
     return Hold(number, request.keys(), link) if answer.is_held else None, entries
 
@@ -155,13 +171,16 @@ def _release_unused_hold(request: Request, link: Link, status: int, encoded: Any
         release_hold(Hold(request.hold, request.keys(), link))
 
 
-async def _send(client: Owner, request: Request, link: Link | None, timeout: float) -> tuple[Answer, Link]:
+async def _send(
+    client: Owner, loop: asyncio.AbstractEventLoop, request: Request, link: Link | None, timeout: float
+) -> tuple[Answer, Link]:
     """Try `link` first. Returns the answer, and the link that has delivered it."""
-    check_counts(len(request.keys()), len(request.actions))
+    if len(request.actions) > KEYS_MAX:
+        check_counts(len(request.keys()), len(request.actions))
     carried = TransactionRequest(request)
     if request.begins_hold:
         carried.on_late_reply = functools.partial(_release_unused_hold, request)
-    call = RetryingRequest(client._router, client._start(), carried, timeout)
+    call = RetryingRequest(client._router, loop, carried, timeout)
     with Report(client._on_call, "transaction", carried.key) as report:
         report.request = call
         status, encoded, *_ = await call.run(link)

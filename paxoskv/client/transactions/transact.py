@@ -121,7 +121,7 @@ class Transact:
         return None
 
     def _may_fit(self, keys: Set[bytes]) -> bool:
-        return not any([keys >= each for each in self._oversized if each])
+        return not self._oversized or not any([keys >= each for each in self._oversized if each])
 
     async def _read_separately(self, entries: dict[bytes, Entry]) -> None:
         """Add the declared keys, which a plain function could not wait for, as far as a commit could check them."""
@@ -138,7 +138,7 @@ class Transact:
     def check_result(self, result: object) -> None:
         """Raise BadRequest if the function has returned without doing its work."""
         # The result tells more than the function, which may be wrapped. One that did its work may return a generator.
-        is_generator = isinstance(result, GeneratorType | AsyncGeneratorType) and result.__name__ != "<genexpr>"
+        is_generator = isinstance(result, (GeneratorType, AsyncGeneratorType)) and result.__name__ != "<genexpr>"
         if is_generator and not self._workspace.keys:
             raise BadRequest("the function of transact is a generator, so its body has not run; use return, not yield")
         if self._direct_writes.refusal:  # The function has caught the error, or a bulk call has returned it.

@@ -7,7 +7,7 @@ from paxoskv.client.results import Entry
 from paxoskv.client.transactions.execution import check_counts
 from paxoskv.core.errors import BadRequest
 from paxoskv.core.operations import DELETE, KEEP, PUT
-from paxoskv.core.transaction import Action
+from paxoskv.core.transaction import KEYS_MAX, Action
 
 
 class Workspace:
@@ -61,7 +61,8 @@ class Workspace:
     def _check(self, key: bytes) -> None:
         if not self.is_open:
             raise BadRequest("this transaction has ended; use it only until its function returns")
-        check_counts(len(self.keys) + (key not in self.keys), 0)
+        if len(self.keys) >= KEYS_MAX:
+            check_counts(len(self.keys) + (key not in self.keys), 0)
 
 
 class _Writes:
@@ -121,15 +122,16 @@ class Transaction(_Writes):
         Raises:
             BadRequest: A plain function of the asyncio client asked for a key that is not in `keys`.
         """
+        name = bytes_of(key, "key")
         if self._is_awaited:
-            return self._get(bytes_of(key, "key"))
-        return BlockingTransaction(self._workspace, _refuse_read).get(key)  # type: ignore[return-value]
+            return self._get(name)
+        if self._workspace.needs_read(name):
+            raise BadRequest(
+                f"a plain function cannot wait for key {key_text(name)}; list it in keys, or use async def"
+            )
+        return self._workspace.value_of(name)  # type: ignore[return-value]
 
     async def _get(self, key: bytes) -> bytes | None:
         if self._workspace.needs_read(key):
             self._workspace.record_read(key, await self._read(key))
         return self._workspace.value_of(key)
-
-
-def _refuse_read(key: bytes) -> Entry:
-    raise BadRequest(f"a plain function cannot wait for key {key_text(key)}; list it in keys, or use async def")

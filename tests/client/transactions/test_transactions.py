@@ -11,6 +11,7 @@ from sim.system import scripted
 
 import paxoskv
 from paxoskv import BadRequest, ConditionFailed, LockNotHeld
+from paxoskv.client.fence import fence_of_lock
 from paxoskv.client.nodes.connection import LOST, Connection
 from paxoskv.core import operations, transaction
 
@@ -530,3 +531,20 @@ MUTANTS = [
 def test_a_mutant_is_caught(where, old, new, test):
     with planted(Mutant(old, "", where, old, new)), pytest.raises(AssertionError, match=r"assert [\[(]?.* == "):
         test()
+
+
+def test_a_commit_that_is_cancelled_while_waiting_for_its_second_fence_frees_the_first():
+    async def script(stage, kv):
+        window = kv._router.fence_window
+        async with kv.lock("a") as first, kv.lock("b") as second:
+            _, later_key = sorted([fence_of_lock(lock).tenure.key for lock in (first, second)])
+            while window.try_acquire(later_key):
+                pass
+            commit = asyncio.ensure_future(kv.atomic().check_lock(first).check_lock(second).put("k", "1").commit())
+            await asyncio.sleep(0.1)
+            assert len(window._counts) == 2
+            commit.cancel()
+            await asyncio.wait([commit])
+            assert list(window._counts) == [later_key]
+
+    scripted.run(script)
