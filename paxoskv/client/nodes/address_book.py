@@ -1,8 +1,9 @@
 """What the nodes have reported about the members' client addresses.
 
-A report is the map that belongs to one handshake. A report of a later map epoch replaces all earlier ones. Within an
-epoch, a node's report of its own address overrides what was said before. Other nodes hear of a new address at different
-times, so their later reports only add addresses, and count only while their connections last.
+A *report* holds the addresses from the cluster map of one node, and belongs to one handshake of that node. A report of
+a later map epoch replaces all earlier ones. Within an epoch, a node's report of its own address overrides earlier
+reports. Other nodes hear of a new address at different times, so their later reports only add addresses, and count only
+while their connections last.
 """
 
 import contextlib
@@ -27,16 +28,17 @@ class AddressBook:
     def __init__(self) -> None:
         self._epoch = -1
         self._reports: dict[NodeHello, _Report] = {}
-        """Oldest first: the current reports, and each node's latest."""
+        """The reports of the handshakes in `_current`, and each node's latest report. The oldest comes first."""
         self._current: frozenset[NodeHello] = frozenset()
-        """The handshakes of the open connections. If none of them has a report, the last ones that had."""
+        """The open connections' handshakes that have a report. If there are none, the previous set stays, so that an
+        outage does not make the client forget addresses."""
 
     def has_news(self, hello: NodeHello) -> bool:
-        """Whether the map of the node that sent this is worth fetching."""
+        """Whether the sender of `hello` has a map that is worth fetching: one that is neither outdated nor known."""
         return hello.map_epoch >= self._epoch and self._find(hello) is None
 
     def record_map(self, hello: NodeHello, cluster_map: ClusterMap) -> None:
-        """Take a node's map as the report for its handshake, unless it is of an earlier epoch."""
+        """Store a node's map as the report for its handshake, unless the map is of an earlier epoch."""
         if cluster_map.epoch > self._epoch:
             self._epoch, self._reports = cluster_map.epoch, {}
         if cluster_map.epoch == self._epoch:
@@ -49,7 +51,10 @@ class AddressBook:
             self._current |= {hello}
 
     def record_hellos(self, hellos: list[NodeHello]) -> None:
-        """Take the handshakes of all open connections. A new one shares any known report that fits it."""
+        """Record the handshakes of all open connections, and drop the reports that no longer count.
+
+        A new handshake shares a known report with the same epoch and address digest, which saves fetching a map.
+        """
         found = {hello: report for hello in hellos if (report := self._find(hello)) is not None}
         self._current = frozenset(found) or self._current
         reports = self._reports | found
@@ -59,7 +64,7 @@ class AddressBook:
         }
 
     def advertised_by(self, hello: NodeHello) -> set[Address] | None:
-        """Return the own addresses of the node that sent this, or None if its report is unknown."""
+        """Return the addresses that the sender of `hello` reports for itself, or None if its report is unknown."""
         report = self._find(hello)
         return None if report is None else set(report.addresses.get(hello.node, ()))
 

@@ -51,7 +51,7 @@ def explain(error: OSError) -> str:
     if isinstance(error, socket.gaierror):
         return f"the host's name cannot be resolved ({error.strerror})"
     if error.errno:
-        # asyncio replaces strerror with its own message.
+        # Look up the system's text for the error, because asyncio replaces `strerror` with its own message.
         return os.strerror(error.errno)
     # For a host with several addresses, asyncio reports the error numbers only in the message.
     numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))

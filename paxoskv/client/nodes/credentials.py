@@ -19,7 +19,7 @@ Tls = bool | str | os.PathLike[str] | ssl.SSLContext | None
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The default is plain text without a login."""
+    """A client's TLS settings and login. The default is plain text without a login."""
 
     tls: ssl.SSLContext | CaFile | None = None
     user: str = ""
@@ -27,7 +27,10 @@ class Credentials:
 
     @classmethod
     def resolve(cls, tls: Tls = None, user: str | None = None, password: str | None = None) -> "Credentials":
-        """Fill in what is None from the environment. Raises BadRequest, or ConfigurationError for a bad CA file."""
+        """Build credentials, and take each argument that is None from the environment.
+
+        Raises BadRequest, or ConfigurationError for a bad CA file.
+        """
         if tls is None:
             tls = os.environ.get(CA_VARIABLE) or False
         if user is None:

@@ -12,12 +12,12 @@ from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError, ProtocolEr
 from paxoskv.wire import client as wire
 from paxoskv.wire.security.tls_stream import TlsStream
 
-# A node hashes passwords one at a time, so a login may have to queue.
+# The timeout of a login. It is long because a node hashes passwords one at a time, so a login may have to queue.
 _LOGIN_S: Final = 10.0
 
 
 class _TlsStream(TlsStream, ReceivingProtocol):
-    """Unlike asyncio's TLS transport, this lets a borrower of the connection use its session."""
+    """A TLS transport whose session, unlike asyncio's, a blocking caller can borrow (see `blocking.loan`)."""
 
 
 async def open_connection(
@@ -65,7 +65,7 @@ async def open_connection(
             raise
         if failure:
             if not stream.has_received:
-                # A proxy or a published port does this when nothing is behind it.
+                # Closing without a byte is no TLS problem: a proxy or a published port does so when its node is down.
                 raise ConnectionFailed(f"{address}: {failure}")
             raise ConnectionFailed(f"{address}: TLS failed: {failure.removeprefix('TLS failed: ')}", "tls")
         extend_limit()
@@ -117,7 +117,7 @@ async def _log_in(connection: Connection, credentials: Credentials) -> None:
         if isinstance(error, TimeoutError):
             raise NoAnswer(f"{connection.address}: the login timed out") from None
         if isinstance(error, PaxosKVError) and error.retryable:
-            # A node reports a lockout as Overloaded.
+            # Overloaded counts as a login problem, because that is how a node reports a lockout after failed logins.
             cause = "login" if isinstance(error, Overloaded) else cause_of(error)
             raise ConnectionFailed(str(error), cause) from None
         raise

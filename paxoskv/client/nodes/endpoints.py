@@ -11,7 +11,7 @@ ENDPOINTS_VARIABLE: Final = "PAXOSKV_ENDPOINTS"
 
 
 def given_or_configured(endpoints: str | Iterable[str] | None) -> str | Iterable[str]:
-    """Return the endpoints, or for None those in the environment. Raises BadRequest."""
+    """Return `endpoints`, or the environment's endpoints if it is None. Raises BadRequest if neither is set."""
     if endpoints is None and not (endpoints := os.environ.get(ENDPOINTS_VARIABLE, "").strip()):
         raise BadRequest(f"give the endpoints, such as '127.0.0.1:7401', or set {ENDPOINTS_VARIABLE}")
     return endpoints

@@ -12,8 +12,8 @@
 
 Transactions leave a SLOW node later than plain writes do (see `keeps_transactions`).
 Reads and writes are SLOW separately, since a node with a hung disk still serves reads. Hedges away from a SLOW node
-that answers no such call need no budget. The longer a node stays SILENT, the more the client does. Each of these times
-is extended by the slack of a transfer that was under way (see `probes`).
+that answers no such call need no budget. The longer a node stays SILENT, the more the client does. The first two times
+below are extended by the slack of a transfer that was under way (see `Probes.slack_s`).
 
 | After | Action |
 | --- | --- |
@@ -39,21 +39,23 @@ _UNANSWERED_CHECKS: Final = 2
 _STALLED_S: Final = 0.3
 _SILENCE_S_MAX: Final = 10.0
 _BACKLOG_S: Final = 0.5
-# Contact is broken if two checks are this far apart, or if the node is quiet for longer than the probes allow.
+# Contact (see `Health.has_contact`) is broken if two checks are over _GAP_S apart, which shows a pause of this process,
+# or if the node sends nothing for _QUIET_S_MAX, which is longer than the longest interval between probes.
 _GAP_S: Final = 1.0
 _QUIET_S_MAX: Final = 2.5
 # A node is slow after this many consecutive samples above _SLOW_TIMES * baseline + _SLOW_S.
 _SLOW_ANSWERS: Final = 3
 _SLOW_TIMES: Final = 3.0
 _SLOW_S: Final = 0.005
-# An idle node's latest sample stands for it this long.
+# Maximum age of an idle node's last latency sample that `judge_turn` still uses as a baseline for the busy node.
 _TURN_S_MAX: Final = 60.0
-# Contended transactions are several times slower while clients disagree on a node, as they do after a short stall.
+# The time for which transactions stay on a node that plain writes have found SLOW. Clients disagree on the node after a
+# short stall, and contended transactions are several times slower while they run on different nodes.
 _TRANSACTIONS_STAY_S: Final = 1.0
 
 
 class State(enum.IntEnum):
-    """See the module's table. Calls prefer the lowest."""
+    """A node's state, as the module's table defines it. Calls prefer the node with the lowest value."""
 
     UP = 0
     SLOW = 1
@@ -63,7 +65,7 @@ class State(enum.IntEnum):
 
 
 class _Speed:
-    """How one node serves reads, or writes."""
+    """One node's latency samples and probation, either for reads or for writes."""
 
     __slots__ = ("best_s", "is_on_trial", "last_at", "last_s", "probation", "slow_answers")
 
@@ -93,19 +95,21 @@ class Health:
         self._on_silent = on_silent
         self._on_stalled = on_stalled
         self._speeds = (_Speed(), _Speed())
-        """Indexed by `is_read`."""
+        """The node's speed for writes and for reads, indexed by `is_read`."""
         self._is_backlogged = False
         self._checks = 0
-        """Checks since the latest byte, probe or change of state. Unlike seconds, a pause of this process adds none."""
+        """The number of checks since the latest byte, probe or change of state. Silence is counted in checks and not in
+        seconds, so that a pause of this process is not blamed on the node."""
         self._probe_after = 1
         self._is_probed = False
         self._watched_at = self._silent_at = 0.0
         self._machine = Machine()
         self._checked_at = self._gap_at = self._contact_until = -math.inf
-        """These three are in the machine's monotonic time, which any thread may read."""
+        """The latest check, the latest break in contact, and when contact expires. They are in the machine's monotonic
+        time and not the event loop's, because any thread may ask `has_contact`."""
         group.append(self)
 
-    # The state. Any thread may read it.
+    # The node's state. Any thread may read it.
 
     def state(self, connection: Connection | None, is_read: bool) -> State:
         """Return the state of the node, given its current connection."""
@@ -126,12 +130,12 @@ class Health:
         return self._speeds[is_read].is_on_trial
 
     def keeps_transactions(self, connection: Connection | None, now: float) -> bool:
-        """Whether only plain writes have found the node SLOW, a moment ago, and it has answered since."""
+        """Whether transactions stay on the node: only plain writes have just found it SLOW, and it still answers."""
         until = self.keeps_transactions_until
         return now < until and connection is not None and connection.answered_at > until - _TRANSACTIONS_STAY_S
 
     def is_stuck(self, is_read: bool, since: float) -> bool:
-        """Whether the node is SLOW, and has given no call of this class its result since then.
+        """Whether the node is SLOW for reads or writes, and has completed no such call after the time `since`.
 
         Such a node may still answer probes, as when it is cut off from its peers. An overloaded one would answer calls.
         """
@@ -141,7 +145,7 @@ class Health:
     def has_contact(self) -> bool:
         """Whether this process and the node have both been running and in touch, so that no reply can be overdue.
 
-        It is known only while calls are pending.
+        Contact is known only while calls are pending, because an idle connection is not checked.
         """
         connection = self.watched
         if connection is None or connection.closed or connection.is_silent or connection.leaving:
@@ -157,7 +161,8 @@ class Health:
         self.watched, self._watched_at, self._machine = connection, connection.loop.time(), current_machine()
         self._checks, self._is_backlogged, connection.heard = 0, False, False
         now = self._checked_at = self._machine.monotonic()
-        if now > self._gap_at + _GAP_S / 2:  # Otherwise the overdue replies may not have reached their callers yet.
+        # Grant no contact right after a gap, because the overdue replies may not have reached their callers yet.
+        if now > self._gap_at + _GAP_S / 2:
             self._contact_until = now + _GAP_S
         connection.loop.call_later(CHECK_S, self._check, connection)
 
@@ -174,7 +179,7 @@ class Health:
         self._on_silent()
 
     def has_stopped(self, connection: Connection, now: float) -> bool:
-        """Whether the node has been SILENT for longer than a hiccup."""
+        """Whether the node has been SILENT for a whole check interval, beyond the slack of any transfer."""
         return connection.is_silent and now - self._silent_at >= CHECK_S + _slack_s(connection)
 
     def quiet_s(self, connection: Connection) -> float:
@@ -223,7 +228,7 @@ class Health:
             connection.probe()
 
     def _record_contact(self, connection: Connection) -> None:
-        """After a gap, contact returns only when there has been time to handle the overdue replies."""
+        """Extend contact, or record a gap. After a gap, contact returns only once overdue replies have had time."""
         now, is_quiet = self._machine.monotonic(), connection.loop.time() > connection.heard_at + _QUIET_S_MAX
         if now > self._checked_at + _GAP_S or connection.is_silent or is_quiet:
             self._gap_at = now
@@ -234,20 +239,24 @@ class Health:
     # Slowness.
 
     def record_latency(self, is_read: bool, seconds: float, is_chosen: bool) -> None:
-        """Record a sample. The leader or the user's choice, `is_chosen`, is not given up for its latency alone."""
+        """Record a latency sample, and compare it with the latest sample of the fastest other node.
+
+        `is_chosen` marks the leader or the user's choice, which does not become SLOW for its latency alone.
+        """
         others = [last_s for each in self._group if each is not self and (last_s := each._speeds[is_read].last_s)]
         self._judge(is_read, seconds, math.inf if is_chosen else min(others, default=seconds))
 
     def record_turn(self, is_read: bool, seconds: float, now: float) -> None:
-        """Record a sample of a node that gets all the calls while the others idle, as a preferred node does."""
+        """Record a latency sample from the node's *turn*: a time in which it gets all calls, as the preferred node."""
         speed = self._speeds[is_read]
         speed.last_s, speed.last_at = seconds, now
 
     def judge_turn(self, is_read: bool, now: float, has_successor: bool) -> None:
-        """Compare the latest sample with those that the other nodes gave in their turns. An idle node is always fast.
+        """Compare the node's latest sample with those that the other nodes gave while they got all the calls.
 
-        If none has had a turn lately, a node that is far slower than its own best becomes SLOW, which gives the next
-        one a turn under the same load. If the load was the cause, the first trial brings the calls back, and they stay.
+        Only those samples are comparable, because an idle node is always fast. If no other node has had such a turn
+        lately, a node that is far slower than its own best becomes SLOW, which gives the next node a turn under the
+        same load. If the load was the cause, the first trial call brings the calls back, and they stay.
         """
         others = [each._speeds[is_read] for each in self._group if each is not self and not each.is_slow(is_read)]
         others_s = max([other.last_s for other in others if now < other.last_at + _TURN_S_MAX], default=0.0)
@@ -262,7 +271,7 @@ class Health:
         speed.slow_answers = speed.slow_answers + 1 if is_slow else 0
 
     def record_answer(self, is_read: bool, now: float) -> None:
-        """Record that the node has answered before any hedge did. That ends SLOW if it is steady and fast."""
+        """Record that the node has answered before any hedge did. A node that is steady and fast stops being SLOW."""
         speed = self._speeds[is_read]
         if speed.is_on_trial:
             # A transaction or a large call has served as the trial, and its latency is not comparable.

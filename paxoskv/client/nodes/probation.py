@@ -17,11 +17,11 @@ from paxoskv.client.nodes.probes import Probe
 
 _PERIOD_S_MIN: Final = 0.25
 _PERIOD_S_MAX: Final = 16.0
-# A node that becomes SLOW within this time of the client's return has relapsed.
+# A node that becomes SLOW within this time after its probation has relapsed, which doubles its next period.
 _RELAPSE_S: Final = 2.0
 _PROBE_INTERVAL_S: Final = 0.02
 _ROUND_TRIPS: Final = 16
-# The first trial call and the later ones are due at multiples of these times.
+# Trial calls are due when the node's clock shows a multiple of these intervals, so that all clients return together.
 _FIRST_TRIAL_MS: Final = 250
 _LATER_TRIAL_MS: Final = 500
 
@@ -36,7 +36,8 @@ class Probation:
         self._steady_since = self._ended_at = -math.inf
         self._probe: Probe | None = None
         self._round_trips_s: deque[float] = deque(maxlen=_ROUND_TRIPS)
-        """Round-trip times of the last probes. A path that has become longer for good is steady too."""
+        """Round-trip times of the last probes, whose minimum is the baseline for a stall. Older times are dropped, so
+        that a path that has become longer for good counts as steady again."""
 
     def begin(self, now: float) -> None:
         """Record that the node has become SLOW, unless it already is."""
@@ -47,7 +48,7 @@ class Probation:
         self.is_active, self._steady_since, self._probe, self._trial_at = True, now, None, now
 
     def record_stall(self, until: float) -> None:
-        """Start the period again, because the node was unresponsive until this time."""
+        """Restart the period that must pass without a stall, because the node was unresponsive up to `until`."""
         self._steady_since = max(self._steady_since, until)
 
     def record_prompt_answer(self, now: float) -> None:
@@ -56,9 +57,10 @@ class Probation:
             self.is_active, self._ended_at = False, now
 
     def take_trial(self, connection: Connection, late_s: float) -> bool:
-        """Return True if a trial call is due. Until then, probe: an answer that is `late_s` overdue is a stall.
+        """Return True if a trial call is due. Until then, probe the node; an answer `late_s` overdue is a stall.
 
-        Each call that avoids the node asks this, so an idle client sends nothing, and probes never outnumber calls.
+        Calls that avoid the node drive this method, and no timer does. So an idle client sends nothing, and probes
+        never outnumber calls.
         """
         now = connection.loop.time()
         self._observe(connection, late_s, now)
@@ -66,7 +68,7 @@ class Probation:
             self._trial_at = _next_multiple(connection, self._steady_since + self._period_s, _FIRST_TRIAL_MS)
         if now < self._trial_at:
             return False
-        # The margin keeps a corrected estimate of the time from repeating this trial.
+        # Skip _PROBE_INTERVAL_S ahead, so that a corrected estimate of the node's clock does not repeat this trial.
         self._trial_at = _next_multiple(connection, now + _PROBE_INTERVAL_S, _LATER_TRIAL_MS)
         return True
 
@@ -75,7 +77,7 @@ class Probation:
         return now >= self._steady_since + self._period_s
 
     def _observe(self, connection: Connection, late_s: float, now: float) -> None:
-        """Judge the last probe, and send the next when it is due."""
+        """Record a stall if the last probe's answer is late, and send the next probe when it is due."""
         probe, round_trips_s = self._probe, self._round_trips_s
         if not round_trips_s:
             round_trips_s.append(connection.probes.round_trip_s)

@@ -28,7 +28,7 @@ class Probe:
         self.is_replicating = False
         """Whether the node has said that it is still exchanging large messages with its peers."""
         self.moved_at: dict[bytes, float] = {}
-        """For each key that it asks about: when its queue last moved, or minus infinity if there is none."""
+        """For each key that the probe asks about: when the key's queue last moved, or minus infinity without one."""
 
 
 class Probes:
@@ -37,9 +37,9 @@ class Probes:
     def __init__(self) -> None:
         self.unanswered: deque[Probe] = deque()
         self.round_trip_s = 0.0
-        """The shortest round trip, starting with the handshake's."""
+        """The connection's shortest round-trip time so far, from the handshake or a probe."""
         self._replicating_since = self._replicating_at = -math.inf
-        """The first and the latest of the recent answers that have reported transfers to peers."""
+        """The start and end of the latest period in which the node's answers have reported transfers to its peers."""
 
     def record_answer(
         self, identifier: object, idle_ms: Sequence[int | None], now: float, is_replicating: bool = False
@@ -57,7 +57,8 @@ class Probes:
             if probe.sent_at > self._replicating_at + SLACK_S_MAX:
                 self._replicating_since = probe.sent_at
             self._replicating_at = now
-        elif probe.moved_at:  # Only a probe with keys is told about transfers, so only its answer can end them.
+        # A node reports transfers only to a probe with keys, so no other answer shows that they have ended.
+        elif probe.moved_at:
             self._replicating_since = self._replicating_at = -math.inf
         self.round_trip_s = min(self.round_trip_s, now - probe.sent_at)
         for key, idle in zip(list(probe.moved_at), idle_ms, strict=False):
@@ -71,16 +72,18 @@ class Probes:
     def slack_s(self, heard_at: float) -> float:
         """Return the gap that the current transfer may have without counting as silence.
 
-        A thin link loses packets and stalls. Starting again would cost as long as the transfer has taken so far.
+        A thin link loses packets and stalls. The slack grows with the time that the transfer has taken so far, because
+        starting again on another node would cost as much.
         """
         if not self.unanswered:
             return 0.0
         oldest = self.unanswered[0]
         held_s = self.held_s(oldest, heard_at)
-        if oldest.sent_at < self._replicating_at + SLACK_S_MAX:  # The answer may share a link with those transfers.
+        # The probe's answer may be delayed by the node's recent transfers to its peers, if they share a network link.
+        if oldest.sent_at < self._replicating_at + SLACK_S_MAX:
             held_s = max(held_s, self._replicating_at - self._replicating_since)
         return min(held_s, SLACK_S_MAX)
 
     def backlog_s(self, now: float) -> float:
-        """Return by how much the answer to the oldest probe is overdue."""
+        """Return by how much the oldest unanswered probe has waited longer than two round trips."""
         return now - self.unanswered[0].sent_at - 2 * self.round_trip_s if self.unanswered else 0.0

@@ -19,7 +19,10 @@ _BUFFER: Final = _ThreadBuffer()
 
 
 class ReceivingProtocol(asyncio.BufferedProtocol):
-    """All connections of a thread share one buffer, since an event loop reports each read before it starts the next."""
+    """A protocol that reads into one buffer per thread.
+
+    Connections can share the buffer, because an event loop reports each read before it starts the next.
+    """
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return _BUFFER.view

@@ -25,10 +25,10 @@ class NodeStream(ReceivingProtocol):
         self.loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self.is_silent = False
-        """Set by `Health`, and cleared when data arrives."""
+        """Whether the node is SILENT. `Health` sets this, and any data from the node clears it."""
         self.closed = False
         self.heard = True
-        """Set when data arrives; cleared by the health check."""
+        """Whether data has arrived since `Health` last checked the connection."""
         self.heard_at = 0.0
         self.writable = True
         """False while the transport is above its high-water mark; submitting then only grows its buffer."""
@@ -37,13 +37,13 @@ class NodeStream(ReceivingProtocol):
         self.on_heard: Callable[[], object] | None = None
         """Called when `is_silent` ends."""
         self.on_needed: Callable[[], object] | None = None
-        """Set while the connection is lent. It is called before any use, to get the connection back."""
+        """The callback that takes the connection back from a blocking caller before any use. None unless it is lent."""
         self.transferred_at = 0.0
         """When a receipt, or a part of a long frame, last arrived."""
         self._is_paused = False
         self.reason = "the node closed the connection"
         self.cause: Cause = "unreachable"
-        """With `reason`, why the connection has ended."""
+        """The category of the failure that has ended the connection. `reason` has the text."""
 
     @property
     def transport(self) -> asyncio.Transport:
@@ -60,14 +60,14 @@ class NodeStream(ReceivingProtocol):
     # Lending (see `blocking.loan`).
 
     def pause(self, on_needed: Callable[[], object]) -> None:
-        """Stop reading. `on_needed` must call `resume` or `close`."""
+        """Stop reading, so that a borrower can use the socket. `on_needed` must call `resume` or `close`."""
         self.on_needed, self._is_paused = on_needed, True
         self.transport.pause_reading()
 
     def resume(self, data: bytes) -> None:
-        """Read again, beginning with `data`."""
+        """Resume reading after a loan. `data` has the bytes that the borrower has read but not handled."""
         if data:
-            # Not now, since this may run in the middle of any use of any connection.
+            # Parse `data` in a later callback, because `resume` may run in the middle of any use of any connection.
             self.loop.call_soon(self._resume_with, data)
         else:
             self._is_paused = False

@@ -1,8 +1,8 @@
 """The client's view of the cluster: which links it has, and their order of preference for each key.
 
-An endpoint may be a proxy or a published port, so it need not equal the address that its node advertises. It stands for
-the address that the node advertised when the endpoint last led to it, and the client does not dial that one, even while
-the endpoint is down. Any other address means that the node has moved, and gets a link of its own.
+An endpoint may be a proxy or a published port, so it need not equal the address that its node advertises. An endpoint
+*covers* the address that its node advertised when they were last connected. The client does not dial a covered address,
+even while the endpoint is down. Any other address means that the node has moved, and gets a link of its own.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import contextlib
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxoskv.client.nodes.address_book import AddressBook
 from paxoskv.client.nodes.link import Link
@@ -23,7 +23,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.wire.client import NodeHello
 
 Orders = list[list[Link]]
-"""An order of preference for each home."""
+"""The links in order of preference, for each *home*: the replica that a key's hash selects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +34,18 @@ class Route:
     preferred: list[Link]
     """The preferred node, then the other replicas, then all other nodes. Empty while keys are spread by hash."""
     readers: list[Link]
-    """The start of `preferred`: the replicas that have the data."""
+    """The links to the replicas that have the data. They are the first entries of `preferred`."""
 
     def from_home(self, key: bytes) -> list[Link]:
         """Return the key's home, then its other replicas, then all other nodes."""
         return self.by_home[home_index(key, len(self.by_home))]
+
+
+class _Coverage(NamedTuple):
+    """The node behind an endpoint, and the advertised addresses that the client need not dial to reach that node."""
+
+    node: int
+    addresses: set[Address]
 
 
 _RETRY_S: Final = 0.2
@@ -63,15 +70,16 @@ class Topology:
         self._on_map = on_map
         self._placement: Placement | None = None
         self._book = AddressBook()
-        self._covered: dict[Link, tuple[int, set[Address]]] = {}
-        """By endpoint: its node, and the advertised addresses that it stands for."""
+        self._covered: dict[Link, _Coverage] = {}
+        """By endpoint: its node, and the advertised addresses that the endpoint covers."""
         self._successors: dict[Link, Link] = {}
         """By endpoint: the link to its node's new address."""
         # Without a map, address order is the best guess at node order.
         self._routes: Route | tuple[Placement, dict[ReplicaSet, Route]] = Route(
             _rotations(sorted(endpoints, key=lambda link: (link.host, link.port))), [], []
         )
-        """With several replica sets, each has its own. It is replaced as a whole, so any thread may read it."""
+        """The only route, or in a sharded cluster the placement and each replica set's route. The value is replaced as
+        a whole, so any thread may read it."""
 
     @property
     def is_sharded(self) -> bool:
@@ -85,7 +93,10 @@ class Topology:
     def route(self, key: bytes) -> Route:
         """Return the links of the key's replica set."""
         routes = self._routes
-        return routes if isinstance(routes, Route) else routes[1][routes[0].replicas(key)]
+        if isinstance(routes, Route):
+            return routes
+        placement, by_replicas = routes
+        return by_replicas[placement.replicas(key)]
 
     def has_feature(self, feature: str) -> bool:
         """Whether any connected node has enabled a feature."""
@@ -137,8 +148,9 @@ class Topology:
         self._record_handshakes()
         if self._placement is not None and self._discover is not None:
             self._follow_members(self._placement.map, self._discover)
-        # Later entries win: a connected link over a broken one, a new address over an endpoint whose machine may have
-        # vanished without closing the connection, and any other endpoint over a discovered address.
+        # Of several links to one node, the last in `ranked` is used: a connected link over a broken one, a new address
+        # over an endpoint whose machine may have vanished without closing the connection, and any other endpoint over a
+        # discovered address.
         moved = self._successors.values()
         ranked = sorted(
             self.links, key=lambda link: (link.connection is not None, link in moved, not link.is_discovered)
@@ -146,7 +158,7 @@ class Topology:
         self.by_node = {link.node: link for link in ranked if link.node}
         if self._placement is not None:
             placement = self._placement
-            # Without the feature, only a key's home inserts it in one round.
+            # Preferring a node needs the TAKE_OVER feature. Without it, only a key's home inserts the key in one round.
             self.is_preferring = self.may_prefer and bool(placement.preferred) and self.has_feature(features.TAKE_OVER)
             routes = {group: self._route_of(placement, group) for group in placement.groups}
             self._routes = (placement, routes) if len(routes) > 1 else routes[placement.groups[0]]
@@ -174,20 +186,20 @@ class Topology:
                 if link not in self._covered:
                     self._identify(link, self._placement.map)
             elif (advertised := self._book.advertised_by(hello)) is not None:
-                self._covered[link] = (link.node, advertised)
-            elif self._covered.get(link, (0,))[0] != link.node:
-                # The node's own report is still to come. Until then, assume that it agrees with the others.
-                self._covered[link] = (link.node, self._book.addresses_of(link.node))
+                self._covered[link] = _Coverage(link.node, advertised)
+            elif (self._covered[link].node if link in self._covered else 0) != link.node:
+                # The node's own map has not been fetched yet. Until then, use the addresses that other nodes report.
+                self._covered[link] = _Coverage(link.node, self._book.addresses_of(link.node))
 
     def _identify(self, endpoint: Link, cluster_map: ClusterMap) -> None:
-        """Let an endpoint that has not answered stand for the member that is said to be at its address."""
+        """Assign an endpoint that has not answered to the member that other nodes report at the endpoint's address."""
         address = Address(endpoint.host, endpoint.port)
         for node in cluster_map.ids:
             if address in self._book.addresses_of(node):
-                self._covered[endpoint] = (node, {address})
+                self._covered[endpoint] = _Coverage(node, {address})
 
     def _follow_members(self, cluster_map: ClusterMap, discover: Callable[[Address], Link]) -> None:
-        """Link to the addresses that no endpoint stands for, and drop other discovered links once they are idle."""
+        """Link to the addresses that no endpoint covers, and drop other discovered links once they are idle."""
         uncovered = {node: self._book.addresses_of(node) for node in cluster_map.ids}
         for node, addresses in self._covered.values():
             if node in uncovered:
@@ -210,14 +222,15 @@ class Topology:
         }
         for endpoint in successors:
             if endpoint not in self._successors and endpoint.connection is not None:
-                endpoint.health.mark_silent(endpoint.connection)  # An idle client would not notice a dead socket.
+                # The node has moved, so probe its old connection: an idle client would not notice a dead socket.
+                endpoint.health.mark_silent(endpoint.connection)
         self._successors = successors
 
 
 def _supersedes(link: Link, endpoint: Link) -> bool:
     """Whether to use a link to another address of the endpoint's node in place of the endpoint."""
     new, old = _hello_of(link), _hello_of(endpoint)
-    # A node repeats its handshake on every connection, so one that has missed a change is probably dead.
+    # After a change, a node repeats its handshake on every connection. A connection that missed it is probably dead.
     return old is None or (
         new is not None and (new.map_epoch, new.address_digest) != (old.map_epoch, old.address_digest)
     )

@@ -15,10 +15,10 @@ from paxoskv.wire.security.tls import client_context
 
 _log: Final = logging.getLogger("paxoskv")
 _CHECK_INTERVAL_S: Final = 1.0
-# New connections wait this long for a check, and then use the previous CAs.
+# Maximum time that a new connection waits for a check of the CA file, which may hang. It then uses the previous CAs.
 _WAIT_S: Final = 0.5
 _POLL_S: Final = 0.005
-# New content must stay the same for this long, because the beginning of a bundle is a valid file too.
+# The time for which a changed CA file must stay the same before use, because a half-written bundle can be valid too.
 _SETTLE_S: Final = 0.1
 
 
@@ -30,11 +30,11 @@ class CaFile(os.PathLike[str]):
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        """Raises ConfigurationError."""
+        """Load the CA file. Raises ConfigurationError if it is unreadable or invalid."""
         # Symbolic links are not resolved, because Kubernetes updates a secret by replacing one.
         self._path = Path(path).absolute()
         self._content = self._read()
-        """None for a pipe, which is never checked again."""
+        """The modification time and bytes of the loaded file. None for a pipe, which is never checked again."""
         self._context = client_context(path)
         self._warning = ""
         self._checking_in = 0
@@ -76,12 +76,15 @@ class CaFile(os.PathLike[str]):
         green.block_thread(_SETTLE_S)
         if self._read() != found:
             raise ConfigurationError(f"the CA certificate {self._path} is still being written")
-        # The context comes first: a child that is forked in between must not take the old one for current.
+        # Set `_context` before `_content`, or a child that is forked in between would never reload its old context.
         self._context, self._content, self._warning = context, found, ""
         _log.info("reloaded the CA certificate %s", self._path)
 
     def _read(self) -> tuple[int, bytes] | None:
-        """Return the modification time and content. A pipe is left alone: it can be read once, and may block."""
+        """Return the file's modification time and content, or None if it is unreadable or not a regular file.
+
+        A pipe is left alone, because it can be read only once, and may block.
+        """
         try:
             return (self._path.stat().st_mtime_ns, self._path.read_bytes()) if self._path.is_file() else None
         except OSError:

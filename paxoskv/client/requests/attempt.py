@@ -28,7 +28,8 @@ from paxoskv.client.nodes.probes import SLACK_S_MAX, Probe
 from paxoskv.client.nodes.routing import Router
 from paxoskv.client.requests.kinds import Request
 
-# A node's own link may be the thin one. It then sends a large value on to its peers as slowly as it has received it.
+# The time allowed for replicating a large value, as a multiple of its upload time. If the node's own network link is
+# the bottleneck, the node sends the value to each peer as slowly as it has received it.
 _UPLOAD_TIMES: Final = 3
 _QUEUED_LIMIT_S_MAX: Final = 0.4
 _PROBE_STEP_S_MAX: Final = 0.125
@@ -39,11 +40,12 @@ class Limits(NamedTuple):
 
     limit_s: float
     patience_s: float
-    """While the node answers probes. It is longer where a needless copy is costly, and otherwise 0."""
+    """The limit while the node answers probes. It is set where a needless copy is costly, and is otherwise 0."""
     replicating_s: float
-    """While the node reports transfers to its peers. Only its own link may be thin, so others need time too."""
+    """The limit while the node reports transfers to its peers. It is only a share of the call's time, because another
+    node may have a faster network link, and a copy sent there needs time too."""
     busy_s: float = 0.0
-    """While the node completes other calls."""
+    """The maximum time for which the node's answers to other calls postpone this attempt's probe."""
     left_s: float = math.inf
     """The time until the call's deadline."""
 
@@ -60,11 +62,11 @@ class Attempt:
         self.limit_s, self._patience_s, self._replicating_s, self._busy_s, self._left_s = limits
         self._probe_at = now + self.limit_s / 2
         self.probe: Probe | None = None
-        """The probe by which it will be judged."""
+        """The probe whose answer, or lack of one, decides whether this attempt is overdue. None between probes."""
         self._received_at = math.inf
         """When a probe first showed that the node has the request."""
         self._was_held = False
-        """Whether a probe has had to wait. Otherwise the connection's transfers were fast, or those of other calls."""
+        """Whether a probe of this attempt has waited behind other data, which is the evidence of a slow upload."""
         self.identifier = 0
         self.reply: tuple[Any, ...] = ()
         self._wake = wake
@@ -75,9 +77,10 @@ class Attempt:
         self._wake()
 
     def review(self, router: Router, request: Request, now: float, call_progress_at: float) -> float:
-        """Record progress and probe if it is time. Returns when to review again, or at most `now` if it is overdue.
+        """Record the attempt's progress, and send a probe if one is due.
 
-        `call_progress_at` is the latest progress of any copy of the request.
+        Returns the time of the next review, which is at most `now` if the attempt is overdue. `call_progress_at` is the
+        latest progress of any copy of the request.
         """
         half_s, probe = self.limit_s / 2, self.probe
         if probe is not None and self.connection.probes.held_s(probe, self.connection.heard_at) > half_s / 8:
@@ -85,7 +88,7 @@ class Attempt:
         if probe is not None and probe.answered_at is not None:
             self._received_at = min(self._received_at, probe.answered_at)
             moved_at = self._latest_progress(request, probe)
-            # The tolerance keeps the jitter of a stalled node's answers from looking like progress.
+            # Ignore an advance below `half_s / 4`, or the jitter of a stalled node's answers would look like progress.
             if moved_at > self.progress_at + half_s / 4:
                 if moved_at == probe.moved_at.get(request.key):
                     half_s = self._extend_limit(moved_at) / 2
@@ -95,7 +98,8 @@ class Attempt:
             elif now < max(self.progress_at + self._patience_s, self._replicated_at(request)):
                 self.probe, self._probe_at = None, probe.sent_at + half_s
             elif probe.answered_at < call_progress_at:
-                # Another copy's progress has postponed the next hedge. This one's queue may have resumed meanwhile.
+                # Another copy's progress has postponed the next hedge, so this probe's answer is stale. Probe again,
+                # because the key's queue on this node may have resumed meanwhile.
                 self.probe, self._probe_at = None, probe.answered_at
             if self.probe is None:
                 self._probe_at = _round_up(self._probe_at, (now - self.sent_at) / 4)
@@ -111,28 +115,28 @@ class Attempt:
         return max(due_at, busy_until + half_s, min(self._replicated_at(request), now + half_s))
 
     def _extend_limit(self, queued_until: float) -> float:
-        """Raise the limit to the time that the attempt has waited on a working node, and return it.
+        """Raise `limit_s` to the time that the attempt has waited on a working node, and return the new limit.
 
-        A copy would start at the end of a queue, and two queues for one key are slower than one. Most of a short
-        timeout must remain for that copy, though.
+        A hedge would start at the end of another node's queue, and two queues for one key are slower than one. The
+        raise is capped, so that most of a short timeout remains for the hedge.
         """
         waited_s = queued_until - self.sent_at
         self.limit_s = max(self.limit_s, min(waited_s, _QUEUED_LIMIT_S_MAX, self._left_s / 8))
         return self.limit_s
 
     def _replicated_at(self, request: Request) -> float:
-        """Return until when the traffic that follows a slow upload can delay even the answers to probes."""
+        """Return until when the replication of a slowly uploaded request can delay even the answers to probes."""
         uploaded_at = min(self.connection.transferred_at, self._received_at)
         if not request.is_large or uploaded_at <= self.sent_at or not self._was_held:
             return -math.inf
         return uploaded_at + min(_UPLOAD_TIMES * (uploaded_at - self.sent_at), SLACK_S_MAX, self._replicating_s)
 
     def is_transferring(self, now: float) -> bool:
-        """Whether the connection has carried part of a long frame, in either direction, late in the wait."""
+        """Whether part of a long frame has moved, in either direction, in the last quarter of this attempt's wait."""
         return self.connection.transferred_at > now - (now - self.sent_at) / 4
 
     def on_overdue(self, now: float) -> None:
-        """Mark a quiet node as silent. One that answers is asked again, since its queue may resume."""
+        """Mark the node SILENT if it is quiet. If it has answered, plan another probe: the key's queue may resume."""
         if self.probe is not None and self.probe.answered_at is not None:
             self._probe_at = _round_up(self.probe.answered_at, (now - self.sent_at) / 4)
             self.probe = None
@@ -142,7 +146,8 @@ class Attempt:
     def _moved_at(self, request: Request) -> float:
         """Return when the connection last carried data that can explain a delay.
 
-        Small replies do not: they keep arriving from a node that is merely slow, and a small copy is cheap.
+        For a small request, only long frames count. Small replies keep arriving from a node that is merely slow, and
+        hedging a small request is cheap.
         """
         return self.connection.heard_at if request.is_large else self.connection.transferred_at
 
@@ -150,11 +155,11 @@ class Attempt:
         connection = self.connection
         times = [probe.moved_at.get(request.key, -math.inf)]
         held_s = connection.probes.held_s(probe, connection.heard_at)
-        # Once the node has the request, lateness alone proves nothing: on a busy event loop, every answer is late.
+        # Once the node has the request, a late probe alone shows no transfer: a busy event loop delays every answer.
         may_be_held = probe.sent_at < self._received_at or probe.is_replicating
         moved_at = self._moved_at(request) if may_be_held else connection.transferred_at
         if held_s > self.limit_s / 2 and moved_at > probe.sent_at:
-            times.append(probe.sent_at + held_s)  # The node may have got the request only then.
+            times.append(probe.sent_at + held_s)  # The request may have been in transit for as long as the probe.
         if transfer_s(connection.incoming_bytes):
             times.append(connection.heard_at)
         if request.is_large and connection.has_answered_before(self.identifier):
@@ -164,7 +169,8 @@ class Attempt:
     def _send_probe(self, router: Router, request: Request) -> Probe:
         probe = self.connection.probe(request.key if request.may_queue else None)
         if request.is_large or router.has_transferred_since(self.progress_at):
-            # If the client's own link is the bottleneck, these probes are late too, and no copy is sent.
+            # Probe the other nodes too. If the client's own network link is the bottleneck, their answers are late as
+            # well, and no hedge is sent.
             for link in router.links:
                 if link.usable and (connection := link.connection) is not None and not connection.probes.unanswered:
                     connection.probe()
@@ -174,13 +180,13 @@ class Attempt:
     def _due_at(self, request: Request, probe: Probe) -> float:
         connection, probes, moved_at = self.connection, self.connection.probes, self._moved_at(request)
         since = probe.sent_at
-        # Bytes that were already on their way when the probe left say nothing about the node since.
+        # Bytes that were already on their way when the probe left do not show that the node is still working.
         has_moved = moved_at > since + min(probes.round_trip_s, self.limit_s / 4)
         if probe.answered_at is not None:
             return since + (probes.held_s(probe, moved_at) if has_moved else 0.0) + self.limit_s / 2
         if has_moved or request.is_large:
             since = (moved_at if has_moved else since) + probes.slack_s(moved_at)
-        # A transfer that moved just before the probe left gets the whole limit too.
+        # A transfer that moved just before the probe left is progress too, so a whole `limit_s` must pass after it.
         since = max(since, min(connection.transferred_at, probe.sent_at + probes.round_trip_s) + self.limit_s / 2)
         return since + self.limit_s / 2 + transfer_s(connection.incoming_bytes)
 

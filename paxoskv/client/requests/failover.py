@@ -12,7 +12,7 @@ _BACKOFF_S_MIN: Final = 0.02
 BACKOFF_S_MAX: Final = 0.5
 
 Pick = Callable[[Container[Link]], Link | None]
-"""Returns the best link that is not among the given ones."""
+"""A function that returns the best link other than those already tried, or None if there is none."""
 
 
 class Failover:

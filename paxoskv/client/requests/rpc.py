@@ -16,7 +16,7 @@ _BACKOFF_S_MAX: Final = 0.1
 
 
 class RpcClient(Protocol):
-    """Implemented by `paxoskv.Client`."""
+    """What a named call needs from its client. Implemented by `paxoskv.Client`."""
 
     _router: Router
     _timeout: float
@@ -59,7 +59,7 @@ async def _repeat(
     repeats_unknown: bool,
     in_doubt: list[Link],
 ) -> ResultT:
-    """Try until the deadline. Adds the link of each attempt to `in_doubt`, unless its node refused the call."""
+    """Repeat a call until its deadline. Adds each attempt's link to `in_doubt`, unless the node refused the call."""
     kv._start()
     router, seconds = kv._router, kv._timeout if timeout is None else timeout
     failover = Failover(router, _BACKOFF_S_MAX)
@@ -81,7 +81,7 @@ async def _repeat(
                 try:
                     return await link.call(name, request, result_type, fails_over=node is None)
                 except PaxosKVError as error:
-                    # These two also end calls that are already running.
+                    # NotReached and ShuttingDown leave the call in doubt, because they also end a call that is running.
                     if error.definite and not isinstance(error, NotReached | ShuttingDown):
                         in_doubt.pop()
                     if not (error.retryable if error.definite else repeats_unknown):
