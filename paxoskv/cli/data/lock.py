@@ -121,7 +121,7 @@ async def _lock_and_run(
                 raise Unavailable(f"the command was not run: {error}") from error
             raise
         finally:
-            if held._claim is not None and held._claim.is_left_behind and held.loss is None:
+            if held._acquisition is not None and held._acquisition.is_left_behind and held.loss is None:
                 warn(f"{held._shown} could not be released, and may stay taken for up to {ttl:g} s")
 
 
@@ -153,8 +153,8 @@ async def _pass_on_renewals(job: Job, held: paxoskv.Lock, ttl: float) -> None:
 
 def _valid_until(held: paxoskv.Lock) -> float:
     """Return the monotonic time at which `held.held` turns false without another renewal."""
-    assert held._claim is not None
-    return held._claim._valid_until
+    assert held._acquisition is not None
+    return held._acquisition._valid_until
 
 
 @contextlib.contextmanager

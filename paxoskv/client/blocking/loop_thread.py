@@ -14,7 +14,7 @@ from paxoskv.client.answers import Answered
 from paxoskv.client.blocking.loan import Loan
 from paxoskv.client.calls import Report
 from paxoskv.client.green import Signal, native_thread_starter
-from paxoskv.client.locks.claim import RENEWER_NAME
+from paxoskv.client.locks.acquisition import RENEWER_NAME
 from paxoskv.client.mistakes import Unpicklable
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.requests.first_attempt import FirstAttempt, Operands, Waiter, new_call

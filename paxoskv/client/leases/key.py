@@ -14,7 +14,7 @@ learn the new version, and would lose the key (E2). A put whose caller has left 
 `KeyPhase` says what the task does when no request is queued, and `TRANSITIONS` lists the changes between phases. A
 request is served first in any phase. The fields mean:
 
-phase            _value   _version                         _unclaimed                  at `_due_at`, the task
+phase            _value   _version                         _expiring                   at `_due_at`, the task
 IDLE             unused   0, or a version left to delete   0, or one left to expire    has ended
 RENEWING         to keep  the lease's last write           0                           extends the TTL
 REWRITING        to keep  0                                0                           puts the value if absent
@@ -165,8 +165,8 @@ class LeaseKey:
         """The version that began the present run of the lease's own writes, each conditional on the one before."""
         self._doubts: deque[tuple[bytes, int]] = deque(maxlen=_DOUBTS_MAX)
         """The value and the condition of each write that may have taken effect unnoticed, or still may."""
-        self._unclaimed = 0
-        """A version that such a write may have created, and that is being left to expire."""
+        self._expiring = 0
+        """A version that a write in `_doubts` may have created, and that is being left to expire."""
         self._due_at = 0.0
         self._valid_until = 0.0
         self._valid_until_ms = 0.0
@@ -391,7 +391,7 @@ class LeaseKey:
 
     async def _delete(self, request: KeyRequest, timeout: float) -> None:
         self._enter(KeyPhase.IDLE)
-        is_deleted, is_in_doubt = False, bool(self._doubts or self._unclaimed)
+        is_deleted, is_in_doubt = False, bool(self._doubts or self._expiring)
         if self._version:
             if timeout <= 0:
                 raise request.explain_failure()
@@ -435,7 +435,7 @@ class LeaseKey:
         if not condition or condition != self._version:
             self._first_version = version
         self._enter(KeyPhase.RENEWING)
-        self._value, self._version, self._unclaimed = value, version, 0
+        self._value, self._version, self._expiring = value, version, 0
         self._due_at, self._valid_until = sent_at + _RENEW_AFTER * store.ttl, sent_at + _USABLE * store.ttl
         # Without a connection before the call there was no estimate, so work it out from the present one.
         sent_at_ms = sent_at_ms or store.estimate_time_ms() - 1000 * (self._machine.monotonic() - sent_at)
@@ -482,19 +482,19 @@ class LeaseKey:
             if doubt[0] == value:
                 self._doubts.remove(doubt)
                 self._enter(KeyPhase.AWAITING_EXPIRY)
-                self._version, self._unclaimed = 0, version
+                self._version, self._expiring = 0, version
                 self._on_lapse()
                 return
         self._forget("overwritten")
 
     async def _await_expiry(self) -> None:
-        """Look at the unclaimed version, and schedule the next look for when it expires."""
+        """Look at the version that is left to expire, and schedule the next look for when it expires."""
         store = self._store
         value, version = await store.client.get(self.key, timeout=store.call_s)
         if value is None:
             self._enter(KeyPhase.REWRITING)
-            self._unclaimed = 0
-        elif version != self._unclaimed:
+            self._expiring = 0
+        elif version != self._expiring:
             self._on_other_version(value, version)
         elif (left_s := await store.client.ttl(self.key, timeout=store.call_s)) == math.inf:
             self._forget("overwritten")
@@ -508,7 +508,7 @@ class LeaseKey:
         self._version = 0
         if cause is not None:
             self._doubts.clear()
-            self._unclaimed = 0
+            self._expiring = 0
         self._stop_renewing(cause)
 
     def _stop_renewing(self, cause: Cause | None) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text
 from paxoskv.client.fence import Fence
-from paxoskv.client.locks.claim import LockStore, label_of
+from paxoskv.client.locks.acquisition import LockStore, label_of
 from paxoskv.client.locks.lock import Lock
 from paxoskv.client.store import Event, EventStream
 from paxoskv.core.errors import BadRequest, LockTimeout
@@ -67,7 +67,7 @@ class Election:
             await asyncio.wait([removal])
 
     def _abandon(self) -> asyncio.Task[None] | None:
-        """Start to resign, without suspending."""
+        """Start to resign without suspending. Returns the clean-up task, or None without a term or campaign."""
         term, self._term = self._term, None
         return None if term is None else term._abandon()
 
@@ -110,7 +110,7 @@ class Terms:
 
 
 class Observer(AsyncGenerator[bytes | None, None]):
-    """From `Election.observe`. Unlike a generator, it goes on after a wait has been cancelled."""
+    """The iterator of `Election.observe`. Unlike a generator, it stays usable after a wait has been cancelled."""
 
     def __init__(self, events: EventStream) -> None:
         self._events = events
@@ -129,5 +129,5 @@ class Observer(AsyncGenerator[bytes | None, None]):
 
 
 def published(value: bytes | None) -> bytes | None:
-    """Return the leader's value from that of the election's key."""
+    """Extract the leader's published value from the value of the election's key. An absent key gives None."""
     return None if value is None else label_of(value)

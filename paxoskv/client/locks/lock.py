@@ -1,4 +1,4 @@
-"""Locks and semaphores as an application sees them. Each acquisition is a `claim.Claim`."""
+"""Locks and semaphores as an application sees them. Each call of `acquire` creates an `Acquisition`."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 
 from paxoskv.client.arguments import Data, Seconds, as_seconds, bytes_of, key_text, lifetime_ms_of
 from paxoskv.client.fence import Fence
-from paxoskv.client.locks.claim import Claim, ClaimPhase, LockStore, is_foreign
+from paxoskv.client.locks.acquisition import Acquisition, AcquisitionPhase, LockStore, is_foreign
 from paxoskv.client.mistakes import log_mistake
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, LockLost, LockTimeout, NotReached, PaxosKVError, Unavailable
@@ -23,9 +23,10 @@ _FAILOVER_S: Final = 0.25
 _ATTEMPT_S_MAX: Final = 4.0
 _SINGLE_ATTEMPT_S_MIN: Final = 1.0
 _ATTEMPT_PARTS: Final = 4
-# A cancelled acquire waits this long for its clean-up, so that the lock is normally free when the caller goes on.
+# Maximum time that a cancelled `acquire` waits for its clean-up. The lock is then normally free when the caller goes
+# on.
 _CLEANUP_S: Final = 0.1
-# A waiter first looks for data in its key after this long, and then at doubling intervals.
+# Bounds of the doubling interval at which a waiter checks whether the lock's key holds application data by mistake.
 _INSPECT_S_MIN: Final = 5.0
 _INSPECT_S_MAX: Final = 60.0
 
@@ -68,8 +69,8 @@ class Lock:
         self._ttl = ttl
         self._timeout = math.inf if timeout is None else timeout
         self._label = label
-        self._claim: Claim | None = None
-        """The latest acquisition. The object is in use until that has ended."""
+        self._acquisition: Acquisition | None = None
+        """The latest acquisition. `acquire` refuses to start another until this one has ended."""
         self._block: asyncio.Task[Any] | None = None
         """The task that is inside ``async with``."""
         self._cancelled_block = False
@@ -77,16 +78,16 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lock is still held, by this process's clock. This turns false at once after a long pause."""
-        return self._claim is not None and self._claim.held
+        return self._acquisition is not None and self._acquisition.held
 
     @property
     def loss(self) -> LockLost | None:
         """The `LockLost` error, with the reason, if the latest acquisition was lost before its release."""
-        return self.lost_error() if self._claim is not None and self._claim.is_lost else None
+        return self.lost_error() if self._acquisition is not None and self._acquisition.is_lost else None
 
     @property
     def _is_in_use(self) -> bool:
-        return self._claim is not None and not self._claim.is_ended
+        return self._acquisition is not None and not self._acquisition.is_ended
 
     async def acquire(self) -> int:
         """Wait for the lock, for at most the `timeout` that it was created with.
@@ -108,29 +109,29 @@ class Lock:
         if self._is_in_use:
             raise BadRequest(f"this {self._noun} object is already in use; release it first, or create another")
         self._store._start()
-        claim = self._claim = Claim(self._store, self._keys, self._ttl, self._label)
+        acquisition = self._acquisition = Acquisition(self._store, self._keys, self._ttl, self._label)
         try:
-            await self._wait_for(claim)
+            await self._wait_for(acquisition)
         except asyncio.CancelledError:
-            await asyncio.wait([claim.end()], timeout=_CLEANUP_S)
+            await asyncio.wait([acquisition.end()], timeout=_CLEANUP_S)
             raise
         except Exception:
-            claim.end()
+            acquisition.end()
             raise
-        claim.hold(self._cancel_block)
-        self.token, self.slot = claim.token, self._keys.index(claim.key)
+        acquisition.hold(self._cancel_block)
+        self.token, self.slot = acquisition.token, self._keys.index(acquisition.key)
         return self.token
 
-    async def _wait_for(self, claim: Claim) -> None:
-        """Return once the claim has written a key and is still WAITING. Otherwise raise."""
-        contending = claim.contend(waits=self._timeout > 0)
+    async def _wait_for(self, acquisition: Acquisition) -> None:
+        """Return once the acquisition has written a key and is still WAITING. Otherwise raise."""
+        contending = acquisition.contend(waits=self._timeout > 0)
         loop = asyncio.get_running_loop()
         began, attempt_s = loop.time(), min(_FAILOVER_S + 2 * self._store._router.slow_write_s(), _ATTEMPT_S_MAX)
         if not self._timeout:
             attempt_s = max(attempt_s, _SINGLE_ATTEMPT_S_MIN)
-        # Wait in several parts. A pause of this process then uses up only one, and the attempt goes on after it.
+        # Split the attempt's time into several waits, so that a pause of this process uses up only one of them.
         for _ in range(_ATTEMPT_PARTS if self._timeout < math.inf else 0):
-            if contending.done() or (self._timeout and (claim.has_seen_holder or claim.was_behind)):
+            if contending.done() or (self._timeout and (acquisition.has_seen_holder or acquisition.was_behind)):
                 break
             await asyncio.wait([contending], timeout=attempt_s / _ATTEMPT_PARTS)
         if not contending.done():
@@ -139,23 +140,26 @@ class Lock:
                 await asyncio.wait([contending], timeout=_INSPECT_S_MIN)
                 left_s = began + self._timeout - loop.time()
                 if not contending.done():
-                    inspection = self._store._background.start(self._warn_of_data(claim))
+                    inspection = self._store._background.start(self._warn_of_data(acquisition))
                     contending.add_done_callback(lambda _: inspection.cancel())
             if not contending.done():
                 await asyncio.wait([contending], timeout=None if left_s == math.inf else left_s)
         is_taken = contending.done() and not contending.cancelled() and contending.result()
         if self._store._background.is_closing:
             raise ClientClosed(CLOSED)
-        if claim.is_ended:
+        if acquisition.is_ended:
             raise LockTimeout(f"the wait for {self._shown} was given up")
         if not is_taken:
-            raise self._timeout_error(claim, max(self._timeout, loop.time() - began)) from claim.obstacle
+            raise self._timeout_error(acquisition, max(self._timeout, loop.time() - began)) from acquisition.obstacle
 
-    async def _warn_of_data(self, claim: Claim) -> None:
-        """Log a warning once the key is seen to hold data. Only a waiter that is first in the queue watches the key."""
+    async def _warn_of_data(self, acquisition: Acquisition) -> None:
+        """Log a warning once the lock's key is seen to have a value that no lock has written.
+
+        Only the first waiter in the queue watches the key, so a waiter behind it reads the key here.
+        """
         seconds = _INSPECT_S_MIN
-        while not claim.is_foreign:
-            if claim.was_behind and not claim.has_seen_holder:
+        while not acquisition.is_foreign:
+            if acquisition.was_behind and not acquisition.has_seen_holder:
                 with contextlib.suppress(PaxosKVError):
                     if is_foreign((await self._store.get(self.name)).value):
                         break
@@ -166,16 +170,16 @@ class Lock:
             f"until that key is deleted or expires. If the key holds data, give the {self._noun} a key of its own"
         )
 
-    def _timeout_error(self, claim: Claim, seconds: float) -> LockTimeout:
+    def _timeout_error(self, acquisition: Acquisition, seconds: float) -> LockTimeout:
         failed = f"{self._shown} was not acquired within {round(seconds, 1) or self._timeout:g} s"
         if not any([link.connection for link in self._store._router.links]):
             return LockNotReached(f"{failed}: {self._store._router.unreachable(round(seconds, 1))}")
-        if claim.obstacle is None and claim.has_seen_holder:
-            hint = "; its key has a value that no lock has written" if claim.is_foreign else ""
+        if acquisition.obstacle is None and acquisition.has_seen_holder:
+            hint = "; its key has a value that no lock has written" if acquisition.is_foreign else ""
             return LockTimeout(f"{self._shown} is still taken after {self._timeout:g} s{hint}")
-        if claim.obstacle is None and claim.was_behind:
+        if acquisition.obstacle is None and acquisition.was_behind:
             return LockTimeout(f"{failed}: other waiters were ahead")
-        return LockUnavailable(f"{failed}: {claim.obstacle or 'no answer came from a majority of its replicas'}")
+        return LockUnavailable(f"{failed}: {acquisition.obstacle or 'no answer came from a majority of its replicas'}")
 
     async def wait_lost(self, timeout: Seconds | None = None) -> bool:
         """Wait until the lock is lost or released. If it is not held, return at once.
@@ -186,8 +190,8 @@ class Lock:
         Returns:
             `True` if the lock is not held, or `False` if it is still held at the timeout.
         """
-        if self._claim is not None:
-            await self._claim.wait_ended(None if timeout is None else as_seconds(timeout))
+        if self._acquisition is not None:
+            await self._acquisition.wait_ended(None if timeout is None else as_seconds(timeout))
         return not self.held
 
     async def release(self) -> bool:
@@ -200,27 +204,27 @@ class Lock:
             Whether the lock was held until now. After an acquisition, `False` means that the lock was lost or had
             already been released.
         """
-        claim = self._claim
-        if claim is None or claim.is_ended or claim.is_inherited:
+        acquisition = self._acquisition
+        if acquisition is None or acquisition.is_ended or acquisition.is_inherited:
             return False
-        await asyncio.wait([claim.end()])
-        return claim.phase is ClaimPhase.RELEASED
+        await asyncio.wait([acquisition.end()])
+        return acquisition.phase is AcquisitionPhase.RELEASED
 
     def _abandon(self) -> asyncio.Task[None] | None:
-        """Start to release, without suspending."""
-        claim = self._claim
-        return None if claim is None or claim.is_ended or claim.is_inherited else claim.end()
+        """Start the release without suspending. Returns the clean-up task, or None if there is nothing to release."""
+        acquisition = self._acquisition
+        return None if acquisition is None or acquisition.is_ended or acquisition.is_inherited else acquisition.end()
 
     def lost_error(self) -> LockLost:
         """Return the error that ends a block whose lock was lost. Applications use `loss`.
 
         :meta private:
         """
-        claim = self._claim
-        reason = (claim and claim.loss) or "it could not be renewed in time, or its key was changed"
-        if claim is not None and claim.is_inherited:
+        acquisition = self._acquisition
+        reason = (acquisition and acquisition.loss) or "it could not be renewed in time, or its key was changed"
+        if acquisition is not None and acquisition.is_inherited:
             reason = "this process is a fork of the one that acquired it"
-        cause = None if claim is None else claim.error
+        cause = None if acquisition is None else acquisition.error
         error = LockLost(f"{self._shown} was lost: {reason}" + ("" if cause is None else f": {cause}"))
         error.__cause__ = cause
         return error
@@ -230,7 +234,7 @@ class Lock:
         return f"{self._noun} {key_text(self.name)}"
 
     def _fence(self) -> Fence:
-        return Fence(self._store, self._shown, self._claim if self.held else None, self._ttl)
+        return Fence(self._store, self._shown, self._acquisition if self.held else None, self._ttl)
 
     def _cancel_block(self) -> None:
         if self._block is not None:
@@ -245,7 +249,7 @@ class Lock:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         block, self._block = self._block, None
-        # As in `asyncio.timeout`, a cancellation from elsewhere takes precedence.
+        # As in `asyncio.timeout`, a cancellation from elsewhere propagates, and is not replaced by `LockLost`.
         is_own_cancel = self._cancelled_block and block is not None and not block.uncancel()
         is_lost = self._is_in_use and not await self.release()
         if is_lost and (kind is None or (is_own_cancel and kind is asyncio.CancelledError)):

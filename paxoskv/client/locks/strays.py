@@ -1,8 +1,8 @@
 """Removes lock values that nobody holds: those of abandoned writes with an unknown outcome, and of failed releases.
 
-A delayed write that names a version is harmless once the key has another. But an acquiring write's condition is that
-the key is absent, which is true again after every release. If it arrives then, the lock is taken for a whole TTL
-without a holder. So the client watches the key for a while, and deletes the value if it appears.
+A delayed write that is conditional on a version is harmless once the key has another version. But an acquiring write's
+condition is that the key is absent, which is true again after every release. If that write arrives then, the lock is
+taken for a whole TTL without a holder. So the client watches the key for a while, and deletes the *stray* value.
 """
 
 import asyncio
@@ -15,14 +15,15 @@ from paxoskv.client.store import Store, is_transient
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.wire.net.machine import current_machine
 
-# A paused node may run a request this much later, and the TTL starts only then.
+# The time to watch for a stray value beyond its TTL. A paused node may run the write late, and the TTL starts only
+# then.
 _LATE_S: Final = 30.0
 _CALL_S: Final = 2.0
 _RETRY_S: Final = 0.1
 
 
 async def delete_own(store: Store, key: bytes, value: bytes, version: int, timeout: float) -> bool:
-    """Delete the key if it has this value, and return whether it had. `version` is the last one known."""
+    """Delete the key if it has `value`, and return whether it had. `version` is the key's last known version."""
     while True:
         try:
             return await store.delete(key, if_version=version, timeout=timeout)
@@ -34,9 +35,16 @@ async def delete_own(store: Store, key: bytes, value: bytes, version: int, timeo
 
 class _Stray(NamedTuple):
     until: float
-    """When the value can no longer matter."""
+    """When to stop watching for the stray value, in monotonic time."""
     may_arrive: bool
-    """Whether a write may still store it. If not, one look at the key is enough."""
+    """Whether a delayed write may still store the value. If not, one look at the key is enough."""
+
+
+class _Sweep(NamedTuple):
+    """The stray values of one key, and the task that watches the key for them."""
+
+    strays: dict[bytes, _Stray]
+    task: asyncio.Task[None]
 
 
 @dataclass(eq=False)
@@ -44,10 +52,10 @@ class Strays:
     """One client's stray values, with one task for each key."""
 
     _background: Background
-    _by_key: dict[bytes, tuple[dict[bytes, _Stray], asyncio.Task[None]]] = field(default_factory=dict)
+    _by_key: dict[bytes, _Sweep] = field(default_factory=dict)
 
     def add(self, store: Store, key: bytes, value: bytes, ttl: float, may_arrive: bool) -> None:
-        """Delete the key if it has this value, which was written with this TTL."""
+        """Delete the key in the background if it has `value`, or, with `may_arrive`, if it gets that value later."""
         now = current_machine().monotonic()
         strays: dict[bytes, _Stray] = {}
         if key in self._by_key:
@@ -57,11 +65,11 @@ class Strays:
             strays = {each: stray for each, stray in earlier.items() if stray.until > now}
         strays[value] = _Stray(now + ttl + _LATE_S, may_arrive)
         task = self._background.start(_sweep(store, key, strays, max(strays.values()).until - now))
-        self._by_key[key] = strays, task
+        self._by_key[key] = _Sweep(strays, task)
         task.add_done_callback(lambda _: self._forget(key, task))
 
     def _forget(self, key: bytes, task: asyncio.Task[None]) -> None:
-        if key in self._by_key and self._by_key[key][1] is task:
+        if key in self._by_key and self._by_key[key].task is task:
             del self._by_key[key]
 
 

@@ -1,6 +1,11 @@
 """A waiter's place in the queue of a lock (docs/internals/locks.md).
 
-The queue decides only who tries next. Where there is none, the waiter counts as first and competes with the rest.
+The queue decides only which waiter tries to write the lock's key next; the key provides exclusion. A waiter that has no
+queue, because its node is of an older release or the queue is full, therefore counts as first and competes for the key.
+
+A waiter keeps its place by repeating an `Ask` request, and the queue drops a waiter that stops asking. While a waiter
+has nothing to do, its requests are long polls: the node holds each for up to `POLL_S`, or until the place changes.
+While the lock may be free, the first waiter asks every `FIRST_ASKS_S`, so that the queue soon notices if it dies.
 """
 
 import asyncio
@@ -17,21 +22,23 @@ from paxoskv.core.errors import NotReached, Overloaded, PaxosKVError
 from paxoskv.wire.lock_queue import FIRST_ASKS_S, LOCK_QUEUES, POLL_S, QUEUE_CALL, RELAY_S, Ask, Place
 from paxoskv.wire.net.machine import current_machine
 
-# The least time for which a node may be silent before a waiter asks the next one. It can be short, because a needless
-# change costs no place: every node relays to the same queue.
+# The minimum time that a waiter gives a silent node before it asks another node. The time can be short, because every
+# node relays to the same queue, so a needless failover does not cost the waiter its place.
 _SILENCE_S: Final = 0.05
 
 
 class Turn:
-    """Joins the queue at once, and stays in it until `leave`."""
+    """One waiter's place in a lock's queue. Creating the object joins the queue, and `leave` gives up the place."""
 
     def __init__(self, router: Router, background: Background, name: bytes) -> None:
         self.was_behind = False
-        """Whether other waiters have been ahead."""
+        """Whether another waiter has ever been ahead of this one in the queue."""
         self.is_blocked = False
-        """Set while the lock is known to be taken. A dead first waiter then delays nobody, so it asks less often."""
+        """Set by `Acquisition` while the lock is known to be taken. The first waiter then uses long polls, because its
+        death would delay nobody before the lock is released."""
         self.steps_aside = False
-        """Set while the waiter's writes fail. If first, it stops asking, so the queue drops it and the next may try."""
+        """Set by `Acquisition` while its writes to the key fail. The first waiter then stops asking, so that the queue
+        drops it and lets the next waiter try, perhaps through a healthier node."""
         self._router = router
         self._name = name
         self._id = current_machine().rng.randbytes(16)
@@ -40,17 +47,18 @@ class Turn:
         self._has_place = asyncio.Event()
         self._is_first = asyncio.Event()
         self._link: Link | None = None
-        """The node that was asked last."""
+        """The link that carried the latest `Ask`, which `leave` uses too."""
         self._task = background.start(self._keep_place())
 
     async def wait(self) -> None:
-        """Wait until this waiter is first."""
+        """Wait until this waiter is first in the queue, or has found that there is no queue."""
         await self._is_first.wait()
 
     async def give_head_start(self) -> None:
-        """Wait until this waiter is first, or until the first has had the time to take a free lock.
+        """Wait until this waiter is first, or until the first waiter has had the time to take a free lock.
 
-        A single attempt does not wait for its turn. Without this delay, a loop of them would starve the queue.
+        An acquisition with a timeout of 0 calls this in place of `wait`. Without the delay, a loop of such acquisitions
+        would starve the waiters in the queue.
         """
         await self._has_place.wait()
         with contextlib.suppress(TimeoutError):
@@ -58,9 +66,10 @@ class Turn:
                 await self.wait()
 
     def leave(self) -> None:
-        """Give up the place. If the message is lost, the waiter is dropped a little later.
+        """Tell the queue that this waiter is leaving, without waiting for a reply.
 
-        A holder that has left calls this again when it releases, which makes the queue check on its first waiter.
+        A lost message is harmless, because the queue drops a waiter that stops asking. A holder that has already left
+        calls this again when it releases the lock, which makes the queue check that its first waiter is alive.
         """
         self._task.cancel()
         link = self._link
@@ -70,6 +79,7 @@ class Turn:
             link.notify(QUEUE_CALL, self._request(leaves=True))
 
     async def _keep_place(self) -> None:
+        """Repeat the `Ask` request until `leave`, and keep `_is_first` in step with the replies."""
         while True:
             place = await self._ask_any()
             self._ticket = self._ticket if place is None else place.ticket
@@ -80,7 +90,7 @@ class Turn:
                 continue
             self._is_first.set()
             await asyncio.sleep(FIRST_ASKS_S)
-            while self.steps_aside:  # noqa: ASYNC110 (the interval is that of the requests)
+            while self.steps_aside:  # noqa: ASYNC110 (polls only as often as it would otherwise send an Ask)
                 await asyncio.sleep(FIRST_ASKS_S)
 
     async def _ask_any(self) -> Place | None:
@@ -93,7 +103,7 @@ class Turn:
                 failover.tried.add(link)
                 return await self._ask(link) if _has_queues(link) else None
             except PaxosKVError as error:
-                # Go on without a queue. A lasting error will also fail the write to the key, which reports it.
+                # Compete without a queue. A lasting error will also fail the write to the key, and is raised there.
                 if isinstance(error, Overloaded) or not is_transient(error):
                     return None
 
@@ -101,6 +111,7 @@ class Turn:
         return self._router.pick_replica(self._name, tried)
 
     async def _ask(self, link: Link) -> Place:
+        """Ask one node for this waiter's place. Raises NotReached if the node does not answer in time."""
         link.check(self._name, None, None)
         self._link, self._router.has_sent = link, True
         connection, loop = link.connection, asyncio.get_running_loop()
@@ -110,12 +121,13 @@ class Turn:
 
         def check_silence() -> None:
             if connection.heard_at < sent_at and self._pick([link]) is not None and not limit.expired():
-                # Allow the next node more time, or a slow network would make the waiter change nodes for ever. That
-                # node may also spend `RELAY_S` on relaying to this one.
+                # Allow the next node more time, or a slow network would make the waiter change nodes for ever. The next
+                # node may also spend `RELAY_S` on relaying the request to the silent node.
                 self._silence_s = 2 * self._silence_s + RELAY_S
                 link.health.mark_silent(connection)
                 limit.reschedule(0)
 
+        # A node holds a long poll on purpose, so its silence is suspicious only after other requests.
         timer = None if request.waits else loop.call_later(self._silence_s, check_silence)
         try:
             async with limit:

@@ -8,7 +8,7 @@ from typing import Final
 
 from paxoskv.client.store import EventStream, Store
 
-# Most searches end at one of the first keys, so the others are watched in batches that grow fourfold.
+# Most searches end at one of the first keys, so a search begins with few watches, and quadruples them every _BATCH_S.
 _BATCH_MIN: Final = 4
 _BATCH_S: Final = 0.02
 _CHECK_S: Final = 1.0
@@ -32,12 +32,12 @@ class VacancySearch:
 
     @property
     def outage(self) -> BaseException | None:
-        """The error that the watches are waiting out, if all of them are."""
+        """The first watch's error if every watch is waiting out an outage, and otherwise None."""
         errors = [watch.error for watch in self._watches]
         return errors[0] if errors and all(errors) else None
 
     async def run(self, waits: bool) -> bytes | None:
-        """Return the key. Without `waits`, return None once all were seen taken.
+        """Return a key to write. Without `waits`, return None once all keys were seen taken.
 
         In an outage, return any key: a watch would wait silently, but a failed write lets the next waiter try.
         """
@@ -55,7 +55,7 @@ class VacancySearch:
             return outcome.result()
         finally:
             if not outcome.cancel():
-                outcome.exception()  # Mark it as retrieved, in case this search was cancelled.
+                outcome.exception()  # Keeps asyncio from logging an unretrieved error if the search was cancelled.
             for task in tasks:
                 task.cancel()
 

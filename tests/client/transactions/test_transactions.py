@@ -468,7 +468,7 @@ def test_a_delayed_transaction_fails_if_its_lock_was_acquired_again(kind):
 def test_a_late_copy_of_a_locks_own_write_does_not_revive_a_transaction():
     async def script(stage, kv):
         await (lock := kv.lock("l")).acquire()
-        lock._claim._in_doubt[b"l"] = True
+        lock._acquisition._in_doubt[b"l"] = True
         own = (await kv.get("l")).value
         async with held_back(kv.atomic().check_lock(lock).put("a", "1").commit()) as delayed:
             await kv.delete("l")
@@ -500,7 +500,8 @@ def test_a_delayed_transaction_needs_an_unbroken_tenure_of_its_lease(event):
     scripted.run(script)
 
 
-TRANSACT, CLAIM = "paxoskv.client.transactions.transact:Transact.", "paxoskv.client.locks.claim:Claim."
+TRANSACT = "paxoskv.client.transactions.transact:Transact."
+ACQUISITION = "paxoskv.client.locks.acquisition:Acquisition."
 INCONSISTENT = test_nothing_that_comes_from_inconsistent_reads_is_delivered
 MUTANTS = [
     (f"{TRANSACT}_finish", " and workspace.has_read_one_state", "", lambda: INCONSISTENT("result")),
@@ -513,7 +514,7 @@ MUTANTS = [
         test_an_absent_key_is_validated_and_an_exception_discards_the_writes,
     ),
     (
-        f"{CLAIM}condition",
+        f"{ACQUISITION}condition",
         "self.key in self._in_doubt",
         "False",
         test_a_late_copy_of_a_locks_own_write_does_not_revive_a_transaction,

@@ -372,7 +372,7 @@ def test_a_long_wait_needs_no_writes_and_few_requests():
         await asyncio.sleep(1)
         kv.put = None
         await asyncio.sleep(20)
-        assert lock._claim._turn._serial < 10
+        assert lock._acquisition._turn._serial < 10
         assert waiting.cancel()
 
     run(script)
@@ -612,7 +612,7 @@ def test_a_released_lock_is_not_kept_alive_by_its_client():
     async def script(stage, kv):
         async with kv.lock("l", DAY) as lock:
             await asyncio.sleep(0.1)
-        reference = weakref.ref(lock._claim)
+        reference = weakref.ref(lock._acquisition)
         del lock
         await asyncio.sleep(0.1)
         gc.collect()
@@ -702,13 +702,13 @@ def tell_only_the_first(self, now):
 CLIENT, SERVER = "paxoskv.client.locks", "paxoskv.server.clients"
 MUTANTS = {
     "the clean-up overtakes the write": (
-        f"{CLIENT}.claim:Claim._remove",
+        f"{CLIENT}.acquisition:Acquisition._remove",
         remove_at_once,
         lambda stage, kv: cancel_at_every_step(stage, kv, use_lock, False),
     ),
     "a late write stays": (f"{CLIENT}.strays:Strays.add", lambda *_: None, late_write),
     "the holder does not watch": (
-        f"{CLIENT}.claim:Claim._start_watch",
+        f"{CLIENT}.acquisition:Acquisition._start_watch",
         lambda *_: None,
         changed_key("delete", "was deleted"),
     ),

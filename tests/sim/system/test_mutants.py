@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 import pytest
 from harness.mutants import MethodMutant, Mutant, planted
 
-from paxoskv.client.locks.claim import Claim
+from paxoskv.client.locks.acquisition import Acquisition
 from paxoskv.client.nodes.connection import UNSENT
 from paxoskv.client.nodes.routing import Router
 from paxoskv.core import errors, operations
@@ -52,7 +52,7 @@ TRANSACTION_OPERATIONS = 20
 """More than the default, since the mutants of reads need several transactions to overlap."""
 SAFETY = ("illegal", "lost", "duplicate", "indefinite", "assertion")
 create_router, checkpoint, apply_batch = Router.__init__, Checkpointer._checkpoint, View.apply
-remove_claim = Claim._remove
+remove_acquisition = Acquisition._remove
 serials = itertools.count(0, 1 << 40)
 
 
@@ -118,7 +118,7 @@ def write_unconditionally(self, state, read):
 
 async def remove_if_written(self):
     self._taking = None
-    return await remove_claim(self)
+    return await remove_acquisition(self)
 
 
 async def wait_for_ever(self, connection):
@@ -376,13 +376,13 @@ CASES = [
     ),
     Case(
         "a lock's holder ignores the time",
-        {"client.locks.claim:Claim._is_valid": lambda self: self._valid_until > 0},
+        {"client.locks.acquisition:Acquisition._is_valid": lambda self: self._valid_until > 0},
         ("lock",),
         lambda scenario: scenario.lockers and scenario.ambush and scenario.duration_s == 4,
     ),
     Case(
         "a cancelled acquire does not wait for its write",
-        {"client.locks.claim:Claim._remove": remove_if_written},
+        {"client.locks.acquisition:Acquisition._remove": remove_if_written},
         ("liveness",),
         lambda scenario: scenario.lockers and scenario.duration_s <= 4,
     ),

@@ -8,7 +8,7 @@ import pytest
 
 import paxoskv
 from paxoskv.client.leases import key as lease_key
-from paxoskv.client.locks import claim
+from paxoskv.client.locks import acquisition
 from paxoskv.client.watches import reader
 from paxoskv.core.limits import Capacity
 from sim.system import scripted
@@ -29,7 +29,7 @@ def record_transitions(monkeypatch, machine):
     return taken
 
 
-def test_a_claim_takes_exactly_the_transitions_of_its_table(monkeypatch):
+def test_an_acquisition_takes_exactly_the_transitions_of_its_table(monkeypatch):
     async def script(stage, kv):
         lock = kv.lock("l", TTL)
         await lock.acquire()
@@ -42,7 +42,7 @@ def test_a_claim_takes_exactly_the_transitions_of_its_table(monkeypatch):
             await lock.wait_lost()
 
         async def cancel_the_renewals():
-            lock._claim._renewer.cancel()
+            lock._acquisition._renewer.cancel()
             await lock.wait_lost()
 
         for lose in delete_and_notice, cancel_the_renewals, lambda: kv.delete("l"):
@@ -50,9 +50,9 @@ def test_a_claim_takes_exactly_the_transitions_of_its_table(monkeypatch):
             await lose()
             assert (await lock.release(), type(lock.loss)) == (False, paxoskv.LockLost)
 
-    taken = record_transitions(monkeypatch, claim.Claim)
+    taken = record_transitions(monkeypatch, acquisition.Acquisition)
     scripted.run(script, nodes=1)
-    assert taken == claim.TRANSITIONS
+    assert taken == acquisition.TRANSITIONS
 
 
 def lose_the_next_reply(kv, name):
@@ -138,7 +138,7 @@ async def use_watch(kv):
 @pytest.mark.parametrize(
     ("use", "machine", "table"),
     [
-        (use_lock, claim.Claim, claim.TRANSITIONS),
+        (use_lock, acquisition.Acquisition, acquisition.TRANSITIONS),
         (use_lease, lease_key.LeaseKey, lease_key.TRANSITIONS),
         (use_watch, reader.WatchReader, reader.TRANSITIONS),
     ],

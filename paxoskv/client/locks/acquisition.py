@@ -1,10 +1,10 @@
 """One acquisition of a lock or of a semaphore's slot, from the wait to the release (docs/internals/locks.md).
 
-A lock is a key with a TTL, whose value identifies one claim. Each successful write starts a *validity period*: 90% of
-the TTL from the moment that the write was sent. The nodes start the TTL later than that, so the period ends before the
-key can expire and another claim can take it.
+A lock is a key with a TTL, whose value identifies one acquisition. Each successful write starts a *validity period*:
+90% of the TTL from the moment that the write was sent. The nodes start the TTL later than that, so the period ends
+before the key can expire and another acquisition can take it.
 
-`ClaimPhase` names the phases, and `TRANSITIONS` lists the changes between them. The fields mean:
+`AcquisitionPhase` names the phases, and `TRANSITIONS` lists the changes between them. The fields mean:
 
 phase    token          _valid_until                      _tasks
 WAITING  0              0 until a write has succeeded     `_contend`
@@ -14,10 +14,10 @@ ended    unchanged      0                                 none; `_removal` clean
 
 Invariants:
 
-- Every write and delete is conditional on a version at which the key was absent or had this claim's value, so a
-  delayed one cannot change another holder's key.
-- A key that has this claim's value, or may get it later, is `key` with `_version` set or a write in flight, or is in
-  `_in_doubt`, or has been passed to `Strays`. So the clean-up finds it, and no waiter has to sit out a TTL.
+- Every write and delete is conditional on a version at which the key was absent or had this acquisition's value, so a
+  delayed request cannot change another holder's key.
+- A key that has this acquisition's value, or may get it later, is `key` with `_version` set or a write in flight, or is
+  in `_in_doubt`, or has been passed to `Strays`. So the clean-up finds the key, and no waiter has to sit out a TTL.
 - In HOLDING, `held` never turns true again once it is false: the application may have stopped its work by then.
 - `end` does not suspend, and the clean-up is a task of the client. So no cancellation of the caller can prevent it.
 
@@ -44,22 +44,23 @@ from paxoskv.wire.net.machine import current_machine
 RENEWER_NAME: Final = "paxoskv lock renewal"
 
 _VALUE: Final = re.compile(rb"[0-9a-f]{32} ")
-# Fractions of the TTL. The part that the holder does not use allows for clock differences between nodes.
+# The fraction of the TTL after which the holder renews its key.
 _RENEW_AFTER: Final = 1 / 3
+# The validity period, as a fraction of the TTL. The rest allows for clock differences between nodes.
 _USABLE: Final = 0.9
 _RETRY_S: Final = 0.05
 _CALL_S_MAX: Final = 2.0
 # In a quick hand-over, the next write follows the delete so closely that no watch sees the key free. Contenders outside
-# this queue would starve: clients of earlier releases, and those of a node that is cut off from the queue. So this
-# share of the hand-overs leaves a gap.
+# the queue would starve: clients of earlier releases, and those of a node that is cut off from the queue. So in
+# _GAP_SHARE of the hand-overs, the next waiter leaves the key free for _GAP_S.
 _GAP_SHARE: Final = 1 / 64
 _GAP_S: Final = 0.01
-# A holder starts to watch its key only after this long, so that a brief hold does not pay for a watch.
+# The delay before a holder starts to watch its key, so that a brief hold does not pay for a watch.
 _WATCH_AFTER_S: Final = 0.02
 
 
-class ClaimPhase(Enum):
-    """How far an acquisition has come. In the last three phases, the claim has *ended*."""
+class AcquisitionPhase(Enum):
+    """How far an acquisition has come. In the last three phases, the acquisition has *ended*."""
 
     WAITING = auto()
     """In the queue, looking for a free key, or writing one."""
@@ -76,18 +77,27 @@ class ClaimPhase(Enum):
 
 
 TRANSITIONS: Final = {
-    (ClaimPhase.WAITING, ClaimPhase.HOLDING),  # `hold`: a write has succeeded, and the caller still waits.
-    (ClaimPhase.WAITING, ClaimPhase.WITHDRAWN),  # `end`: timeout, error, cancellation, release or client close.
-    (ClaimPhase.HOLDING, ClaimPhase.LOST),  # `_lose`: no renewal has succeeded in time, or the key has changed.
-    (ClaimPhase.HOLDING, ClaimPhase.RELEASED),  # `end`, while `held` is true.
-    (ClaimPhase.HOLDING, ClaimPhase.FORFEITED),  # `end`, when `held` is false but no task has noticed.
-    (ClaimPhase.LOST, ClaimPhase.FORFEITED),  # `end`.
-    (ClaimPhase.RELEASED, ClaimPhase.FORFEITED),  # `_remove`: the delete found the key absent or overwritten.
+    (AcquisitionPhase.WAITING, AcquisitionPhase.HOLDING),  # `hold`: a write has succeeded, and the caller still waits.
+    (
+        AcquisitionPhase.WAITING,
+        AcquisitionPhase.WITHDRAWN,
+    ),  # `end`: timeout, error, cancellation, release or client close.
+    (
+        AcquisitionPhase.HOLDING,
+        AcquisitionPhase.LOST,
+    ),  # `_lose`: no renewal has succeeded in time, or the key has changed.
+    (AcquisitionPhase.HOLDING, AcquisitionPhase.RELEASED),  # `end`, while `held` is true.
+    (AcquisitionPhase.HOLDING, AcquisitionPhase.FORFEITED),  # `end`, when `held` is false but no task has noticed.
+    (AcquisitionPhase.LOST, AcquisitionPhase.FORFEITED),  # `end`.
+    (
+        AcquisitionPhase.RELEASED,
+        AcquisitionPhase.FORFEITED,
+    ),  # `_remove`: the delete found the key absent or overwritten.
 }
 
 
 class LockStore(Owner, Protocol):
-    """Implemented by `paxoskv.Client`."""
+    """What a lock needs from its client. Implemented by `paxoskv.Client`."""
 
     _strays: Strays
 
@@ -98,30 +108,30 @@ def label_of(value: bytes) -> bytes:
 
 
 def is_foreign(value: bytes | None) -> bool:
-    """Whether a key has a value that no claim has written."""
+    """Whether a key has a value that no acquisition has written."""
     return value is not None and not _VALUE.match(value)
 
 
-class Claim:
-    """Takes one of `keys`, and keeps it until `end`."""
+class Acquisition:
+    """Takes one of the keys of a lock or semaphore, and renews that key until `end` or a loss."""
 
     def __init__(self, store: LockStore, keys: Sequence[bytes], ttl: float, label: bytes) -> None:
-        self.phase = ClaimPhase.WAITING
+        self.phase = AcquisitionPhase.WAITING
         self.key = keys[0]
         """The key that was written last."""
         self.token = 0
 
-        # What `Lock` and the command line report. None of it affects the phase.
+        # Diagnostics, which `Lock` and the command line report. None of them affects the phase.
         self.has_seen_holder = False
         """Whether all keys were seen taken."""
         self.is_foreign = False
-        """Whether the value last seen is not that of a claim."""
+        """Whether the value last seen in a taken key was written by something other than a paxoskv lock."""
         self.is_left_behind = False
         """Whether the clean-up's delete has failed, so that the key may still be there."""
         self.error: PaxosKVError | None = None
-        """The failure of the latest write, unless that got an answer."""
+        """Why the latest write has failed. None after a success or a failed condition, or once a holder is seen."""
         self.loss = ""
-        """Why the claim was lost, if that is known."""
+        """Why the lock was lost, if that is known."""
 
         self._store = store
         self._background = store._background
@@ -131,24 +141,25 @@ class Claim:
         self._machine, self._process = current_machine(), os.getpid()
         self._value = b"%032x %s" % (self._machine.rng.getrandbits(128), label)
         self._version = 0
-        """The last version at which `key` had this claim's value, or 0."""
+        """The last version at which `key` had this acquisition's value, or 0."""
         self._valid_until = 0.0
         self._in_doubt: dict[bytes, bool] = {}
-        """The keys that may have this claim's value. True if a write can also put it there at any later time."""
+        """The keys that may have this acquisition's value. A key maps to True if a delayed write can still store the
+        value there."""
         self._turn = Turn(store._router, self._background, keys[0])
         self._search: VacancySearch | None = None
         self._taking: asyncio.Task[bool] | None = None
         """The latest write of WAITING. It is not in `_tasks`, because `end` must not cancel it."""
         self._renewer: asyncio.Task[None] | None = None
         self._tasks: list[asyncio.Task[Any] | asyncio.TimerHandle] = []
-        """What a loss or `end` cancels."""
+        """The tasks and timers that a loss or `end` cancels."""
         self._removal: asyncio.Task[None] | None = None
 
     @property
     def held(self) -> bool:
         """Whether the application has the lock now, by this process's clock. Any thread may ask."""
         has_stopped = self._renewer is not None and self._renewer.done()
-        return self.phase is ClaimPhase.HOLDING and self._is_valid() and not has_stopped and not self.is_inherited
+        return self.phase is AcquisitionPhase.HOLDING and self._is_valid() and not has_stopped and not self.is_inherited
 
     @property
     def is_inherited(self) -> bool:
@@ -159,25 +170,29 @@ class Claim:
     def is_lost(self) -> bool:
         """Whether the application had the lock, and lost it before the release."""
         phase = self.phase
-        return not self.held if phase is ClaimPhase.HOLDING else phase in (ClaimPhase.LOST, ClaimPhase.FORFEITED)
+        return (
+            not self.held
+            if phase is AcquisitionPhase.HOLDING
+            else phase in (AcquisitionPhase.LOST, AcquisitionPhase.FORFEITED)
+        )
 
     @property
     def is_ended(self) -> bool:
         """Whether `end` has been called."""
-        return self.phase in (ClaimPhase.WITHDRAWN, ClaimPhase.RELEASED, ClaimPhase.FORFEITED)
+        return self.phase in (AcquisitionPhase.WITHDRAWN, AcquisitionPhase.RELEASED, AcquisitionPhase.FORFEITED)
 
     @property
     def was_behind(self) -> bool:
-        """Whether other waiters have been ahead."""
+        """Whether another waiter has ever been ahead of this one in the lock's queue."""
         return self._turn.was_behind
 
     @property
     def obstacle(self) -> BaseException | None:
-        """The failure that the claim is waiting out, if any."""
+        """The failure that the acquisition is waiting out, if any."""
         return self.error or (None if self._search is None else self._search.outage)
 
     def condition(self) -> bytes | int | None:
-        """Return a condition on `key` that proves that the claim has lasted, or None if it has not.
+        """Return a transaction's condition on `key` that proves that the lock is still held, or None if it is not.
 
         The value is the better condition, because a renewal changes the version and would fail the transaction. But a
         write in doubt could store the value again after another holder's turn. Then only the version is proof.
@@ -187,20 +202,20 @@ class Claim:
         return self._version if self.key in self._in_doubt else self._value
 
     def may_have_written(self, value: bytes | None) -> bool:
-        """Whether this is the claim's value."""
+        """Whether `value` is the unique value that this acquisition writes."""
         return value == self._value
 
     def _is_valid(self) -> bool:
         return self._machine.monotonic() < self._valid_until
 
-    def _enter(self, phase: ClaimPhase) -> None:
+    def _enter(self, phase: AcquisitionPhase) -> None:
         assert (self.phase, phase) in TRANSITIONS, (self.phase, phase)
         self.phase = phase
 
     # Waiting.
 
     def contend(self, waits: bool) -> asyncio.Task[bool]:
-        """Start taking a key. Without `waits`, end with False if all keys are taken."""
+        """Start a task that takes a key and returns True. Without `waits`, it returns False if all keys are taken."""
         task = self._background.start(self._contend(waits))
         self._tasks.append(task)
         return task
@@ -210,14 +225,15 @@ class Claim:
         # The key to write next, or None to search first. A lock's only key is tried at once, which saves a read.
         key = self.key if is_lock else None
         if (link := self._store._router.pick_replica(self.key, ())) is not None:
-            link.check(self._keys[-1], None, None)  # The longest key, so that the error does not depend on the slot.
+            # Check the size of the longest key, so that the error does not depend on which slot is free.
+            link.check(self._keys[-1], None, None)
         try:
             await (self._turn.wait() if waits else self._turn.give_head_start())
             if self.was_behind and self._machine.rng.random() < _GAP_SHARE:
                 await asyncio.sleep(_GAP_S)
             while not self._is_valid():
-                # A claim whose value may be in the key must not wait for its turn. An earlier waiter that has become
-                # first again would wait for that value to go, and this claim for that waiter, until the TTL ends.
+                # An acquisition whose value may be in the key must not wait for its turn. An earlier waiter that has
+                # become first again would wait for that value to go, so the two would block each other for a TTL.
                 if waits and not (self._in_doubt or self._version):
                     await self._turn.wait()
                 if key is None:
@@ -231,9 +247,10 @@ class Claim:
                 elif is_lock and not waits:
                     return False
                 if not is_lock or self.error is None:
-                    key = None  # It is taken, or another slot's shard may have a quorum.
+                    key = None  # Search again: the key is taken, or another slot's shard may have a quorum.
         except asyncio.CancelledError:
-            self.end()  # A closing client waits only for clean-ups that have begun, so do not leave this to `Lock`.
+            # Start the clean-up here and not in `Lock`: a closing client waits only for clean-ups that have begun.
+            self.end()
             raise
         return True
 
@@ -251,7 +268,7 @@ class Claim:
         self._turn.steps_aside, self._turn.is_blocked = False, self._search is not None
 
     async def _take(self, key: bytes) -> bool:
-        """Try to write a key.
+        """Try to write this acquisition's value to a key, and return whether the write has succeeded.
 
         Cancelling this call does not cancel the write. The clean-up needs its reply: a read or delete that was sent
         without waiting could overtake the write, find nothing, and leave the lock taken for a whole TTL.
@@ -283,7 +300,7 @@ class Claim:
         return False
 
     async def _write(self) -> None:
-        """Write the key and start a validity period. Raises ConditionFailed if it has another value, or has gone."""
+        """Write the key and start a validity period. Raises ConditionFailed if the key is taken or was deleted."""
         while not self.is_ended:
             sent_at = self._machine.monotonic()
             try:
@@ -293,12 +310,12 @@ class Claim:
             except ConditionFailed as conflict:
                 if conflict.value != self._value:
                     raise
-                # An earlier write of this claim took effect unnoticed. When its TTL began is unknown, so write again.
+                # An earlier write of this value took effect unnoticed. When its TTL began is unknown, so write again.
                 self._version = conflict.version
             else:
                 self.error = None
                 # A late reply must not make `held` true again: the holder may have seen it false and stopped its work.
-                if self.phase is ClaimPhase.WAITING or self.held:
+                if self.phase is AcquisitionPhase.WAITING or self.held:
                     self._valid_until = sent_at + _USABLE * self._ttl
                 return
 
@@ -308,14 +325,15 @@ class Claim:
         """Start renewing the key that `contend` has taken."""
         loop = asyncio.get_running_loop()
         self.token = self._version
-        self._enter(ClaimPhase.HOLDING)
-        # Not a task of `Background`. Closing the client would cancel that, and the holder would not be told. This task
-        # runs on until its next renewal fails, and then reports the loss.
+        self._enter(AcquisitionPhase.HOLDING)
+        # The renewer is not a task of `Background`, which a closing client would cancel without telling the holder.
+        # After a close, the renewer runs on until its next renewal fails, and then reports the loss.
         self._renewer = asyncio.create_task(self._renew(on_lost), name=RENEWER_NAME)
         self._tasks += [self._renewer, loop.call_later(_WATCH_AFTER_S, self._start_watch, on_lost)]
         self._hand_over_strays(except_for=self.key)
         # A lock's holder stays first in the queue for a moment. If it left now, the next waiter would spend a failed
-        # write and a watch on a lock that is often released at once. A semaphore may have another slot free.
+        # write and a watch on a lock that is often released at once. A semaphore's holder leaves now, because another
+        # slot may be free.
         self._tasks.append(loop.call_later(FIRST_ASKS_S if len(self._keys) == 1 else 0, self._turn.leave))
 
     async def _renew(self, on_lost: Callable[[], None]) -> None:
@@ -345,7 +363,7 @@ class Claim:
     async def _watch(self, on_lost: Callable[[], None]) -> None:
         # The watch starts after the key was written, so no event is older than that write. Any other value therefore
         # proves a loss, and cannot be the previous holder's.
-        with contextlib.suppress(PaxosKVError):  # The next renewal reports the cause.
+        with contextlib.suppress(PaxosKVError):  # If the watch fails, the next renewal still detects a loss.
             async with contextlib.aclosing(self._store.watch(self.key)) as events:
                 async for event in events:
                     if event.value != self._value and self.held:
@@ -354,10 +372,10 @@ class Claim:
 
     def _lose(self, loss: str, on_lost: Callable[[], None]) -> None:
         """End the validity period and tell the holder."""
-        if self.phase is not ClaimPhase.HOLDING:
+        if self.phase is not AcquisitionPhase.HOLDING:
             return  # `_stop` has cancelled the caller, but a call that swallows the cancellation lets it run on.
         self.loss = loss
-        self._enter(ClaimPhase.LOST)
+        self._enter(AcquisitionPhase.LOST)
         self._stop()
         self._turn.leave()
         on_lost()
@@ -372,10 +390,10 @@ class Claim:
     def end(self) -> asyncio.Task[None]:
         """Stop waiting or holding, and start the clean-up."""
         if self._removal is None:
-            if self.phase is ClaimPhase.WAITING:
-                self._enter(ClaimPhase.WITHDRAWN)
+            if self.phase is AcquisitionPhase.WAITING:
+                self._enter(AcquisitionPhase.WITHDRAWN)
             elif not self.is_ended:  # An earlier call may have failed to start the clean-up.
-                self._enter(ClaimPhase.RELEASED if self.held else ClaimPhase.FORFEITED)
+                self._enter(AcquisitionPhase.RELEASED if self.held else AcquisitionPhase.FORFEITED)
             self._removal = self._background.finish(self._remove())
             self._stop()
         return self._removal
@@ -387,17 +405,17 @@ class Claim:
         self._tasks.clear()
 
     async def _remove(self) -> None:
-        # Leave the queue before the delete, so that the next waiter does not wait for the delete's round trip. Its
-        # write normally still arrives second, after three hops (to the queue, to the waiter, to the key) against one.
-        # If it arrives first, its condition fails and the waiter watches the key.
+        # Leave the queue before the delete, so that the next waiter does not wait for the delete's round trip. That
+        # waiter's write normally still arrives after the delete: it takes three hops (to the queue, to the waiter, to
+        # the key) against one. If the write arrives first, its condition fails and the waiter watches the key.
         self._turn.leave()
         try:
             if self._taking is not None and not self._taking.done():
                 await asyncio.wait([self._taking])
             if self._version:
                 was_own = await delete_own(self._store, self.key, self._value, self._version, self._call_s)
-                if not was_own and self.phase is ClaimPhase.RELEASED:
-                    self._enter(ClaimPhase.FORFEITED)
+                if not was_own and self.phase is AcquisitionPhase.RELEASED:
+                    self._enter(AcquisitionPhase.FORFEITED)
         except PaxosKVError:
             self.is_left_behind = True
             self._abandon_key()
@@ -405,7 +423,7 @@ class Claim:
             self._hand_over_strays()
 
     def _abandon_key(self) -> None:
-        """Note that `key` may keep this claim's value, so that `Strays` will delete it."""
+        """Note that `key` may keep this acquisition's value, so that `Strays` will delete it."""
         if self._version:
             self._in_doubt.setdefault(self.key, False)
             self._version = 0
