@@ -242,6 +242,9 @@ class Dispatcher:
             operations = [each for each in operations if each not in refusals]
         if not session.may_read(b""):
             self._blind_retries.update([each for each in operations if each.retry and not session.may_read(each.key)])
+        for operation in operations:
+            if operation.retry:
+                operation.retry = self.settled.attach(operation.key, operation.retry)
         self._driver.submit(operations)
 
     def submit_transaction(self, operation: Operation, session: Session, caller: Caller | None = None) -> None:
@@ -252,6 +255,7 @@ class Dispatcher:
         admitted = admit_transaction(self._context, self.policy, operation, session)
         if isinstance(admitted, Transaction):
             admitted.caller = caller
+            operation.retry = self.settled.attach(operation.key, operation.retry)
             self._driver.begin(admitted)
         else:
             answer: tuple[Operation, Result] = (operation, admitted)

@@ -94,8 +94,6 @@ class RetryingRequest:
             self._window = None if request.has_hold else router.transaction_window
         self._first = b""
         """The first copy's operation id, if the write has one."""
-        self._reported: dict[bytes, bytes] = {}
-        """The settled ids, by key, that were reported together with the first copy."""
         self._attempts: list[Attempt] = []
         self._failover = Failover(router)
         self._waiter: asyncio.Future[None] = loop.create_future()
@@ -105,15 +103,7 @@ class RetryingRequest:
         if not self._waiter.done():
             self._waiter.set_result(None)
 
-    def adopt(
-        self,
-        link: Link,
-        connection: Connection,
-        identifier: int,
-        first: bytes,
-        sent_at: float,
-        reported: dict[bytes, bytes],
-    ) -> Attempt:
+    def adopt(self, link: Link, connection: Connection, identifier: int, first: bytes, sent_at: float) -> Attempt:
         """Continue a first attempt that has failed or is overdue. `first` is its operation id, if it has one."""
         attempt = Attempt(self.wake, link, connection, sent_at, self._limits(link, self._timeout))
         attempt.identifier = identifier
@@ -121,7 +111,7 @@ class RetryingRequest:
             connection.in_flight[identifier] = attempt.on_reply
         self._attempts.append(attempt)
         self.last_link, self.sent = link, 1
-        self._first, self._reported, self._deadline = first, reported, sent_at + self._timeout
+        self._first, self._deadline = first, sent_at + self._timeout
         self._is_in_window = not self._is_read
         self.wake()
         return attempt
@@ -202,13 +192,10 @@ class RetryingRequest:
         request.check_limits(link)
         copy = b""
         if self._first:
-            # The first node may have failed before it acknowledged the key's settled ids. Their results would then take
-            # the room in the result table that the resends need.
-            copy = self._write_copies().resend() + self._reported.pop(request.key, b"")
+            copy = self._write_copies().resend()
         elif not self._is_read and connection.takes_ids and router.write_ids is not None:
             timestamp = self._timestamp or connection.time_ms(now)
             copy = self._first = router.write_ids.issue(timestamp)
-            self._reported = connection.settled.by_key
         router.has_sent = True
         self.last_link, self.sent = link, self.sent + 1
         attempt = Attempt(self.wake, link, connection, now, self._limits(link, self._deadline - now))

@@ -256,7 +256,7 @@ class ClientConnection(asyncio.Protocol):
             self._dispatcher.settled.add(allowed, self._dispatcher.now())
 
     def _submit(self, requests: list[wire.Request]) -> None:
-        knows_time, settled = self._dispatcher.knows_time(), self._dispatcher.settled
+        knows_time = self._dispatcher.knows_time()
         now, wall_ms = self._dispatcher.now(), self._dispatcher.wall_ms()
         operations = [
             Operation(
@@ -268,7 +268,7 @@ class ClientConnection(asyncio.Protocol):
                 (self, request),
                 # Fix the expiry now, because the operation may be forwarded.
                 request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms,
-                request.retry and settled.attach(request.key, request.retry),
+                request.retry,
             )
             for request in requests
         ]

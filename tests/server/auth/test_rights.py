@@ -158,6 +158,7 @@ def test_settling_an_id_needs_the_write_right(connect, served, name, is_kept):
     connection, copy = connect(name), bytes(retry.HEADER_BYTES)
     connection.send(wire.SETTLED, [b"a/settled"], [bytes(retry.ID_BYTES)])
     connection.ask(wire.PING, 1)
+    assert connect("reader").run(op.PUT, b"a/settled", b"", retry=copy).status == DENIED  # It must not use up the id.
     assert (served[0].dispatcher.settled.attach(b"a/settled", copy) != copy) == is_kept
 
 

@@ -95,13 +95,12 @@ def test_a_write_whose_hedge_is_still_in_flight_is_not_settled(mode):
     run(script, mode)
 
 
-@catches("R16", "resend_without_ids", REQUEST + "_send", 'self._reported.pop(request.key, b"")', 'b""')
-def test_a_resend_acknowledges_the_ids_that_were_reported_to_a_frozen_node():
+def test_the_ids_that_a_frozen_node_has_not_acknowledged_fail_no_resend():
     async def script(stage, kv):
-        await increment(kv, KEYS[:1] * 20)
+        await increment(kv, KEYS[:1] * 256)
         with stage.paused(1):
-            await kv.incr(KEYS[0])
-            assert count_results(stage, node=2) == 1
+            await increment(kv, KEYS[:1] * 256)
+        assert (await kv.get(KEYS[0])).value == b"512"
 
     run(script)
 
