@@ -9,12 +9,24 @@ The exceptions are `screen` and the promise floor, so what they refuse must stay
 """
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Proposals, Refusal, TakeOver
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import descends, highest_timestamp, is_tombstone
 from paxoskv.paxos.vote_store import VoteStore
+
+
+class Promises(NamedTuple):
+    """The outcome of a batch of Prepares. `accepted` and `registers` have one item per key."""
+
+    accepted: list[int]
+    registers: list[bytes | None]
+    """None if the key is refused, or the proposer already knows the accepted version."""
+    refusals: list[Refusal]
+    sequence: int
+    """The journal row that must be committed before the reply is sent, or 0."""
 
 
 class Acceptor:
@@ -42,13 +54,13 @@ class Acceptor:
 
     def prepare(
         self, keys: Sequence[bytes], prepared: Sequence[int], known: Sequence[int], promise_floor: int = 0
-    ) -> tuple[list[int], list[bytes | None], list[Refusal], int]:
-        """Phase 1b. Returns accepted versions, registers, refusals and the journal row to wait for."""
+    ) -> Promises:
+        """Phase 1b."""
         resident = self.records.resident
         accepted: list[int] = []
         registers: list[bytes | None] = []
         refusals: list[Refusal] = []
-        wait = 0
+        sequence = 0
         for index, key in enumerate(keys):
             record, ballot = resident[key], prepared[index]
             record.used = True
@@ -57,9 +69,9 @@ class Acceptor:
                 accepted.append(0)
                 registers.append(None)
                 refusals.append(Refusal(key, record.promised, False))
-                if ballot == record.promised and record.sequence > wait:
+                if ballot == record.promised and record.sequence > sequence:
                     # The proposer takes this reply to mean that the original promise was already sent.
-                    wait = record.sequence
+                    sequence = record.sequence
                 continue
             floor = promise_floor if record.promised else max(promise_floor, ballots.ballot_of(self.floor))
             if ballot <= floor:
@@ -69,9 +81,9 @@ class Acceptor:
                 continue
             accepted.append(record.accepted)
             registers.append(record.register if record.accepted != known[index] else None)
-            wait = self.store.promise(record, ballot)
+            sequence = self.store.promise(record, ballot)
             assert record.accepted >> ballots.STEP_BITS <= ballot, "(A2)"
-        return accepted, registers, refusals, wait
+        return Promises(accepted, registers, refusals, sequence)
 
     def screen(self, request: Proposals) -> tuple[Proposals, list[Refusal]]:
         """Check Accepts against the promise floor and the conditions of a take-over.
@@ -126,21 +138,21 @@ class Acceptor:
     def accept(
         self, keys: Sequence[bytes], versions: Sequence[int], registers: Sequence[bytes], begin: bool = False
     ) -> tuple[list[Refusal], int]:
-        """Phase 2b. Returns refusals and the journal row to wait for.
+        """Phase 2b. Returns refusals, and the sequence number of the journal row to wait for.
 
         With `begin`, a proposer of release 0.2.0 or earlier claims that the keys were never written. If that is
         false its disk has lost data, which a refusal at its own ballot tells it.
         """
         resident, store = self.records.resident, self.store
         refusals: list[Refusal] = []
-        wait = 0
+        sequence = 0
         for key, version, register in zip(keys, versions, registers, strict=True):
             record = resident[key]
             ballot = version >> ballots.STEP_BITS
             if ballot < record.promised:
                 if version <= record.accepted and ballot == ballots.ballot_of(record.accepted) and not begin:
                     # A retransmission of a step accepted before the promise is still acknowledged.
-                    wait = max(wait, record.sequence)
+                    sequence = max(sequence, record.sequence)
                 else:
                     refusals.append(Refusal(record.key, record.promised, False))
                 continue
@@ -151,14 +163,14 @@ class Acceptor:
             if version <= record.accepted:
                 # The record already includes this step of the same ballot, but may not be durable yet (B10).
                 assert version != record.accepted or register == record.register, "(A3)"
-                if record.sequence > wait:
-                    wait = record.sequence
+                if record.sequence > sequence:
+                    sequence = record.sequence
                 continue
             if not record.promised and version <= self.floor:
                 refusals.append(Refusal(record.key, ballots.ballot_of(self.floor), True))
                 continue
-            wait = store.vote(record, ballot, version, register)
-        return refusals, wait
+            sequence = store.vote(record, ballot, version, register)
+        return refusals, sequence
 
     def adopt(
         self, keys: Sequence[bytes], promised: Sequence[int], versions: Sequence[int], registers: Sequence[bytes]

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.acceptor import Acceptor, Promises
 from paxoskv.paxos.admission.pending_loads import PendingLoads, changes_bytes
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
@@ -83,24 +83,19 @@ class AcceptorService:
     def _apply(self, sender: int, message: Proposals) -> None:
         acceptor = self._acceptor
         answers: list[Message] = []
-        wait = 0
+        sequence = 0  # The journal row that the answers wait for.
         refusals: list[Refusal] = []
         if type(message) is TakeOver:
             self._result_cache.prepared(message.accept_keys)
         elif message.prepare_keys:
             self._result_cache.prepared(message.prepare_keys)
-            accepted, registers, refusals, wait = acceptor.prepare(
+            promises = acceptor.prepare(
                 message.prepare_keys, message.prepare_ballots, message.prepare_known, acceptor.promise_floor
             )
+            refusals, sequence = promises.refusals, promises.sequence
             if not self._context.joining:
                 answers = _split_promises(
-                    message,
-                    accepted,
-                    registers,
-                    refusals,
-                    acceptor.floor,
-                    acceptor.time_floor,
-                    self._context.capacity.batch_bytes,
+                    message, promises, acceptor.floor, acceptor.time_floor, self._context.capacity.batch_bytes
                 )
             if refusals and acceptor.promise_floor:
                 message = _without_prepares(message, refusals)
@@ -110,22 +105,22 @@ class AcceptorService:
             if is_take_over and screened and any([refusal.by_floor for refusal in screened]):
                 # If another peer grants the take-over, no Prepare follows from which the sender could learn the floors.
                 answers.append(Promised(message.number, 0, (), (), (), acceptor.floor, acceptor.time_floor))
-            refused, accept_wait = acceptor.accept(
+            refused, accept_sequence = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
             )
             refused += screened
             # Accepted must follow the promises, because the proposer retires a fully acknowledged batch.
             answers.append(Accepted(message.number, tuple(refused)))
-            if accept_wait > wait:
-                wait = accept_wait
+            if accept_sequence > sequence:
+                sequence = accept_sequence
             refusals += refused
-        if wait == acceptor.store.sequence:
+        if sequence == acceptor.store.sequence:
             self._durability.journal(message)
-        is_sent = self._durability.reply_when_durable(wait, sender, answers)
+        is_sent = self._durability.reply_when_durable(sequence, sender, answers)
         if not is_sent and refusals:
             self._durability.reply_now(sender, [Refused(message.number, tuple(refusals))])
         if not is_sent and sender != self._context.node and changes_bytes(message) > LARGE_BYTES:
-            self._durability.track_large_batch(wait, sender, message.number)
+            self._durability.track_large_batch(sequence, sender, message.number)
 
     def on_reads(self, sender: int, message: Reads) -> None:
         """Reply with the durable version of each key."""
@@ -219,15 +214,10 @@ def _without_prepares(message: Proposals, refusals: list[Refusal]) -> Proposals:
 
 
 def _split_promises(
-    message: Proposals,
-    accepted: list[int],
-    registers: list[bytes | None],
-    refusals: list[Refusal],
-    floor: int,
-    time_floor: int,
-    bytes_max: int,
+    message: Proposals, promises: Promises, floor: int, time_floor: int, bytes_max: int
 ) -> list[Message]:
     """Build the reply to a batch's Prepares, in parts that each fit a frame."""
+    accepted, registers, refusals, _ = promises
     if not any(registers):
         return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor, time_floor)]
     bounds = [0]

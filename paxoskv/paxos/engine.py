@@ -84,9 +84,9 @@ from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.recovery import FLOOR_KEY, Recovery
 from paxoskv.paxos.storage_reads import StorageReads
-from paxoskv.paxos.tick_schedule import TickSchedule
 from paxoskv.paxos.transit import Transit
 
+_NEVER: Final = float("inf")
 _PREEMPTED: Final = Result(errors.Unavailable.status, b"the identity write was preempted", 0)
 
 
@@ -131,79 +131,149 @@ class PaxosEngine:
         self._build_moves()
         self._components = self._list_components()
         self._handlers = self._list_handlers()
-        self._ticks = TickSchedule(context, self._components)
+        self._tick_at = _NEVER
+        """When the next tick is due, apart from requests through `Context.wake_by`."""
+        self._polled_at = -_NEVER
+        """When the components were asked for their deadlines, if they have been since the last tick."""
 
     # Construction. Each group uses only earlier ones directly, and later ones through methods of the engine.
 
     def _build_storage(self, cache_bytes: int, stored: int | None) -> None:
         """The acceptor's records, and their way to and from the disk."""
         context, capacity = self.context, self.context.capacity
-        self._ownership = EvictedOwnership(self.node, context.last_operation_number, capacity.disowned_bytes)
-        self.records = Records(cache_bytes, stored, self._ownership)
-        self.storage = StorageReads(context, self.records)
+        self._ownership = EvictedOwnership(
+            node=self.node, last_number=context.last_operation_number, bytes_max=capacity.disowned_bytes
+        )
+        self.records = Records(cache_bytes=cache_bytes, stored=stored, ownership=self._ownership)
+        self.storage = StorageReads(context, records=self.records)
         self.acceptor = Acceptor(self.records)
-        self.durability = Durability(context, self.acceptor.store, self._deliver_locally)
-        self.maps = MapStore(context, self.acceptor, self.durability)
-        self.recovery = Recovery(context, self.acceptor, self.maps, stored)
-        self.pending_loads = PendingLoads(self.acceptor, capacity, self.storage.load)
+        self.durability = Durability(context, store=self.acceptor.store, deliver_locally=self._deliver_locally)
+        self.maps = MapStore(context, acceptor=self.acceptor, durability=self.durability)
+        self.recovery = Recovery(context, acceptor=self.acceptor, maps=self.maps, stored=stored)
+        self.pending_loads = PendingLoads(acceptor=self.acceptor, capacity=capacity, storage=self.storage)
         self.pages = LocalPages(self.records, self.storage.scan, capacity)
 
     def _build_coordinator(self) -> None:
         """The parts that run operations."""
-        context, detector, acceptor, load = self.context, self.detector, self.acceptor, self.storage.load
-        self.write_back = WriteBack(context, detector, self._vote)
-        self.reader = Reader(context, detector, acceptor, self.write_back, self._propose_read, load)
-        self.handoff = HintedHandoff(context, acceptor, self.write_back, load, self._renew_above)
-        self.proposer = Proposer(context, detector, acceptor, self.durability, self._vote, self._read, self.handoff.add)
+        context, detector, acceptor = self.context, self.detector, self.acceptor
+        self.write_back = WriteBack(context, detector=detector, vote=self._vote)
+        self.reader = Reader(
+            context,
+            detector=detector,
+            acceptor=acceptor,
+            write_back=self.write_back,
+            propose_read=self._propose_read,
+            storage=self.storage,
+        )
+        self.handoff = HintedHandoff(
+            context, acceptor=acceptor, write_back=self.write_back, storage=self.storage, renew=self._renew_above
+        )
+        self.proposer = Proposer(
+            context,
+            detector=detector,
+            acceptor=acceptor,
+            durability=self.durability,
+            vote=self._vote,
+            read=self._read,
+            handoff=self.handoff,
+        )
         self._ownership.proposing = self.proposer.states
-        self.intake = Intake(context, self.records, self.reader, self.proposer, load)
-        self.scanner = Scanner(context, acceptor, self.pages, self.transit, self.intake.read_internal)
+        self.intake = Intake(
+            context, records=self.records, reader=self.reader, proposer=self.proposer, storage=self.storage
+        )
+        self.scanner = Scanner(context, acceptor=acceptor, pages=self.pages, transit=self.transit, intake=self.intake)
 
     def _build_maintenance(self, sweep_pace: float | None) -> None:
         """Tombstone collection, the bootstrap of a new disk, and the background sweeps unless the pace is None."""
         context, acceptor = self.context, self.acceptor
-        self.tombstone_gc = TombstoneCollector(context, acceptor, self._deliver_locally, self.proposer.renew)
-        self.page_requests = PageRequests(context, self.detector, self.transit)
+        self.tombstone_gc = TombstoneCollector(
+            context, acceptor=acceptor, own=self._deliver_locally, proposer=self.proposer
+        )
+        self.page_requests = PageRequests(context, detector=self.detector, transit=self.transit)
         self.bootstrap = Bootstrap(
-            context, acceptor, self.page_requests, self.durability.journal, self._install_page, self._propose_read
+            context,
+            acceptor=acceptor,
+            requests=self.page_requests,
+            durability=self.durability,
+            deliver=self._install_page,
+            propose=self._propose_read,
         )
         self.sweeps: Sweeps | None = None
         if sweep_pace is not None:
-            audit = AntiEntropy(context, self.scanner.read, self.handoff, self.transit, sweep_pace)
-            catch_up = CatchUp(context, acceptor, self.maps, self.transit, self.scanner.read)
-            storage = (acceptor, self.durability, self.pages, self.storage.load)
+            audit = AntiEntropy(
+                context, scanner=self.scanner, handoff=self.handoff, transit=self.transit, pace=sweep_pace
+            )
+            catch_up = CatchUp(context, acceptor=acceptor, maps=self.maps, transit=self.transit, scanner=self.scanner)
             self.sweeps = Sweeps(
-                context, *storage, self.intake, self.proposer, self.tombstone_gc, audit, catch_up, sweep_pace
+                context,
+                acceptor=acceptor,
+                durability=self.durability,
+                pages=self.pages,
+                storage=self.storage,
+                intake=self.intake,
+                proposer=self.proposer,
+                tombstone_gc=self.tombstone_gc,
+                anti_entropy=audit,
+                catch_up=catch_up,
+                pace=sweep_pace,
             )
 
     def _build_services(self) -> None:
         """The parts that answer peers' requests, and the feed of changes for watches."""
         context = self.context
-        self.owner_service = OwnerService(context, self.records, self.pending_loads, self.proposer)
+        self.owner_service = OwnerService(
+            context, records=self.records, pending_loads=self.pending_loads, proposer=self.proposer
+        )
         self.service = AcceptorService(
             context,
-            self.acceptor,
-            self.durability,
-            self.pending_loads,
-            self.bootstrap,
-            self.proposer.result_cache,
-            self.owner_service.recent,
-            self.counters,
+            acceptor=self.acceptor,
+            durability=self.durability,
+            pending_loads=self.pending_loads,
+            bootstrap=self.bootstrap,
+            result_cache=self.proposer.result_cache,
+            lookups=self.owner_service.recent,
+            counters=self.counters,
         )
         self.publisher = Publisher(context)
-        self.subscriber = Subscriber(context, self.detector)
+        self.subscriber = Subscriber(context, detector=self.detector)
 
     def _build_moves(self) -> None:
         """The parts that change the cluster map and copy keys to their new replicas."""
-        context, load, deliver = self.context, self.storage.load, self._deliver_locally
-        self.page_source = PageSource(context, self.acceptor, self.pages, self.transit, load, deliver)
-        storage = (context, self.maps, self.acceptor, self.durability, self.pending_loads)
-        self.sync = Sync(*storage, self.page_source, self.page_requests, deliver, self._propose_read)
-        self.purge = Purge(*storage, self.pages)
-        submit = self.intake.submit_internal
-        self.mover = MoveCoordinator(context, self.maps, self.sync, submit, self._install_map, self._vote)
-        self.epoch_check = EpochCheck(context, self.mover.exchange_maps)
-        self.map_refresh = MapRefresh(context, self.records, self.mover, None if self.sweeps is None else load)
+        context, deliver = self.context, self._deliver_locally
+        self.page_source = PageSource(
+            context,
+            acceptor=self.acceptor,
+            pages=self.pages,
+            transit=self.transit,
+            storage=self.storage,
+            deliver=deliver,
+        )
+        self.sync = Sync(
+            context,
+            store=self.maps,
+            acceptor=self.acceptor,
+            durability=self.durability,
+            pending_loads=self.pending_loads,
+            source=self.page_source,
+            requests=self.page_requests,
+            read_own=deliver,
+            propose=self._propose_read,
+        )
+        self.purge = Purge(
+            context,
+            store=self.maps,
+            acceptor=self.acceptor,
+            durability=self.durability,
+            pending_loads=self.pending_loads,
+            pages=self.pages,
+        )
+        self.mover = MoveCoordinator(
+            context, store=self.maps, sync=self.sync, intake=self.intake, install=self._install_map, vote=self._vote
+        )
+        self.epoch_check = EpochCheck(context, mover=self.mover)
+        self.map_refresh = MapRefresh(
+            context, records=self.records, mover=self.mover, storage=None if self.sweeps is None else self.storage
+        )
 
     def _list_components(self) -> list[Component]:
         # Components that only hold messages come first. They must drop stale ones before the others send new ones.
@@ -304,7 +374,19 @@ class PaxosEngine:
     def keys_to_load(
         self, received: Sequence[tuple[int, Sequence[Message]]], operations: Sequence[Operation]
     ) -> list[bytes]:
-        return self.storage.keys_to_load(received, operations)
+        records, context = self.records, self.context
+        if records.complete:
+            return []
+        keys = [operation.key for operation in operations]
+        for _, messages in received:
+            for message in messages:
+                if isinstance(message, Proposals):
+                    keys += message.accept_keys + message.prepare_keys
+                elif type(message) is Reads:
+                    keys += message.keys
+        if context.is_partial:
+            keys = [key for key in keys if context.is_local(key)]
+        return [key for key in records.missing(keys) if key not in records.loading]
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
@@ -570,7 +652,8 @@ class PaxosEngine:
 
     def tick(self, now: float) -> None:
         self.context.advance(now)
-        self._ticks.reset()
+        self._tick_at = self.context.wake_at = _NEVER
+        self._polled_at = -_NEVER
         self.map_refresh.tick()
         for component in self._components:
             component.tick()
@@ -594,7 +677,23 @@ class PaxosEngine:
         return f"unknown command {name!r}; the leaderless engine takes none"
 
     def deadline(self) -> float | None:
-        return self._ticks.deadline()
+        # Asking every component for its deadline costs more than the rest of a small iteration. A busy engine therefore
+        # ticks whether or not it needs to, and asks only after each tick.
+        context = self.context
+        latest = context.now + context.timing.tick_s
+        if self._tick_at > latest:
+            is_busy = 0 < context.now - self._polled_at < context.timing.tick_s
+            self._tick_at = latest if is_busy else self._poll_components()
+        soonest = self._tick_at if self._tick_at < context.wake_at else context.wake_at
+        return None if soonest == _NEVER else soonest
+
+    def _poll_components(self) -> float:
+        """Return when timeouts must next be checked."""
+        now = self._polled_at = self.context.now
+        soonest = min([component.deadline() for component in self._components])
+        if any([component.waiting for component in self._components]):
+            soonest = min(soonest, now + self.context.timing.tick_s)
+        return max(soonest, now)
 
     def take_effects(self) -> Effects[Message]:
         context = self.context

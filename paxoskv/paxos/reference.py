@@ -403,7 +403,7 @@ class Proposer:
 #
 # A delete writes a *tombstone*, a register whose value is None. Keeping every tombstone would let the disks fill up
 # with deleted keys, so the replicas *collect* it: each drops its whole record of the key. That record did four jobs,
-# and something smaller has to take over each of them.
+# and something smaller has to do each of them.
 #
 #   Its vote outranked older votes.        `collect` waits until no replica has an older vote, or can cast one.
 #   Its promise refused old requests.      The acceptor's *floor* refuses them. One floor serves all of its keys.

@@ -1,11 +1,9 @@
 """Collects the records and key ranges that the components ask storage for."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from paxoskv.core.engine import Scan
-from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import Message, Proposals, Reads
 from paxoskv.paxos.records import Records
 
 
@@ -37,21 +35,3 @@ class StorageReads:
         requests = self.loads, self.scans
         self.loads, self.scans = [], []
         return requests
-
-    def keys_to_load(
-        self, received: Sequence[tuple[int, Sequence[Message]]], operations: Sequence[Operation]
-    ) -> list[bytes]:
-        """Return the keys that this input needs and that are neither in memory nor requested."""
-        records, context = self._records, self._context
-        if records.complete:
-            return []
-        keys = [operation.key for operation in operations]
-        for _, messages in received:
-            for message in messages:
-                if isinstance(message, Proposals):
-                    keys += message.accept_keys + message.prepare_keys
-                elif type(message) is Reads:
-                    keys += message.keys
-        if context.is_partial:
-            keys = [key for key in keys if context.is_local(key)]
-        return [key for key in records.missing(keys) if key not in records.loading]

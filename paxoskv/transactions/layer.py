@@ -162,7 +162,7 @@ class TransactionLayer:
             if type(operation.reply) is PendingResults:
                 scheduler.record_result(operation.reply, operation, result)
             elif LOCKED <= result.status < ERROR_STATUS_MIN:
-                self._take_over(operation, result)
+                self._resolve_locked(operation, result)
             else:
                 if waiting and operation.key in waiting:
                     self._writes.on_answered(operation, result)
@@ -179,7 +179,7 @@ class TransactionLayer:
         self.is_active = scheduler.task_count > 0
         return output
 
-    def _take_over(self, operation: Operation, result: Result) -> None:
+    def _resolve_locked(self, operation: Operation, result: Result) -> None:
         if operation.kind != GET:
             self.counters["refused_writes"] += 1
             self._writes.on_refused(operation, result)

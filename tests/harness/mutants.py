@@ -604,7 +604,7 @@ PAXOS_MEMORY = (
     Mutant(
         "record preloaded during its load",
         "(A1)",
-        "paxoskv.paxos.storage_reads:StorageReads.keys_to_load",
+        "paxoskv.paxos.engine:PaxosEngine.keys_to_load",
         " if key not in records.loading",
         "",
     ),
@@ -625,8 +625,8 @@ PAXOS_MEMORY = (
         "sync page loads a record twice",
         "(A1)",
         "paxoskv.paxos.move.source:PageSource._build",
-        "self._load(records.missing([key for key in wanted if key not in blobs]))",
-        "self._load(records.missing([key for key in wanted if key not in blobs]))\n"
+        "self._storage.load(records.missing([key for key in wanted if key not in blobs]))",
+        "self._storage.load(records.missing([key for key in wanted if key not in blobs]))\n"
         "    records.loading.difference_update(keys)",
     ),
 )

@@ -16,7 +16,6 @@ from paxoskv.paxos import register as registers
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Promised, Proposals
 from paxoskv.paxos.records import Record
-from paxoskv.paxos.tick_schedule import TickSchedule
 
 LARGE = bytes(300_000)
 
@@ -174,8 +173,8 @@ def test_a_busy_engine_asks_for_deadlines_once_per_tick(monkeypatch: pytest.Monk
     engine = cluster.engine(2)
     tick_s = engine.context.timing.tick_s
     polls: list[float] = []
-    poll = TickSchedule._poll_components
-    monkeypatch.setattr(TickSchedule, "_poll_components", lambda self: polls.append(engine.context.now) or poll(self))
+    poll = PaxosEngine._poll_components
+    monkeypatch.setattr(PaxosEngine, "_poll_components", lambda self: polls.append(engine.context.now) or poll(self))
     start = cluster.now + 1
     deadlines = []
     for step in range(5):

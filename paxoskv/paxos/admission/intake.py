@@ -4,7 +4,7 @@ Most pass straight through. The rest wait for room in a large-value window, for 
 one key stay in order.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from paxoskv.core import errors
@@ -16,6 +16,7 @@ from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.storage_reads import StorageReads
 
 _NEVER: Final = float("inf")
 _NOT_LOADED: Final = Result(
@@ -34,7 +35,7 @@ class _Parked:
 
 
 class Intake(Component):
-    """Starts each operation once its resources are available. `load` requests records from storage."""
+    """Starts each operation once its resources are available."""
 
     def __init__(
         self,
@@ -42,7 +43,7 @@ class Intake(Component):
         records: Records,
         reader: Reader,
         proposer: Proposer,
-        load: Callable[[Iterable[bytes]], None],
+        storage: StorageReads,
     ) -> None:
         self.write_window = Window(context, self._write)
         self.read_window = Window(context, self.read)
@@ -51,7 +52,7 @@ class Intake(Component):
         self._records = records
         self._reader = reader
         self._proposer = proposer
-        self._load = load
+        self._storage = storage
         self._loaded_at = 0.0
         """When storage last returned a record."""
         self._unread_since = _NEVER
@@ -134,7 +135,7 @@ class Intake(Component):
         parked = self.parked.get(operation.key)
         if parked is None:
             parked = self.parked[operation.key] = _Parked(self._context.now)
-            self._load([operation.key])
+            self._storage.load([operation.key])
         parked.operations.append(operation)
 
     def loaded(self, record: Record) -> None:

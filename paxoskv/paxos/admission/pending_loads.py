@@ -5,13 +5,14 @@ could evict each other's records forever. Reads pin nothing: each version is cop
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, Reserved, SyncPage
+from paxoskv.paxos.storage_reads import StorageReads
 
 # Memory overhead of one uncommitted change: the record and its previous state.
 _CHANGE_BYTES: Final = 512
@@ -37,11 +38,11 @@ class Parked:
 class PendingLoads(Component):
     """A bounded queue of messages whose records are loading."""
 
-    def __init__(self, acceptor: Acceptor, capacity: Capacity, load: Callable[[Iterable[bytes]], None]) -> None:
+    def __init__(self, acceptor: Acceptor, capacity: Capacity, storage: StorageReads) -> None:
         self._acceptor = acceptor
         self._records = acceptor.records
         self._capacity = capacity
-        self._load = load
+        self._storage = storage
         self._parked: dict[Parked, None] = {}
         """Waiting messages in arrival order."""
         self._bytes = 0
@@ -90,7 +91,7 @@ class PendingLoads(Component):
         self._records.awaited.update(keys)
         for key in wanted:
             self._awaited.setdefault(key, []).append(parked)
-        self._load(missing)
+        self._storage.load(missing)
         return parked
 
     def loaded(self, keys: Iterable[bytes]) -> list[Parked]:

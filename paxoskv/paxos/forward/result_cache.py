@@ -23,7 +23,7 @@ VALUE_BYTES_MAX: Final = 64 * 1024
 """Limit on the result values that are broadcast for one request."""
 KEPT_BYTES_MAX: Final = 2 * 1024 * 1024
 KEPT_S: Final = 60.0
-"""How long results are kept at least, if there is room. A coordinator takes a silent owner's key over far sooner."""
+"""How long results are kept at least, if there is room. A coordinator preempts a silent owner far sooner."""
 # Memory overhead per item and per result.
 _ITEM_BYTES: Final = 512
 _RESULT_BYTES: Final = 160

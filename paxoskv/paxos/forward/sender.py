@@ -1,7 +1,7 @@
 """The coordinator's side of forwarding (protocol.md section 3).
 
 A preempted node sends its operations to the key's new owner. If the owner rejects them or is unresponsive, they stay in
-doubt and the node takes the key over with a higher ballot.
+doubt and the node prepares the key at a higher ballot.
 """
 
 from collections.abc import Callable
@@ -251,7 +251,7 @@ class ForwardSender:
             del self._given_up[answer.number]
 
     def on_timeout(self, state: KeyState) -> None:
-        """Wait, retransmit or take the key over. A live owner gets time, since a takeover starts a duel."""
+        """Wait, retransmit or preempt the owner. A live owner gets time, since preempting it starts a duel."""
         context = self._context
         owner = ballots.node_of(state.forward_ballot)
         size = _handled_bytes(state, state.in_doubt)
@@ -259,7 +259,7 @@ class ForwardSender:
         if not (is_large and self._may_be_copying(state, owner, size)) and self._detector.is_unresponsive(
             owner, is_large
         ):
-            self._take_over(state)
+            self._preempt_owner(state)
             return
         waited_s = context.now - state.forwarded_at
         is_too_late = waited_s > context.timeout(context.timing.owner_s)
@@ -268,7 +268,7 @@ class ForwardSender:
             return
         is_late = waited_s > context.timeout(context.timing.resend_s)
         if is_late and not is_large and self._detector.is_backlogged(owner, state.group):
-            self._take_over(state)
+            self._preempt_owner(state)
             return
         if state.forward_resend_at <= context.now:
             # The owner recognizes duplicates by request number.
@@ -278,7 +278,7 @@ class ForwardSender:
                 self._host.counters["resends"] += 1
                 self._outbox.forward(owner, state.forward_number, state.key, state.forward_ballot, state.in_doubt)
             elif not is_large:
-                self._take_over(state)  # It is queued behind unrelated data, and other links may be free.
+                self._preempt_owner(state)  # It is queued behind unrelated data, and other links may be free.
 
     def _may_be_copying(self, state: KeyState, owner: int, size: int) -> bool:
         """Whether copying `size` bytes could explain the owner's silence."""
@@ -294,7 +294,7 @@ class ForwardSender:
             peer, peer in self._detector.busy_at and _handled_bytes(state, forwarded) > LARGE_BYTES
         )
 
-    def _take_over(self, state: KeyState) -> None:
+    def _preempt_owner(self, state: KeyState) -> None:
         """Abandon the request and run phase 1, without a backoff because there is no live rival."""
         self._refused(state, 0, False)
 

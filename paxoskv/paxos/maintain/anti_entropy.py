@@ -5,13 +5,13 @@ therefore pages through its keys after a link is lost or returns, after dropping
 handoff repairs the differences. A replica that knows of its own outage does not wait for these passes; see `catch_up`.
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Page, Pages
+from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.register import is_tombstone
 from paxoskv.paxos.transit import Transit
 
@@ -34,9 +34,6 @@ _KEYS_MAX: Final = 256
 _BEHIND_MAX: Final = 4096
 _NEVER: Final = float("inf")
 
-Found = Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None]
-"""Callback for a page: (versions, registers, next key)."""
-
 
 class AntiEntropy(Component):
     """Runs comparison passes, one page at a time."""
@@ -44,15 +41,15 @@ class AntiEntropy(Component):
     def __init__(
         self,
         context: Context,
-        read: Callable[[bytes, bytes | None, int | None, bool, Found], None],
+        scanner: Scanner,
         handoff: HintedHandoff,
         transit: Transit,
         pace: float,
     ) -> None:
-        """`read` is `Scanner.read`. `pace` scales all intervals."""
+        """`pace` scales all intervals."""
         self.counters = {"audited_keys": 0, "audits": 0}
         self._context = context
-        self._read = read
+        self._scanner = scanner
         self._handoff = handoff
         self._transit = transit
         self._pace = pace
@@ -135,7 +132,7 @@ class AntiEntropy(Component):
                 for peer in peers:
                     context.send(peer, Pages(number, start, None, _KEYS_MAX, True, context.epoch))
 
-        self._read(start, None, _KEYS_MAX, True, found)
+        self._scanner.read(start, None, _KEYS_MAX, True, found)
 
     def _awaits_page(self, peers: list[int]) -> bool:
         """Whether an overdue page may still arrive. On a thin link it waits behind repairs, and so would the next."""

@@ -25,6 +25,7 @@ from paxoskv.core.scan import InternalReply
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.messages import SyncPage, SyncRequest
 from paxoskv.paxos.move.merge import merge_pages
 from paxoskv.paxos.move.requests import PageRequests
@@ -52,7 +53,7 @@ class Bootstrap(Component):
         context: Context,
         acceptor: Acceptor,
         requests: PageRequests,
-        journal: Callable[[SyncPage], None],
+        durability: Durability,
         deliver: Callable[[SyncPage], None],
         propose: Callable[[Operation], None],
     ) -> None:
@@ -62,7 +63,7 @@ class Bootstrap(Component):
         self._context = context
         self._acceptor = acceptor
         self._page_requests = requests
-        self._journal = journal
+        self._durability = durability
         self._deliver = deliver
         self._propose = propose
         self._cursor: bytes | None = b""
@@ -153,7 +154,7 @@ class Bootstrap(Component):
         self._acceptor.raise_floor(page.floor)
         self._acceptor.raise_time_floor(page.time_floor)
         self._acceptor.raise_promise_floor(page.promise_floor)
-        self._journal(page)
+        self._durability.journal(page)
         self._sequence = self._acceptor.store.sequence
         self._cursor, self._merged = page.following, None
         self.counters["copied_keys"] += len(page.keys)

@@ -13,7 +13,7 @@ each write that was acknowledged before the suspicion, or a later version. Write
 not count, so a pass ends under any load.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from typing import Final
 
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
@@ -21,9 +21,9 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.ballot import VERSION_MAX
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.maintain.anti_entropy import Found
 from paxoskv.paxos.messages import Missed, Page, Pages
 from paxoskv.paxos.move.store import MapStore
+from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.transit import Transit
 
 # The keys in a page, and the requested keys at which the next page waits. Under load both are `_BUSY_KEYS`.
@@ -69,14 +69,13 @@ class CatchUp(Component):
         acceptor: Acceptor,
         maps: MapStore,
         transit: Transit,
-        read: Callable[[bytes, bytes | None, int | None, bool, Found], None],
+        scanner: Scanner,
     ) -> None:
-        """`read` is `Scanner.read`."""
         self._context = context
         self._acceptor = acceptor
         self._maps = maps
         self._transit = transit
-        self._read = read
+        self._scanner = scanner
         self.client_load = 0.0
         """From 0 for an idle cluster to 1 for a busy one. The driver sets it, since repairs look like any write."""
         self.compared_keys = 0
@@ -208,7 +207,7 @@ class CatchUp(Component):
         def found(versions: dict[bytes, int], registers: dict[bytes, bytes], following: bytes | None) -> None:
             self._record_page(comparison, context.node, versions, following)
 
-        self._read(start, end, limit, True, found)
+        self._scanner.read(start, end, limit, True, found)
 
     def _peers(self) -> list[int]:
         return sorted({node for group in self._groups() for node in group.nodes if node in self._context.up})

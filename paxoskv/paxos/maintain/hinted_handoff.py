@@ -1,7 +1,7 @@
 """Hinted handoff: resends writes to replicas that missed them (protocol.md section 9)."""
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.propose.key_state import PendingAccept
 from paxoskv.paxos.read.write_back import WriteBack
+from paxoskv.paxos.storage_reads import StorageReads
 
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024
@@ -28,14 +29,14 @@ class HintedHandoff(Component):
         context: Context,
         acceptor: Acceptor,
         write_back: WriteBack,
-        load: Callable[[Sequence[bytes]], None],
+        storage: StorageReads,
         renew: Callable[[bytes, int, int], None],
     ) -> None:
-        """`load` requests records. `renew(key, version, ballot)` proposes a version again above that ballot."""
+        """`renew(key, version, ballot)` proposes a version again above that ballot."""
         self._context = context
         self._acceptor = acceptor
         self._write_back = write_back
-        self._load = load
+        self._storage = storage
         self._renew = renew
         self.lost_entries = 0
         """Number of entries for reachable peers that were dropped for lack of room."""
@@ -215,7 +216,7 @@ class HintedHandoff(Component):
                     self._write_back.accept(peer, key, version, register, self)
             if missing:
                 self._awaits_records = True
-                self._load(missing)
+                self._storage.load(missing)
 
     def _renews(self, peer: int, key: bytes, version: int) -> bool:
         """If the peer has refused this version's ballot, propose the key above it when that is due, and return True.

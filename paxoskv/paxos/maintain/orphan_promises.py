@@ -11,6 +11,7 @@ from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Records
+from paxoskv.paxos.storage_reads import StorageReads
 
 # Delay after discovery, so that the write has ended. The node that sent the Prepare goes first.
 _OWN_S: Final = 5.0
@@ -30,14 +31,14 @@ class OrphanPromises:
         self,
         context: Context,
         records: Records,
-        load: Callable[[Iterable[bytes]], None],
+        storage: StorageReads,
         take: Callable[[bytes], None],
         pace: float,
     ) -> None:
-        """`load` requests records. `take` proposes a key's current state. `pace` scales all intervals."""
+        """`take` proposes a key's current state. `pace` scales all intervals."""
         self._context = context
         self._records = records
-        self._load = load
+        self._storage = storage
         self._take = take
         self._pace = pace
         self._timers = TimerWheel(_WAVE_S * pace, context.capacity.timer_wheel_bytes)
@@ -80,7 +81,7 @@ class OrphanPromises:
             keys = self._timers.take(context.now, _WAVE)
             unread = [key for key in keys if self._records.get(key) is None]
             self._unread = set(unread)
-            self._load(unread)
+            self._storage.load(unread)
             self._take_unused(keys)
 
     def loaded(self, keys: Iterable[bytes]) -> None:

@@ -1,7 +1,5 @@
 """The background work that needs no request to start it: expiry, garbage collection, anti-entropy and catching up."""
 
-from collections.abc import Callable, Iterable
-
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos.acceptor import Acceptor
@@ -16,6 +14,7 @@ from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.table_trimmer import TableTrimmer
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.storage_reads import StorageReads
 
 
 class Sweeps:
@@ -27,7 +26,7 @@ class Sweeps:
         acceptor: Acceptor,
         durability: Durability,
         pages: LocalPages,
-        load: Callable[[Iterable[bytes]], None],
+        storage: StorageReads,
         intake: Intake,
         proposer: Proposer,
         tombstone_gc: TombstoneCollector,
@@ -35,17 +34,27 @@ class Sweeps:
         catch_up: CatchUp,
         pace: float,
     ) -> None:
-        """`load` requests records from storage. `pace` scales all intervals."""
+        """`pace` scales all intervals."""
         self._context = context
         self._records = records = acceptor.records
         self._durability = durability
         self._intake = intake
         self._proposer = proposer
-        self.orphan_promises = promises = OrphanPromises(context, records, load, self._take_promised, pace)
-        self.gc_scheduler = GcScheduler(context, acceptor, pages, tombstone_gc, promises, self._expire, pace)
+        self.orphan_promises = promises = OrphanPromises(
+            context, records=records, storage=storage, take=self._take_promised, pace=pace
+        )
+        self.gc_scheduler = GcScheduler(
+            context,
+            acceptor=acceptor,
+            pages=pages,
+            tombstone_gc=tombstone_gc,
+            promises=promises,
+            get=self._expire,
+            pace=pace,
+        )
         self.anti_entropy = anti_entropy
         self.catch_up = catch_up
-        trimmer = TableTrimmer(context, records, proposer.renew)
+        trimmer = TableTrimmer(context, records=records, proposer=proposer)
         self.components: list[Component] = [self.gc_scheduler, trimmer, catch_up]
         if context.capacity.anti_entropy:
             self.components.append(anti_entropy)

@@ -3,13 +3,13 @@
 Every write trims its key's table, so only the last entries before a key goes idle need an extra write.
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.result_table import ResultTable
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import is_tombstone, table_of
 
@@ -17,12 +17,12 @@ _KEYS_PER_TICK: Final = 128
 
 
 class TableTrimmer(Component):
-    """Works through `Context.large_tables`. `renew` proposes the identity on a key that still has the given version."""
+    """Works through `Context.large_tables`."""
 
-    def __init__(self, context: Context, records: Records, renew: Callable[[bytes, int], None]) -> None:
+    def __init__(self, context: Context, records: Records, proposer: Proposer) -> None:
         self._context = context
         self._records = records
-        self._renew = renew
+        self._proposer = proposer
         self._ticked_at = 0.0
 
     def deadline(self) -> float:
@@ -54,4 +54,4 @@ class TableTrimmer(Component):
         if not context.is_past_retention(table.highest_timestamp()):
             context.schedule_trim(key, len(table.results))
         elif len(table.results) > 1:
-            self._renew(key, record.accepted)
+            self._proposer.renew(key, record.accepted)

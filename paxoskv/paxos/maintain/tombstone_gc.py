@@ -17,6 +17,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import GcReply, GcRequest, Versions
+from paxoskv.paxos.propose.proposer import Proposer
 
 _KEYS_MAX: Final = 2048
 """Tombstones per round. Dropping this many takes a few milliseconds."""
@@ -64,13 +65,13 @@ class TombstoneCollector(Component):
         context: Context,
         acceptor: Acceptor,
         own: Callable[[GcRequest], None],
-        renew: Callable[[bytes, int], None],
+        proposer: Proposer,
     ) -> None:
-        """`own` sends to the local acceptor. `renew` proposes a tombstone again for replicas that lack it."""
+        """`own` sends to the local acceptor. `proposer` proposes a tombstone again for replicas that lack it."""
         self._context = context
         self._acceptor = acceptor
         self._own = own
-        self._renew = renew
+        self._proposer = proposer
         self._offers: dict[bytes, int] = {}
         self._round: _Round | None = None
         self._agreed: list[_Round] = []
@@ -170,7 +171,7 @@ class TombstoneCollector(Component):
             self._round = None
             for index in sorted(current.exceptions):
                 if index < len(asked.keys):
-                    self._renew(asked.keys[index], asked.versions[index])
+                    self._proposer.renew(asked.keys[index], asked.versions[index])
             if keys and current.is_home:
                 self._agreed.append(current)
                 current.wake = self._context.now + self._context.timing.forget_s

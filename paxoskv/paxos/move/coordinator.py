@@ -16,6 +16,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.paxos.admission.intake import Intake
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import MapStatus, Proposals
@@ -29,14 +30,14 @@ _REACHABLE_FACTOR: Final = 6
 
 
 class MoveCoordinator(Component):
-    """`submit` starts an internal operation. `install` switches the engine to a newer map. See `Abort` for `vote`."""
+    """`install` switches the engine to a newer map. See `Abort` for `vote`."""
 
     def __init__(
         self,
         context: Context,
         store: MapStore,
         sync: Sync,
-        submit: Callable[[Operation], None],
+        intake: Intake,
         install: Callable[[ClusterMap], None],
         vote: Callable[[Proposals], None],
     ) -> None:
@@ -45,7 +46,7 @@ class MoveCoordinator(Component):
         self._context = context
         self._store = store
         self._sync = sync
-        self._submit = submit
+        self._intake = intake
         self._install = install
         self._epochs: dict[int, int] = {}
         """The epoch that each peer last reported."""
@@ -100,7 +101,7 @@ class MoveCoordinator(Component):
             self._is_busy = True
             operation.deadline = self._context.now + _TIMEOUT_S
             operation.reply = InternalReply(self._on_result)
-            self._submit(operation)
+            self._intake.submit_internal(operation)
 
     def _on_result(self, operation: Operation, result: Result) -> None:
         self._is_busy, self._is_unsure = False, result.status >= operations.ERROR_STATUS_MIN

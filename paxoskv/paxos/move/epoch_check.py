@@ -3,23 +3,23 @@
 Replies need no check: a node forgets its outstanding requests when it installs a map (M3).
 """
 
-from collections.abc import Callable
 from typing import Any, Final
 
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Message, Reads
+from paxoskv.paxos.move.coordinator import MoveCoordinator
 
 # Enough for the requests that arrive during one commit. Their senders retransmit the rest.
 _HELD_MAX: Final = 128
 
 
 class EpochCheck(Component):
-    """Checks the epoch of each request. `exchange_maps` is called for a sender that has another map."""
+    """Checks the epoch of each request, and exchanges maps with a sender that has another one."""
 
-    def __init__(self, context: Context, exchange_maps: Callable[[int], None]) -> None:
+    def __init__(self, context: Context, mover: MoveCoordinator) -> None:
         self._context = context
-        self._exchange_maps = exchange_maps
+        self._mover = mover
         self._held: list[tuple[int, Message]] = []
         """Requests of the current epoch that wait until the acceptor may serve."""
         self.rejected = 0
@@ -31,7 +31,7 @@ class EpochCheck(Component):
             return True
         if request.epoch != context.epoch:
             self.rejected += 1
-            self._exchange_maps(sender)
+            self._mover.exchange_maps(sender)
         elif len(self._held) < _HELD_MAX:
             self._held.append((sender, request))
         return False

@@ -3,29 +3,30 @@
 The node that got it chosen may have crashed before it told anyone. The others look whenever a peer connects or is lost.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 
 from paxoskv.core.cluster.quorum import is_quorum
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.move.coordinator import MoveCoordinator
 from paxoskv.paxos.records import Records
+from paxoskv.paxos.storage_reads import StorageReads
 
 
 class MapRefresh:
-    """`load` requests records from storage. Without it, only a cached vote for a map is noticed."""
+    """Without `storage`, only a cached vote for a map is noticed."""
 
     def __init__(
         self,
         context: Context,
         records: Records,
         mover: MoveCoordinator,
-        load: Callable[[Iterable[bytes]], None] | None,
+        storage: StorageReads | None,
     ) -> None:
         self._context = context
         self._records = records
         self._mover = mover
-        self._load = load
+        self._storage = storage
         self._is_loading = False
         self._is_due = False
 
@@ -34,9 +35,9 @@ class MapRefresh:
         record = self._records.resident.get(MAP_KEY)
         if record is not None and record.accepted:
             self._mover.refresh()
-        elif record is None and self._load is not None and not self._records.stored.lacks(MAP_KEY):
+        elif record is None and self._storage is not None and not self._records.stored.lacks(MAP_KEY):
             self._is_loading = True
-            self._load([MAP_KEY])
+            self._storage.load([MAP_KEY])
 
     def loaded(self, records: Mapping[bytes, bytes | None]) -> None:
         """Continue if the map's record is among those that storage has returned."""

@@ -20,6 +20,7 @@ from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import SyncPage, SyncRequest
 from paxoskv.paxos.records import parse
+from paxoskv.paxos.storage_reads import StorageReads
 from paxoskv.paxos.transit import Transit
 
 # A joining node that makes no progress for this long no longer holds back this node's sync.
@@ -107,7 +108,7 @@ def _rest(page: SyncPage, start: bytes) -> SyncPage:
 
 
 class PageSource(Component):
-    """Answers `SyncRequest`. `load` requests records from storage, and `deliver` takes this node's own page."""
+    """Answers `SyncRequest`. `deliver` takes this node's own page."""
 
     def __init__(
         self,
@@ -115,14 +116,14 @@ class PageSource(Component):
         acceptor: Acceptor,
         pages: LocalPages,
         transit: Transit,
-        load: Callable[[Sequence[bytes]], None],
+        storage: StorageReads,
         deliver: Callable[[SyncPage], None],
     ) -> None:
         self._context = context
         self._acceptor = acceptor
         self._pages = pages
         self._transit = transit
-        self._load = load
+        self._storage = storage
         self._deliver = deliver
         self._shared = SharedPages()
         self._reading: dict[tuple[Groups, bytes], list[int]] = {}
@@ -233,7 +234,7 @@ class PageSource(Component):
         records = self._acceptor.records
         wanted = self._select(groups, keys)
         # A record that was evicted during the scan ends this page, and is loaded for the next.
-        self._load(records.missing([key for key in wanted if key not in blobs]))
+        self._storage.load(records.missing([key for key in wanted if key not in blobs]))
         # A promise may be reported before it is durable, but a vote may not (D1).
         durable = zip(
             *self._acceptor.store.read([key for key in wanted if key in records.resident], use=False), strict=True

@@ -41,7 +41,7 @@ class FastAccepts:
 
     def __init__(self, outbox: "Outbox") -> None:
         self.rows: dict[Record, tuple[Operation, int, bytes, Result]] = {}
-        """(operation, version, register, result to return once chosen)."""
+        """(operation, version, register, result to return once chosen). Plain tuples, because each write builds one."""
         self.accepts = outbox.accepts
         """The batch's general-path Accepts. Demoted rows are appended here."""
         self.is_unconfirmed = outbox.kind == TAKE_OVER

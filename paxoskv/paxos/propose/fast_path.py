@@ -18,6 +18,7 @@ from paxoskv.core.result_table import FirstCopies
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.forward.sender import ForwardSender
 from paxoskv.paxos.messages import Promised
 from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import (
@@ -65,7 +66,7 @@ class FastPath:
         context: Context,
         host: FastPathHost,
         rounds: Rounds,
-        forward_until: dict[bytes, float],
+        forwarder: ForwardSender,
     ) -> None:
         self.arrived: list[Record] = []
         """Records whose `fast_write` arrived in this iteration."""
@@ -74,8 +75,7 @@ class FastPath:
         self._context = context
         self._host = host
         self._rounds = rounds
-        self._forward_until = forward_until
-        self._open = host.open
+        self._forwarder = forwarder
 
     def propose(self) -> None:
         """Add new and newly prepared writes to this iteration's batches."""
@@ -97,7 +97,7 @@ class FastPath:
 
     def _acquire(self, records: list[Record]) -> None:
         """Acquire each key by a take-over or by phase 1, or demote its write."""
-        forwarded, voting = self._forward_until, self._rounds.voting
+        forwarded, voting = self._forwarder.forward_until, self._rounds.voting
         wanted: dict[Record, None] = {}
         for record in records:
             if record.key in forwarded and forwarded[record.key] <= self._context.now:
@@ -129,7 +129,7 @@ class FastPath:
             assert operation is not None
             round_ = host.history.last_round(record)
             if round_ >= ballots.ROUND_MAX or context.iteration_bytes > iteration_bytes_max:
-                self._open(key, record)
+                self._host.open(key, record)
                 continue
             fast = outbox.fast_prepares
             if fast is None:
@@ -166,8 +166,10 @@ class FastPath:
             rows = zip(fast.rows, known, fast.ballots, strict=True)
             unusual += [key for key, version, ballot in rows if not version and ballot <= floor]
         for key in unusual:
-            if (row := fast.rows.get(key)) is not None and row[1].fast_batch is fast:
-                self._open(key, row[1])
+            if key in fast.rows:
+                _, record, _ = fast.rows[key]
+                if record.fast_batch is fast:
+                    self._host.open(key, record)
         if message.floor > fast.floor:
             fast.floor = message.floor
         fast.time_floor = max(fast.time_floor, message.time_floor)
@@ -184,7 +186,7 @@ class FastPath:
             if record.promised == fast.ballots[index] and record.accepted == fast.known[index]:
                 held.append(record)
             else:
-                self._open(record.key, record)
+                self._host.open(record.key, record)
         self._propose_writes(held, PARALLEL, fast.floor, fast.time_floor)
 
     def _propose_writes(self, records: list[Record], kind: int, floor: int, time_floor: int) -> int:
@@ -209,7 +211,7 @@ class FastPath:
             if operation is None or type(record.fast_batch) is FastAccepts:
                 continue  # Already demoted, or listed twice.
             if operation.done or context.iteration_bytes > iteration_bytes_max:
-                self._open(key, record)
+                self._host.open(key, record)
                 continue
             # An owned key continues from its last step, and a newly acquired one from step 0 of its ballot.
             is_owned = record.owned
@@ -246,7 +248,7 @@ class FastPath:
         """Move any fast-path writes on these records to the general path."""
         for record in records:
             if record.fast_write is not None:
-                self._open(record.key, record)
+                self._host.open(record.key, record)
 
     def demote_all(self) -> None:
         """Move every write to the general path."""
@@ -303,7 +305,7 @@ class FastPath:
                 if record.fast_write is not operation:
                     continue
                 if operation.deadline <= now:
-                    self._open(record.key, record)
+                    self._host.open(record.key, record)
                 elif operation.deadline < fast.deadline:
                     fast.deadline = operation.deadline
 

@@ -11,10 +11,11 @@ A write that is the only operation on its key, as most are, takes `fast_path` an
 `evaluate` computes the register and `rounds` sends it and counts the votes.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Final
 
-from paxoskv.core import operations
+from paxoskv.core import errors, operations
+from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import Operation
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
@@ -31,12 +32,12 @@ from paxoskv.paxos.forward.owners import OwnerLookup
 from paxoskv.paxos.forward.receiver import ForwardReceiver
 from paxoskv.paxos.forward.result_cache import ResultCache
 from paxoskv.paxos.forward.sender import ForwardSender
+from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import (
     Proposals,
 )
 from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import LARGE_BYTES, ROW_BYTES
-from paxoskv.paxos.propose.deadlines import fail_overdue, unknown_outcome
 from paxoskv.paxos.propose.evaluate import UNKNOWN, Draft, ForwardedRequest, apply_queued
 from paxoskv.paxos.propose.evaluations import recall
 from paxoskv.paxos.propose.fast_path import FastPath
@@ -69,6 +70,17 @@ _COUNTERS: Final = (
     "timeouts",
 )
 
+_UNAVAILABLE: Final = Result(
+    errors.Unavailable.status,
+    b"no majority of the key's replicas answered in time; nothing was changed, try again",
+    0,
+)
+_NOT_BEGUN: Final = Result(
+    errors.Unavailable.status,
+    b"no majority of the key's replicas votes yet, as `paxoskv status` shows; nothing was changed, try again",
+    0,
+)
+
 _POSTPONED: Final = RareBranch("proposal waits for the next iteration", "paxos")
 
 
@@ -83,9 +95,9 @@ class Proposer(Component):
         durability: Durability,
         vote: Callable[[Proposals], None],
         read: Callable[[Operation], None],
-        behind: Callable[[int, Iterable[bytes], Iterable[PendingAccept]], None],
+        handoff: HintedHandoff,
     ) -> None:
-        """`vote` and `behind` are passed to `Rounds`. `read` hands a get back to the reader."""
+        """`vote` passes a batch to the local acceptor. `read` hands a get back to the reader."""
         self._context = context
         records = self._records = acceptor.records
         self._read = read
@@ -94,19 +106,27 @@ class Proposer(Component):
         self._postponed: list[KeyState] = []
         """Scheduled keys that exceeded this iteration's byte budget."""
         self.forward_outbox = ForwardOutbox(context)
-        self.forwarder = ForwardSender(context, detector, self.forward_outbox, self, read)
-        self.receiver = ForwardReceiver(context, records, self.forward_outbox, self)
-        self.owners = OwnerLookup(context, detector, self.forwarder, self.schedule_or_close)
-        self.result_cache = ResultCache(context, self.states)
+        self.forwarder = ForwardSender(context, detector=detector, outbox=self.forward_outbox, host=self, read=read)
+        self.receiver = ForwardReceiver(context, records=records, outbox=self.forward_outbox, host=self)
+        self.owners = OwnerLookup(context, detector=detector, forwarder=self.forwarder, retry=self.schedule_or_close)
+        self.result_cache = ResultCache(context, states=self.states)
         self.history = BallotHistory(context)
-        self.take_overs = TakeOvers(context, acceptor, durability, self.history)
+        self.take_overs = TakeOvers(context, acceptor=acceptor, durability=durability, history=self.history)
         self._full_at = float("-inf")
         """When the budget for Prepares of large records was last found exhausted."""
         self.counters = dict.fromkeys(_COUNTERS, 0)
         self.rounds = Rounds(
-            context, detector, records, durability, self.take_overs, self.result_cache, self, vote, behind
+            context,
+            detector=detector,
+            records=records,
+            durability=durability,
+            take_overs=self.take_overs,
+            result_cache=self.result_cache,
+            host=self,
+            vote=vote,
+            handoff=handoff,
         )
-        self.fast_path = FastPath(context, self, self.rounds, self.forwarder.forward_until)
+        self.fast_path = FastPath(context, host=self, rounds=self.rounds, forwarder=self.forwarder)
 
     # Inputs.
 
@@ -451,7 +471,7 @@ class Proposer(Component):
             if result.status == UNKNOWN:
                 result = recall(operation, result)
                 if result.status == UNKNOWN:
-                    result = unknown_outcome("an earlier attempt was overtaken, and its result is not known")
+                    result = _unknown_outcome("an earlier attempt was overtaken, and its result is not known")
                     self.counters["unknown_outcomes"] += 1
             answer(operation, result)
         for job in jobs:
@@ -527,10 +547,44 @@ class Proposer(Component):
 
     def _expire(self, state: KeyState) -> None:
         """Fail overdue operations, and close the key if no client waits for it any more."""
-        if not fail_overdue(self._context, state, self.counters):
+        if not self._fail_overdue(state):
             self.forwarder.drop(state)
             state.cancel()
             self.close(state)
+
+    def _fail_overdue(self, state: KeyState) -> bool:
+        """Fail the key's overdue operations, and return whether any client still waits.
+
+        An error is definite only if the operation was never sent to an acceptor or an owner.
+        Without a reachable quorum, unsent operations fail early so that clients can try another node.
+        """
+        context = self._context
+        now = context.now
+        has_lost_quorum = context.has_lost_quorum
+        live = False
+        for accept in state.accepts:
+            live = live or bool(accept.jobs)
+        for operation in state.own_operations():
+            if operation.done:
+                continue
+            if has_lost_quorum and not operation.number:
+                context.answer(operation, NO_QUORUM)
+                continue
+            if operation.deadline > now:
+                live = True
+                continue
+            self.counters["timeouts"] += 1
+            if operation.number:
+                self.counters["unknown_outcomes"] += 1
+                context.answer(
+                    operation,
+                    _unknown_outcome("it was on its way to the replicas' disks, and no majority answered in time"),
+                )
+            else:
+                context.answer(operation, _NOT_BEGUN if context.joining else _UNAVAILABLE)
+        state.drop_answered()
+        state.update_deadline()
+        return live or bool(state.forwarded)
 
     @property
     def waiting(self) -> bool:
@@ -550,3 +604,8 @@ class Proposer(Component):
             "batches_in_flight": len(self.rounds.batches),
             "round_ms": round(self._context.round_trip_s * 1000, 3),
         }
+
+
+def _unknown_outcome(reason: str) -> Result:
+    """Build the error for an operation that may have taken effect."""
+    return Result(UNKNOWN, f"the operation may or may not have happened: {reason}".encode(), 0)

@@ -2,7 +2,7 @@
 
 It implements the reference's `Proposer._ask` and `is_chosen`, and adds batching. Each iteration sends one batch
 per replica set. Replicas acknowledge a batch by number and name only the keys they refuse, so counting a vote takes
-constant time. A batch is kept until every replica has answered or is overdue. Hinted handoff then takes over the
+constant time. A batch is kept until every replica has answered or is overdue. Hinted handoff then repairs the
 writes that a replica has missed, or has refused after they were chosen.
 """
 
@@ -15,6 +15,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
+from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Accepted, Missed, Promised, Proposals, Refusal, Refused
 from paxoskv.paxos.propose.batch import (
     LARGE_BYTES,
@@ -62,11 +63,7 @@ class RoundsHost(Protocol):
 
 
 class Rounds:
-    """Holds the outboxes and the batches in flight.
-
-    `vote` passes a batch to the local acceptor. `behind` reports the keys that a replica has missed or refused, with
-    their Accepts if this node has no records of them.
-    """
+    """Holds the outboxes and the batches in flight. `vote` passes a batch to the local acceptor."""
 
     def __init__(
         self,
@@ -78,7 +75,7 @@ class Rounds:
         result_cache: ResultCache,
         host: RoundsHost,
         vote: Callable[[Proposals], None],
-        behind: Callable[[int, Iterable[bytes], Iterable[PendingAccept]], None],
+        handoff: HintedHandoff,
     ) -> None:
         self._context = context
         self._detector = detector
@@ -88,7 +85,7 @@ class Rounds:
         self._result_cache = result_cache
         self._host = host
         self._vote = vote
-        self._behind = behind
+        self._handoff = handoff
         self.outboxes: list[Outbox] = []
         """Proposals that wait for `flush`, oldest first."""
         self._filling: dict[tuple[ReplicaSet, int], Outbox] = {}
@@ -378,7 +375,7 @@ class Rounds:
         missed = {node: batch.keys_missed_by(node) for node in nodes}
         for node, keys in missed.items():
             if keys and node != context.node:
-                self._behind(node, keys, () if context.node in nodes else batch.accepts_of(keys))
+                self._handoff.add(node, keys, () if context.node in nodes else batch.accepts_of(keys))
         if own := missed.get(context.node):
             # Ask the replica that has most of the batch to send the keys back.
             peers = [node for node in nodes if node in context.up and batch.acks.has_vote(node)]

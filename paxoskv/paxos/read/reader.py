@@ -25,6 +25,7 @@ from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.read.repair import ReadRepair
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.register import EMPTY, HAS_GUARD, decode, user_view
+from paxoskv.paxos.storage_reads import StorageReads
 
 # Failed write-backs after which a read goes through the proposer.
 _ATTEMPTS_MAX = 3
@@ -49,13 +50,13 @@ class Reader(Component):
         acceptor: Acceptor,
         write_back: WriteBack,
         propose_read: Callable[[Operation], None],
-        load: Callable[[Sequence[bytes]], None],
+        storage: StorageReads,
     ) -> None:
-        """`propose_read` runs a get through the proposer. `load` requests records from storage."""
+        """`propose_read` runs a get through the proposer."""
         self._context = context
         self._acceptor = acceptor
         self._propose_read = propose_read
-        self._load = load
+        self._load = storage.load
         self.pending: dict[tuple[ReplicaSet, bool], PendingReads] = {}
         self._batches: dict[int, ReadBatch] = {}
         self._without_own: dict[int, ReadBatch] = {}

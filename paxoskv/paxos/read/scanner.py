@@ -18,12 +18,12 @@ from typing import Any
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
-from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import FEW_KEYS, LocalPages, PageBuilder, ScanOperation
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.admission.intake import Intake
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.messages import Page, Pages, Reads, Versions
@@ -79,14 +79,13 @@ class Scanner(Component):
         acceptor: Acceptor,
         pages: LocalPages,
         transit: Transit,
-        get: Callable[[Operation], None],
+        intake: Intake,
     ) -> None:
-        """`get` starts an internal quorum read."""
         self._context = context
         self._acceptor = acceptor
         self._pages = pages
         self._transit = transit
-        self._get = get
+        self._intake = intake
         self._scans: dict[int, _Scan] = {}
         self._restarts: dict[int, int] = {}
         self._fastest: FastestQuorum | None = None
@@ -293,7 +292,14 @@ class Scanner(Component):
         operation.version_bound = max(self._acceptor.floor, scan.floor, *highest)
         page_bytes = context.capacity.page_bytes
         PageBuilder(
-            operation, found, following, page_bytes, self._get, context.answer_page, _unversioned(pages), self._shard_of
+            operation,
+            found,
+            following,
+            page_bytes,
+            self._intake.read_internal,
+            context.answer_page,
+            _unversioned(pages),
+            self._shard_of,
         ).advance()
 
     def _shard_of(self, key: bytes) -> int:
