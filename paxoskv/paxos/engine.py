@@ -610,7 +610,7 @@ class PaxosEngine:
         if self.publisher.subscriptions or not self.context.interests.is_empty:
             self.publisher.publish(self.acceptor.store.changed_keys(sequence))
         self.durability.committed(sequence)
-        if self.maps.committed(sequence) and self.context.serving:
+        if self.maps.pending and self.maps.committed(sequence) and self.context.serving:
             for sender, request in self.epoch_check.release():
                 self._dispatch(sender, request)
             self.reader.loaded()

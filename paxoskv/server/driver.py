@@ -172,7 +172,7 @@ class Driver:
         for target, messages in effects.sends.items():
             self._output.send(target, messages)
         if effects.journal:
-            row = framing.encode([context.codec.encode(message) for message in effects.journal])
+            row = framing.encode([*map(context.codec.encode, effects.journal)])
             self._appended = effects.sequence
             self._storage.append(effects.sequence, row)
         self._output.finish_iteration(self.runner.take_answers(effects))

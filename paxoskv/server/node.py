@@ -64,6 +64,7 @@ class Node:
         self._storage = storage
         self._drained = asyncio.Event()
         self._heartbeat_due = False
+        self._leader_hint = -1
         self.context = context = NodeContext(config, number, options, codec, log, engine.cluster_map)
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
         engine.use_features(self.cluster.features)
@@ -153,7 +154,9 @@ class Node:
         engine = driver.engine
         if answers:
             self.dispatcher.deliver(answers)
-        self.clients.announce_leader(engine.leader_hint)
+        if engine.leader_hint != self._leader_hint:
+            self._leader_hint = engine.leader_hint
+            self.clients.announce_leader(self._leader_hint)
         if engine.cluster_map is not self.context.cluster_map:
             peers.follow_map()
         if peers.is_waiting_to_join:

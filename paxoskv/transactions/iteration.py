@@ -108,7 +108,7 @@ class IterationRunner:
         if self.committed > self._committed_reported:
             self._committed_reported = self.committed
             engine.committed(self.committed, now)
-        if keys := engine.keys_to_load(self.messages, self.operations):
+        if (self.messages or self.operations) and (keys := engine.keys_to_load(self.messages, self.operations)):
             self._preload(keys, now)
         if self.messages:
             received, self.messages = self.messages, []
@@ -136,7 +136,7 @@ class IterationRunner:
     def take_answers(self, effects: Effects[Any]) -> Answers:
         """Return the iteration's answers for clients. Call it once after each `feed`."""
         answers = effects.answers
-        if effects.guarded or not self._layer.is_bypassed(answers):
+        if effects.guarded or self._layer.is_active or (answers and not self._layer.is_bypassed(answers)):
             answers = self._run_transactions(answers, effects.guarded)
             if self.operations:
                 self._wake()

@@ -71,7 +71,8 @@ class Window:
                 self._begin(operation)
 
     def _forget_answered(self) -> None:
-        self._begun = [begun for begun in self._begun if not begun[0].done]
+        if self._begun:
+            self._begun = [begun for begun in self._begun if not begun[0].done]
 
     def tick(self) -> None:
         """Reject operations that have waited too long, or all of them if no quorum is reachable."""

@@ -98,7 +98,8 @@ class OwnerLookup:
 
     def tick(self) -> None:
         """Ask elsewhere if a replica is unresponsive, and forget obsolete requests."""
-        self._advance_large()
+        if self._large or self._in_flight:
+            self._advance_large()
         for number, lookup in list(self._sent.items()):
             waiting = [state for state in lookup.states if state.phase is Phase.LOCATING]
             if not waiting or self._detector.is_unresponsive(lookup.replica, False):

@@ -187,6 +187,7 @@ class HintedHandoff(Component):
                 sent.clear()
             if not behind:
                 behind.clear()  # Iterating over an emptied dict still visits its deleted slots.
+                continue
             keys = list(islice(behind, _SLICE_KEYS))
             self._wake[peer] = context.now + context.timeout(context.timing.repair_delay_s)
             size = 0

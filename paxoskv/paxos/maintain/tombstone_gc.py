@@ -77,7 +77,7 @@ class TombstoneCollector(Component):
         self._agreed: list[_Round] = []
         """Confirmed rounds in their grace period."""
         self._checkpoint_at = 0.0
-        self._checkpoint_due = False
+        self.wants_checkpoint = False
 
     def offer(self, key: bytes, version: int) -> None:
         """Add a candidate for collection."""
@@ -183,20 +183,15 @@ class TombstoneCollector(Component):
         if acceptor.store.dropped or acceptor.store.tombstones >= self._offers_min:
             waits = min(1 + max(len(acceptor.records.dirty) - acceptor.store.dropped, 0) // _OTHERS, _WAITS_MAX)
             due = self._checkpoint_at + waits * self._context.timing.checkpoint_s
-            self._checkpoint_due = due <= self._context.now
-            if not self._checkpoint_due:
+            self.wants_checkpoint = due <= self._context.now
+            if not self.wants_checkpoint:
                 self._context.wake_by(due)
 
     def checkpoint_begins(self) -> None:
         """Reset the counts that this checkpoint covers."""
         self._acceptor.store.checkpoint_begins()
         self._checkpoint_at = self._context.now
-        self._checkpoint_due = False
-
-    @property
-    def wants_checkpoint(self) -> bool:
-        """Whether collection needs a checkpoint."""
-        return self._checkpoint_due
+        self.wants_checkpoint = False
 
     def peer_lost(self, peer: int) -> None:
         """Cancel all rounds. The next sweep finds the remaining tombstones."""

@@ -33,7 +33,7 @@ class MapStore:
         self._acceptor = acceptor
         self._durability = durability
         self.durable = MapState(context.epoch, context.placement.map.encode(), b"", b"")
-        self._pending: deque[tuple[int, MapState]] = deque()
+        self.pending: deque[tuple[int, MapState]] = deque()
         """Uncommitted states with their journal sequence numbers."""
         self.lacks_keys = context.placement.map.last_gain(context.node) > 0
         """A move gave this node slots and finished before it had copied them. It affects only what the node reports."""
@@ -41,7 +41,7 @@ class MapStore:
     @property
     def latest(self) -> MapState:
         """The newest state, which may not be durable yet."""
-        return self._pending[-1][1] if self._pending else self.durable
+        return self.pending[-1][1] if self.pending else self.durable
 
     @property
     def stale_slots(self) -> int:
@@ -82,7 +82,7 @@ class MapStore:
         self._save(MapState(latest.epoch, latest.map, b"", latest.cursor))
 
     def _save(self, state: MapState) -> None:
-        self._pending.append((self._acceptor.store.sequence, state))
+        self.pending.append((self._acceptor.store.sequence, state))
         self._durability.journal(state)
 
     def restore(self, state: MapState) -> None:
@@ -95,14 +95,14 @@ class MapStore:
 
     def at(self, sequence: int) -> MapState:
         """Return the state as of a committed journal row."""
-        return [self.durable, *[state for row, state in self._pending if row <= sequence]][-1]
+        return [self.durable, *[state for row, state in self.pending if row <= sequence]][-1]
 
     def committed(self, sequence: int) -> bool:
         """Advance the durable state. Returns whether it changed."""
-        if not self._pending or self._pending[0][0] > sequence:
+        if not self.pending or self.pending[0][0] > sequence:
             return False
-        while self._pending and self._pending[0][0] <= sequence:
-            self.durable = self._pending.popleft()[1]
+        while self.pending and self.pending[0][0] <= sequence:
+            self.durable = self.pending.popleft()[1]
         self._update_serving()
         return True
 

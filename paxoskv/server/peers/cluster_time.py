@@ -48,7 +48,7 @@ from math import floor, inf
 from typing import Final, NamedTuple
 
 from paxoskv.core.cluster.quorum import blocking_size, is_majority, majority
-from paxoskv.server.peers.intervals import DRIFT_MAX, TOLERANCE_MS, UNBOUNDED, Interval, span, supported_range
+from paxoskv.server.peers.intervals import DRIFT_MAX, TOLERANCE_MS, UNBOUNDED, WIDENING, Interval, span, supported_range
 from paxoskv.wire.clock import TIME_MAX_MS, ClockReport, Echo, Estimate
 
 SLACK_MS: Final = 100
@@ -121,14 +121,15 @@ class ClusterTime:
 
     def earliest_ms(self, now: float) -> int:
         """Return the time by which keys expire (T8). That may be 0 while the time is unknown."""
-        low = self._bounds.aged(now - self._updated_at).low
+        low = self._bounds.low - WIDENING * (now - self._updated_at)
         return _to_time(now + (low if self._offset is None else min(self._offset, low + SLACK_MS)))
 
     def latest_ms(self, now: float) -> int:
         """Return the time at which a new TTL starts (T8) or, while the time is unknown, `earliest_ms`."""
         if self._offset is None or not self.is_known:
             return self.earliest_ms(now)
-        return _to_time(now + max(self._offset, self._bounds.aged(now - self._updated_at).high - SLACK_MS))
+        high = self._bounds.high + WIDENING * (now - self._updated_at)
+        return _to_time(now + max(self._offset, high - SLACK_MS))
 
     def is_outdated(self, now: float, system_ms: float) -> bool:
         """Whether the system clock has stepped, or the process was paused, since the last `observe`."""
@@ -418,4 +419,4 @@ class ClusterTime:
 
 
 def _to_time(time_ms: float) -> int:
-    return int(min(time_ms, TIME_MAX_MS)) if time_ms > 0 else 0
+    return TIME_MAX_MS if time_ms > TIME_MAX_MS else int(time_ms) if time_ms > 0 else 0

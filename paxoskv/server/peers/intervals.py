@@ -8,6 +8,8 @@ TOLERANCE_MS: Final = 2000
 """Clocks agree if they differ by at most this."""
 DRIFT_MAX: Final = 0.1
 """The assumed limit on the rate error of a wrong monotonic clock. By default, chrony slews at up to 8.3%."""
+WIDENING: Final = DRIFT_MAX / (1 - DRIFT_MAX)
+"""How far each end of an interval moves per millisecond of its age."""
 
 
 class Interval(NamedTuple):
@@ -36,7 +38,7 @@ class Interval(NamedTuple):
 
     def aged(self, age_ms: float) -> "Interval":
         """Widen the interval by as much as the monotonic clock can have drifted in this time."""
-        drift = age_ms * DRIFT_MAX / (1 - DRIFT_MAX)
+        drift = age_ms * WIDENING
         return Interval(self.low - drift, self.high + drift)
 
     def narrowed(self, other: "Interval") -> "Interval":

@@ -175,7 +175,7 @@ class PeerLink:
             header = self._host.hello().header_for(incarnation)
             self._header = header
         transport = connection.transport
-        encoded = [context.codec.encode(message) for message in messages]
+        encoded = [*map(context.codec.encode, messages)]
         if (
             connection.is_blocked
             and connection.lag_s(context.now()) > _LAG_S_MAX

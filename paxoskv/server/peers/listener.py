@@ -206,8 +206,7 @@ class PeerConnection(asyncio.Protocol):
                 self._listener.stale_frames += 1
                 return
             self._valid_header = header
-        decode = self._context.codec.decode
-        self._host.on_messages(hello.node, [decode(encoded) for encoded in frame.messages])
+        self._host.on_messages(hello.node, [*map(self._context.codec.decode, frame.messages)])
 
     def _log_refusal(self, reason: str) -> None:
         sender = self._hello.node if self._hello else "unknown"

@@ -767,7 +767,7 @@ MUTANTS = {
     Mutant("bounds do not age", "T6", TIME + "_update", ".aged(self._now - self._updated_at)", ""): lambda: (
         test_time_that_drifted_in_isolation_does_not_spread("up", 5000, 0.08)
     ),
-    Mutant("bounds do not age in a pause", "T6", TIME + "earliest_ms", ".aged(now - self._updated_at)", ""): (
+    Mutant("bounds do not age in a pause", "T6", TIME + "earliest_ms", "WIDENING", "0"): (
         lambda: test_a_drifting_node_cuts_no_ttl_short_when_it_resumes_from_a_pause(0.08)
     ),
     MethodMutant("readings do not age", "T6", TIME + "_aged", lambda self, reading, interval: interval): lambda: (
