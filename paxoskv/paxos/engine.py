@@ -87,6 +87,10 @@ from paxoskv.paxos.storage_reads import StorageReads
 from paxoskv.paxos.transit import Transit
 
 _NEVER: Final = float("inf")
+_ACCEPTOR_REQUESTS: Final = frozenset([Proposals, TakeOver, Reads])
+"""Serving these requests starts no timer, because their senders retransmit them."""
+_HOUSEKEEPING_S: Final = 0.5
+"""Maximum time from such a request to the next tick."""
 _PREEMPTED: Final = Result(errors.Unavailable.status, b"the identity write was preempted", 0)
 
 
@@ -135,6 +139,8 @@ class PaxosEngine:
         """When the next tick is due, apart from requests through `Context.wake_by`."""
         self._polled_at = -_NEVER
         """When the components were asked for their deadlines, if they have been since the last tick."""
+        self._may_have_new_work = True
+        """Whether the engine has done more than serve `_ACCEPTOR_REQUESTS` since the components were last asked."""
 
     # Construction. Each group uses only earlier ones directly, and later ones through methods of the engine.
 
@@ -337,19 +343,19 @@ class PaxosEngine:
     # Client and internal requests.
 
     def submit(self, operations: Sequence[Operation], now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.counters["operations"] += len(operations)
         self.intake.submit(self.context.admit_all(operations))
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         context = self.context
-        context.advance(now)
+        self._begin_work(now)
         self.counters["operations"] += 1
         if context.admit(operation):
             self.scanner.submit(operation)
 
     def follow(self, interest: Interest, is_watched: bool, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.context.interests.update(interest, is_watched)
         self.subscriber.updates[interest] = is_watched
 
@@ -389,7 +395,7 @@ class PaxosEngine:
         return [key for key in records.missing(keys) if key not in records.loading]
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         for key, blob in records.items():
             if key == FLOOR_KEY:
                 self.recovery.restore_floor(blob)
@@ -417,7 +423,7 @@ class PaxosEngine:
         return self.context.scan_budget
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.pages.scanned(number, records, after)
 
     # The cluster map.
@@ -431,11 +437,11 @@ class PaxosEngine:
         return self.mover.handover
 
     def propose_map(self, successor: ClusterMap, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.mover.propose(successor)
 
     def offer_map(self, chosen: ClusterMap, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.mover.offer(chosen)
 
     def required_majorities(self) -> tuple[tuple[int, ...], ...]:
@@ -470,6 +476,8 @@ class PaxosEngine:
 
     def _dispatch(self, sender: int, message: Message) -> None:
         kind = type(message)
+        if kind not in _ACCEPTOR_REQUESTS:
+            self._may_have_new_work = True
         if kind not in EPOCH_CHECKED or self.epoch_check.admits(sender, message):
             self._handlers[kind](sender, message)
 
@@ -538,14 +546,14 @@ class PaxosEngine:
         return self.bootstrap.caught_up
 
     def joined(self, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.context.joining = False
 
     def use_features(self, enabled: Collection[str]) -> None:
         self.proposer.take_overs.is_enabled = features.TAKE_OVER in enabled
 
     def record_peer_activity(self, peer: int, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.detector.busy_at[peer] = now
         self.context.send(peer, KeepAlive())
 
@@ -553,7 +561,7 @@ class PaxosEngine:
         self.detector.busy_at[sender] = self.context.now
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         if self._incarnations.get(peer) != incarnation:
             # The new incarnation would mistake replies to its predecessor for replies to its own requests (B9).
             self._incarnations[peer] = incarnation
@@ -567,7 +575,7 @@ class PaxosEngine:
         self.map_refresh.start()
 
     def peer_lost(self, peer: int, now: float) -> None:
-        self.context.advance(now)
+        self._begin_work(now)
         self.context.peer_lost(peer)
         for component in self._components:
             component.peer_lost(peer)
@@ -589,6 +597,7 @@ class PaxosEngine:
     def suspect_missed_writes(self) -> None:
         """Report an outage that the engine cannot see, so that it compares its keys with its peers'."""
         if self.sweeps is not None:
+            self._may_have_new_work = True
             self.sweeps.catch_up.suspect()
 
     def set_client_load(self, load: float) -> None:
@@ -610,12 +619,15 @@ class PaxosEngine:
         if self.publisher.subscriptions or not self.context.interests.is_empty:
             self.publisher.publish(self.acceptor.store.changed_keys(sequence))
         self.durability.committed(sequence)
-        if self.maps.pending and self.maps.committed(sequence) and self.context.serving:
-            for sender, request in self.epoch_check.release():
-                self._dispatch(sender, request)
-            self.reader.loaded()
+        if self.maps.pending and self.maps.committed(sequence):
+            self._may_have_new_work = True
+            if self.context.serving:
+                for sender, request in self.epoch_check.release():
+                    self._dispatch(sender, request)
+                self.reader.loaded()
 
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
+        self._may_have_new_work = True
         missing = self.recovery.replay(journal)
         self.sync.map_changed()
         self.map_refresh.recovered()
@@ -638,7 +650,7 @@ class PaxosEngine:
 
     def flushed(self, keys: Sequence[bytes]) -> None:
         self.records.flushed(keys)
-        self.pages.tick(self.context.now)  # A node that only votes gets no ticks.
+        self.pages.tick(self.context.now)  # A node that only votes gets few ticks.
 
     @property
     def wants_checkpoint(self) -> bool:
@@ -650,8 +662,13 @@ class PaxosEngine:
 
     # Timers and the end of an iteration.
 
-    def tick(self, now: float) -> None:
+    def _begin_work(self, now: float) -> None:
+        """Set the time for input that may give a component an earlier deadline."""
         self.context.advance(now)
+        self._may_have_new_work = True
+
+    def tick(self, now: float) -> None:
+        self._begin_work(now)
         self._tick_at = self.context.wake_at = _NEVER
         self._polled_at = -_NEVER
         self.map_refresh.tick()
@@ -678,20 +695,26 @@ class PaxosEngine:
 
     def deadline(self) -> float | None:
         # Asking every component for its deadline costs more than the rest of a small iteration. A busy engine therefore
-        # ticks whether or not it needs to, and asks only after each tick.
+        # schedules a tick without asking, and asks after that tick. So does an engine that only votes, with a longer
+        # delay. Every iteration is followed by a poll or a tick, so no deadline can be lost.
         context = self.context
-        latest = context.now + context.timing.tick_s
-        if self._tick_at > latest:
-            is_busy = 0 < context.now - self._polled_at < context.timing.tick_s
-            self._tick_at = latest if is_busy else self._poll_components()
+        if self._may_have_new_work or context.now == self._polled_at:
+            latest = context.now + context.timing.tick_s
+            if self._tick_at > latest:
+                unpolled_s = context.now - self._polled_at
+                is_busy = 0 < unpolled_s < _NEVER and (unpolled_s < context.timing.tick_s or self.proposer.waiting)
+                self._tick_at = latest if is_busy else self._poll_components()
+        elif self._tick_at > context.now + _HOUSEKEEPING_S:
+            self._tick_at = context.now + _HOUSEKEEPING_S
         soonest = self._tick_at if self._tick_at < context.wake_at else context.wake_at
         return None if soonest == _NEVER else soonest
 
     def _poll_components(self) -> float:
         """Return when timeouts must next be checked."""
+        self._may_have_new_work = False
         now = self._polled_at = self.context.now
         soonest = min([component.deadline() for component in self._components])
-        if any([component.waiting for component in self._components]):
+        if self.proposer.waiting or any([component.waiting for component in self._components]):
             soonest = min(soonest, now + self.context.timing.tick_s)
         return max(soonest, now)
 
@@ -723,6 +746,7 @@ class PaxosEngine:
         context.end_iteration(effects)
         if self.durability.is_row_due:
             if self.acceptor.store.deleted_or_expiring and self.sweeps is not None:
+                self._may_have_new_work = True
                 self.sweeps.gc_scheduler.accepted(self.acceptor.store.deleted_or_expiring)
             self.durability.seal_row(effects)
         if (

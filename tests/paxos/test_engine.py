@@ -14,8 +14,10 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.messages import Promised, Proposals
+from paxoskv.paxos.messages import Promised, Proposals, Reads
 from paxoskv.paxos.records import Record
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.configuration import add_moves, draw
 
 LARGE = bytes(300_000)
 
@@ -178,7 +180,7 @@ def test_a_busy_engine_asks_for_deadlines_once_per_tick(monkeypatch: pytest.Monk
     start = cluster.now + 1
     deadlines = []
     for step in range(5):
-        engine.receive(1, [], start + step * tick_s / 10)
+        engine.submit([], start + step * tick_s / 10)
         engine.take_effects()
         deadlines.append(engine.deadline())
     assert polls == [start]
@@ -188,3 +190,37 @@ def test_a_busy_engine_asks_for_deadlines_once_per_tick(monkeypatch: pytest.Monk
         engine.take_effects()
         assert engine.deadline() is None
         assert polls[-1] == start + moment * tick_s, "work that is due at once would wait for a whole tick"
+
+
+def test_an_engine_that_only_serves_its_peers_ticks_rarely() -> None:
+    cluster = Cluster()
+    cluster.settle()
+    engine = cluster.engine(2)
+    start = cluster.now + 1
+    engine.tick(start)
+    assert engine.deadline() is None
+    for number in range(1, 50):
+        engine.receive(1, [Reads(number, (b"key",))], start + number / 1000)
+        assert engine.take_effects().sends
+        assert engine.deadline() == pytest.approx(start + 0.501)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("seed", range(4))
+def test_serving_peers_gives_no_component_an_earlier_deadline(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    deadline = PaxosEngine.deadline
+    unpolled = []
+
+    def checked(engine: PaxosEngine) -> float | None:
+        due, now = deadline(engine), engine.context.now
+        if engine._polled_at < now and not engine._may_have_new_work:
+            unpolled.append(now)
+            for component in engine._components:
+                assert due <= max(component.deadline(), now), component
+                assert not component.waiting or due <= now + engine.context.timing.tick_s, component
+        return due
+
+    monkeypatch.setattr(PaxosEngine, "deadline", checked)
+    configuration = draw(seed, nodes=3)
+    assert run.simulate(add_moves(configuration) if seed % 2 else configuration).failure is None
+    assert unpolled
