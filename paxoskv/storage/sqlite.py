@@ -6,7 +6,7 @@ This module opens and closes the files and connects the parts:
 - `record_reader` loads and scans records.
 - `maintenance` checkpoints the WAL and resizes the journal.
 
-Each of the last three has its own SQLite connection and thread.
+Each of the last three has its own SQLite connection and thread. So do scans, and the helpers of `lookup`.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from paxoskv.core.scan import prefix_end
 from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.storage import errors
 from paxoskv.storage.contract import Saved
-from paxoskv.storage.database import schema
+from paxoskv.storage.database import lookup, schema
 from paxoskv.storage.database.compaction import Compaction, remove_copy
 from paxoskv.storage.database.connection import Connection, Gate
 from paxoskv.storage.database.filter_file import FilterFile
@@ -137,9 +137,13 @@ class SqliteStorage:
             )
         if header_format < formats.current():
             await migrations.migrate(self._path, changes, self._journal.last_id)
+        # Connections close in reverse order, so the helpers outlast the reader's last lookup.
+        helpers = [await self._connect(5.0, 1 << 10) for _ in range(lookup.HELPERS)]
         # Room for the interior pages. More would gain little, because every commit empties a reader's cache.
         reader = await self._connect(5.0, 4 << 10)
-        await reader.run("PRAGMA query_only = ON")
+        scanner = await self._connect(5.0, 2 << 10)
+        for connection in (reader, scanner, *helpers):
+            await connection.run("PRAGMA query_only = ON")
         # No busy timeout: a waiting RESTART checkpoint would block reads.
         self._checkpointer = await self._connect(0.0, 1 << 10)
 
@@ -167,11 +171,15 @@ class SqliteStorage:
         await self._checkpoint_wal()
         self.queue = WriteQueue(changes, self._health)
         self.writer = Writer(self._journal_path, self._lock, self._journal, self._gate, self._health)
-        self._reader = RecordReader(self._path, reader)
+        self._reader = RecordReader(self._path, reader, helpers)
+        # One page of a scan can take hundreds of disk reads, which loads must not wait for.
+        self._scanner = RecordReader(self._path, scanner, ())
         self._records = RecordWriter(self.queue, record_count, ReservedKeys([key for (key,) in reserved]))
         self._filter = FilterFile(self._path.parent, self.queue, meta)
+        # In this order, loads continue while a WAL restart waits for a scan.
+        read_locks = (self._scanner.lock, self._reader.lock)
         self._maintenance = Maintenance(
-            self._path, self._journal_file, self._checkpointer, self._reader.lock, self.queue, self.writer, self._health
+            self._path, self._journal_file, self._checkpointer, read_locks, self.queue, self.writer, self._health
         )
         self._maintenance_task = asyncio.create_task(self._maintenance.run(), name="storage maintenance")
 
@@ -271,12 +279,12 @@ class SqliteStorage:
         return self._reader.load_within(keys, seconds)
 
     def list_keys(self) -> AsyncIterator[list[bytes]]:
-        return self._reader.list_keys()
+        return self._scanner.list_keys()
 
     async def scan(
         self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        return await self._reader.scan(start, end, record_min, limit, heads)
+        return await self._scanner.scan(start, end, record_min, limit, heads)
 
     async def write_records(self, records: Sequence[Saved]) -> None:
         await self._records.write(records)

@@ -5,7 +5,8 @@ The simulated and in-memory disks read atomically, so only these tests cover tha
 
 import random
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -20,20 +21,19 @@ def between_statements(
     storage: SqliteStorage, monkeypatch: pytest.MonkeyPatch, then: Callable[[], Awaitable[None]]
 ) -> None:
     """Await `then` after each read statement, except those that it issues itself."""
-    read = storage._reader._read
     is_inside = False
 
-    async def interrupted(sql: str, parameters: Sequence[Any]) -> list[Any]:
+    async def interrupted(call: Callable[..., Awaitable[Any]], query: Callable[[], Any]) -> Any:
         nonlocal is_inside
-        rows = await read(sql, parameters)
+        rows = await call(query)
         if not is_inside:
             is_inside = True
             await then()
             is_inside = False
         return rows
 
-    monkeypatch.setattr(storage._reader, "_read", interrupted)
-    monkeypatch.setattr(storage._reader._listing, "_read", interrupted)
+    for reader in (storage._reader, storage._scanner):
+        monkeypatch.setattr(reader, "_call", partial(interrupted, reader._call))
 
 
 async def scan_all(storage: SqliteStorage, limit: int | None = None, heads: bool = False) -> list[tuple[bytes, bytes]]:

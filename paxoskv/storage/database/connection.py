@@ -3,6 +3,7 @@
 import sqlite3
 import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -56,7 +57,7 @@ class Connection:
         """`timeout_s` is SQLite's busy timeout. `statements` is the size of the prepared statement cache, where each
         entry keeps its last parameters in memory."""
         self.is_late = False
-        """Whether a query of `run_within` has not ended yet."""
+        """Whether a query of `call_within` has not ended yet."""
         # With mode=rw, a missing file is an error and is not recreated.
         self._uri = f"{schema.uri(path)}?mode=rw"
         self._timeout_s = timeout_s
@@ -105,18 +106,31 @@ class Connection:
             self._gate.wait()
         return function()
 
-    def run_within(self, sql: str, parameters: Sequence[Any], seconds: float) -> list[Any] | None:
-        """Execute a query and block until it ends, but at most for `seconds`. Return None if it is late or fails.
+    def start(self, function: Callable[[], T]) -> Future[T]:
+        """Like `call`, for a caller on another connection's thread."""
+        future: Future[T] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(function())
+            except Exception as error:
+                future.set_exception(error)
+
+        self._async._tx.put_nowait((None, run))
+        return future
+
+    def call_within(self, function: Callable[[], T], seconds: float) -> T | None:
+        """Run a query's function and block until it ends, but at most for `seconds`. None if it is late or fails.
 
         The query runs on the connection's thread, because a read from a hung disk cannot be interrupted.
         """
         finished = threading.Lock()
         finished.acquire()
-        results: list[list[Any]] = []
+        results: list[T] = []
 
         def query() -> None:
             try:
-                results.append(self.raw.execute(sql, parameters).fetchall())
+                results.append(function())
             finally:
                 self.is_late = False
                 finished.release()

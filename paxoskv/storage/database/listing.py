@@ -21,7 +21,7 @@ _PAGE: Final = f"""(SELECT group_concat(hex(key)) || ';' || group_concat(crc) ||
 # A few fixed page counts keep the prepared statement cache effective.
 _STATEMENTS: Final = {pages: "SELECT " + ", ".join([_PAGE] * pages) for pages in (1, 4, 16)}
 _PAGES_MAX: Final = max(_STATEMENTS)
-# Maximum rows in a shared statement, which bounds how long loads wait behind it.
+# Maximum rows in a shared statement, which bounds how long other pages wait behind it.
 _ROWS_MAX: Final = 1024
 
 

@@ -10,6 +10,7 @@ import contextlib
 import os
 import sqlite3
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from paxoskv.core.errors import StorageError
@@ -34,7 +35,7 @@ class Maintenance:
         path: Path,
         journal_file: int,
         connection: Connection,
-        read_lock: asyncio.Lock,
+        read_locks: Sequence[asyncio.Lock],
         changes: WriteQueue,
         writer: Writer,
         disk: Health,
@@ -47,7 +48,7 @@ class Maintenance:
         self._journal_file = journal_file
         self._journal = writer.journal
         self._connection = connection
-        self._read_lock = read_lock
+        self._read_locks = read_locks
         self._queue = changes
         self._writer = writer
         self._health = disk
@@ -99,7 +100,9 @@ class Maintenance:
         frames = 0
         try:
             [(_, frames, _)] = await self._connection.run("PRAGMA wal_checkpoint(PASSIVE)")
-            async with self._read_lock:
+            async with contextlib.AsyncExitStack() as held:
+                for lock in self._read_locks:
+                    await held.enter_async_context(lock)
                 [(busy, _, _)] = await self._connection.run("PRAGMA wal_checkpoint(RESTART)")
         except sqlite3.Error as error:
             if not self._health.is_retryable(error):

@@ -10,23 +10,20 @@ import asyncio
 import operator
 import sqlite3
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage import errors
-from paxoskv.storage.database import checksum
+from paxoskv.storage.database import checksum, lookup
 from paxoskv.storage.database.connection import Connection
-from paxoskv.storage.database.listing import SHORT_BYTES_MAX, Listing, Rows, from_hex
+from paxoskv.storage.database.listing import SHORT_BYTES_MAX, Listing, Rows
 
-LOAD_SIZES = (1, 8, 32, 128, 500)
-"""Parameter counts of the SELECTs. A few fixed sizes keep the prepared statement cache effective."""
 KEYS_ROWS = 1024
-LOAD_INLINE_BYTES_MAX = 16 << 10
-"""Longer records are fetched one at a time, to bound the size of a result."""
 LOAD_BYTES_MAX = 8 << 20
 """A `load` stops after this many bytes."""
 LOAD_ROWS_MAX = 2000
@@ -37,33 +34,25 @@ SCAN_ROWS = 256
 SCAN_ROWS_MAX = LOAD_ROWS_MAX
 """Maximum rows in a page. Pages of small records are extended by a second read, to save round trips."""
 _KEY_CRC = "hex(key) || ':' || ifnull(guard, '')"
-_LONG = "long"
-"""Stands for the checksum of a record that a lookup omits."""
-_IS_SHORT = f"length(record) <= {LOAD_INLINE_BYTES_MAX}"
-_LOOKUPS = {
-    size: f"""SELECT group_concat(hex(key)),
-        group_concat(CASE WHEN {_IS_SHORT} THEN ifnull(crc, '') ELSE '{_LONG}' END),
-        group_concat(CASE WHEN {_IS_SHORT} THEN hex(record) ELSE '' END)
-        FROM records WHERE key IN ({",".join("?" * size)})"""
-    for size in LOAD_SIZES
-}
+
+T = TypeVar("T")
 
 
-def _chunks(keys: Sequence[bytes]) -> Iterator[list[bytes | None]]:
-    """Split keys into parameter lists, padded with NULL to one of LOAD_SIZES."""
-    for begin in range(0, len(keys), LOAD_SIZES[-1]):
-        part = keys[begin : begin + LOAD_SIZES[-1]]
-        yield [*part, *[None] * (next(size for size in LOAD_SIZES if size >= len(part)) - len(part))]
+def _chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+    """Split keys into parts that fit into one statement."""
+    for begin in range(0, len(keys), lookup.SIZES[-1]):
+        yield keys[begin : begin + lookup.SIZES[-1]]
 
 
 class RecordReader:
     """Implements `load`, `list_keys` and `scan` of the `Storage` contract."""
 
-    def __init__(self, path: Path, connection: Connection) -> None:
+    def __init__(self, path: Path, connection: Connection, helpers: Sequence[Connection]) -> None:
         self.connection = connection
         self.lock = asyncio.Lock()
         """Held for each SELECT. A WAL restart takes it too, because an active reader would defeat the restart."""
         self._path = path
+        self._lookup = lookup.Lookup(connection, helpers)
         self._listing = Listing(self._read)
         self._key_bytes = 1
         """Mean length of the keys on the last page."""
@@ -84,18 +73,16 @@ class RecordReader:
             return None
         # This needs no `lock`. The event loop cannot start a WAL restart while it waits here, and a read that begins
         # after the preceding checkpoint does not use the WAL. Only a late read can postpone a restart.
-        chunk = next(_chunks(keys))
-        rows = self.connection.run_within(_LOOKUPS[len(chunk)], chunk, seconds)
+        chunk = list(dict.fromkeys(next(_chunks(keys))))
+        rows = self.connection.call_within(partial(self._lookup.find, chunk), seconds)
         try:
-            return None if rows is None else self._verify_lookup(*rows[0])[0]
+            return None if rows is None else self._verify_lookup(rows)[0]
         except StorageError:
             return None  # `load` reports it.
 
-    def _verify_lookup(self, names: str | None, crcs: str, parts: str) -> tuple[dict[bytes, bytes], set[bytes]]:
+    def _verify_lookup(self, rows: lookup.Found) -> tuple[dict[bytes, bytes], set[bytes]]:
         """Return the short records in the result of a lookup, and the keys of the long ones."""
-        if names is None:
-            return {}, set()
-        keys, records, stored = from_hex(names), from_hex(parts), crcs.split(",")
+        keys, stored, records = rows
         computed = list(map(str, checksum.of_records(checksum.of_keys(keys), records)))
         short = dict(zip(keys, records, strict=True))
         long: set[bytes] = set()
@@ -103,10 +90,10 @@ class RecordReader:
             seen: set[bytes] = set()
             for key, crc, expected in zip(keys, stored, computed, strict=False):
                 # A key appears twice if its corrupt checksum made a later upsert insert a duplicate.
-                if key in seen or crc not in (expected, _LONG):
+                if key in seen or crc not in (expected, lookup.LONG):
                     raise self._damaged(key)
                 seen.add(key)
-                if crc == _LONG:
+                if crc == lookup.LONG:
                     long.add(key)
                     del short[key]
         return short, long
@@ -114,14 +101,13 @@ class RecordReader:
     def _damaged(self, key: Any) -> StorageError:
         return errors.damaged_row(self._path, "records", errors.describe_key(key))
 
-    async def _load_chunk(self, chunk: Sequence[bytes | None], size: int, found: dict[bytes, bytes | None]) -> int:
+    async def _load_chunk(self, chunk: Sequence[bytes], size: int, found: dict[bytes, bytes | None]) -> int:
         """Add the keys' records to `found` and return the bytes added.
 
         `size` bytes are already loaded. Long records beyond LOAD_BYTES_MAX are omitted.
         """
-        [row] = await self._read(_LOOKUPS[len(chunk)], chunk)
-        short, long = self._verify_lookup(*row)
-        found.update({key: short.get(key) for key in chunk if key is not None})
+        short, long = self._verify_lookup(await self._call(partial(self._lookup.find, chunk)))
+        found.update({key: short.get(key) for key in chunk})
         before = size
         size += sum(map(len, short.values()))
         for key in [key for key in chunk if key in long]:
@@ -143,7 +129,7 @@ class RecordReader:
         A corrupt index entry can steer a search past an existing key. That entry is then a neighbor of the position
         where the search ended, so both neighbors are verified.
         """
-        for chunk in _chunks(keys):
+        for chunk in map(lookup.padded, _chunks(keys)):
             # Read the neighbors in the same search: a separate lookup could take a different path.
             [(text,)] = await self._read(
                 f"""WITH
@@ -276,8 +262,11 @@ class RecordReader:
             raise self._damaged(lost[0][0])
 
     async def _read(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
+        return await self._call(lambda: self.connection.raw.execute(sql, parameters).fetchall())
+
+    async def _call(self, query: Callable[[], T]) -> T:
         try:
             async with self.lock:
-                return await self.connection.run(sql, parameters)
+                return await self.connection.call(query)
         except sqlite3.Error as error:
             raise errors.refusal_of_error(self._path, error) from error
