@@ -166,7 +166,7 @@ PAXOS = (
         "duplicate acknowledged before the commit of the first",
         "B10",
         _ACCEPTOR + "accept",
-        "if record.sequence > wait:",
+        "if record.sequence > sequence:",
         "if False:",
     ),
     Mutant("reads see uncommitted votes", "D1", _STORE + "read", "if state is None:", "if True:"),

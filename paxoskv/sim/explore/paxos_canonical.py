@@ -102,7 +102,7 @@ _IGNORED: Final[dict[type, str]] = {
     Parked: "bytes",
     PaxosEngine: (
         "_components _handlers _may_have_new_work _ownership _polled_at _tick_at "
-        "counters fence intake maps owner_service page_requests "
+        "counters epoch_check intake maps owner_service page_requests "
         "page_source pages publisher purge scanner service storage subscriber sweeps sync transit"
     ),
     PendingLoads: "_acceptor _records _storage counters",

@@ -1,14 +1,17 @@
-"""The path of a write in docs/internals/architecture.md is the one that a put takes."""
+"""The paths in docs/internals/architecture.md are those that a put and a get take."""
 
 import re
 import sys
 
+import pytest
 from harness.cluster import Cluster
 from harness.manual import REPOSITORY, read_page
 
-from paxoskv.core.operations import PUT, Operation
+from paxoskv.core.operations import GET, PUT, Operation
 
-STEPS = re.findall(r"^\| \d+ \| `([\w.]+)` in `([\w./]+)`", read_page("docs/internals/architecture.md"), re.M)
+PAGE = read_page("docs/internals/architecture.md")
+STEP = re.compile(r"^\| \d+ \| `([\w.]+)` in `([\w./]+)`", re.M)
+STEPS = STEP.findall(PAGE)
 
 
 def test_every_step_names_an_existing_function():
@@ -17,7 +20,8 @@ def test_every_step_names_an_existing_function():
         assert f"def {name.rpartition('.')[2]}(" in (REPOSITORY / path).read_text(), name
 
 
-def test_a_put_enters_the_engine_steps_in_order():
+@pytest.mark.parametrize(("title", "kind", "value"), [("write", PUT, b"2"), ("read", GET, None)])
+def test_an_operation_enters_the_engine_steps_in_order(title, kind, value):
     cluster = Cluster()
     cluster.run(1, Operation(PUT, b"k", b"1"))
     entered = {}
@@ -28,8 +32,9 @@ def test_a_put_enters_the_engine_steps_in_order():
 
     sys.setprofile(record_call)
     try:
-        cluster.run(1, Operation(PUT, b"k", b"2"))
+        cluster.run(1, Operation(kind, b"k", value))
     finally:
         sys.setprofile(None)
-    documented = [name for name, path in STEPS if path.startswith("paxoskv/paxos/")]
+    section = PAGE.split(f"## Path of a {title}\n")[1].split("\n## ")[0]
+    documented = [name for name, path in STEP.findall(section) if path.startswith("paxoskv/paxos/")]
     assert [name for name in entered if name in documented] == documented
