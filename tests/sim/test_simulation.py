@@ -29,7 +29,7 @@ FIXED_BUGS = {
         "paxoskv.paxos.read.reader:Reader.retry",
         "self._acceptor.records.has((key_read.key,))",
         "True",
-    ): (8,),
+    ): (318,),
 }
 
 
