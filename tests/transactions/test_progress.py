@@ -1,6 +1,7 @@
 """Rules X13 to X15 and X17 of docs/internals/transactions.md. All times are virtual, with a round trip of 1 ms."""
 
 from math import inf
+from unittest import mock
 from unittest.mock import patch
 
 import pytest
@@ -310,7 +311,7 @@ def test_the_next_node_is_told_of_its_turn():
     assert waiter.status == OK
 
 
-@catches("X17", "hold_not_taken_over", COORDINATOR + "begin", "if transaction.hold else", "if False else")
+@catches("X17", "hold_not_taken_over", COORDINATOR + "begin", "pop(transaction.hold, None)", "get(None)")
 def test_a_held_transaction_commits_on_a_hot_key():
     world = World(a=b"0", b=b"0")
     for node in world.nodes:
@@ -336,7 +337,8 @@ def test_a_hold_ends_if_its_client_does_not_return():
 @pytest.mark.parametrize(("hold_ms", "seconds"), [(1, 0.05), (200, 0.2), (2000, 0.5)])
 def test_a_hold_lasts_as_long_as_its_client_asks_within_bounds(hold_ms, seconds):
     world = World(a=b"0", b=b"0")
-    world.transact(1, get(A), get(B), hold=7, begins_hold=True, hold_ms=hold_ms)
+    with mock.patch("paxoskv.transactions.caller.Caller.record_hold"):  # As for a client that keeps sending requests.
+        world.transact(1, get(A), get(B), hold=7, begins_hold=True, hold_ms=hold_ms)
     assert world.wait(world.submit(2, incr(B))).seconds == pytest.approx(seconds, abs=0.015)
 
 

@@ -114,6 +114,16 @@ def test_the_calls_of_a_frame_are_routed_together():
     run(script)
 
 
+@catches("lane", "first_answer_sampled", "client.requests.first_attempt:complete_answers", "not each.is_large", "True")
+def test_a_large_write_does_not_hide_the_latency_of_the_small_ones_in_its_frame():
+    async def script(stage, kv):
+        for _ in range(10):
+            await asyncio.gather(kv.put("large", bytes(5000)), *[kv.incr(key) for key in KEYS])
+        assert kv._router.hedging.fastest_s > 0
+
+    run(script)
+
+
 @catches("lane", "shared_timeout", LANE + "is_open", "timeout == self.timeout", "True")
 def test_each_call_of_a_frame_keeps_its_own_timeout():
     async def script(stage, kv):
@@ -130,6 +140,8 @@ def test_each_call_of_a_frame_keeps_its_own_timeout():
 def test_a_child_that_runs_its_parents_loop_sends_nothing():
     async def script(stage, kv):
         await increment(kv)
+        with pytest.raises(paxoskv.OutOfLimits):
+            await kv.put("", "a call that opens a lane and sends nothing")
         with mock.patch.object(os, "getpid", return_value=os.getpid() + 1):
             [error] = await asyncio.gather(kv.put("child", "v"), return_exceptions=True)
         assert isinstance(error, paxoskv.ClientClosed)
