@@ -10,8 +10,8 @@ from paxoskv.core.errors import ConfigurationError
 
 _CLIENTS_MAX: Final = 100_000
 _OWN_FILES: Final = 128
-# Logging, SQLite, libuv and io_uring need ten. The rest are for name resolution.
-_THREADS: Final = 16
+# Logging, SQLite, libuv and io_uring need 14. The rest are for name resolution.
+_THREADS: Final = 20
 
 
 def clients_max() -> int:

@@ -42,10 +42,10 @@ def test_a_system_without_control_groups_has_no_limit(tmp_path: Path) -> None:
 
 def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
     own = {"a/b/pids.max": "max\n", "a/b/pids.current": "1\n"}
-    write_cgroup_files(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "84\n"})
+    write_cgroup_files(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "80\n"})
     check_threads(tmp_path)
     write_cgroup_files(tmp_path, "0::/a/b", {"a/pids.current": "91\n"})
-    with pytest.raises(ConfigurationError, match=r"9 threads.* 16"):
+    with pytest.raises(ConfigurationError, match=r"9 threads.* 20"):
         check_threads(tmp_path)
 
 
