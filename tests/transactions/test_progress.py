@@ -1,7 +1,6 @@
 """Rules X13 to X15 and X17 of docs/internals/transactions.md. All times are virtual, with a round trip of 1 ms."""
 
 from math import inf
-from unittest import mock
 from unittest.mock import patch
 
 import pytest
@@ -337,7 +336,7 @@ def test_a_hold_ends_if_its_client_does_not_return():
 @pytest.mark.parametrize(("hold_ms", "seconds"), [(1, 0.05), (200, 0.2), (2000, 0.5)])
 def test_a_hold_lasts_as_long_as_its_client_asks_within_bounds(hold_ms, seconds):
     world = World(a=b"0", b=b"0")
-    with mock.patch("paxoskv.transactions.caller.Caller.record_hold"):  # As for a client that keeps sending requests.
+    with patch("paxoskv.transactions.caller.Caller.record_hold"):  # As for a client that keeps sending requests.
         world.transact(1, get(A), get(B), hold=7, begins_hold=True, hold_ms=hold_ms)
     assert world.wait(world.submit(2, incr(B))).seconds == pytest.approx(seconds, abs=0.015)
 

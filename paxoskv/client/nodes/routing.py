@@ -336,8 +336,8 @@ class Router:
             and self.hedging.replies % SAMPLE_EVERY >= replies
             and not link.health.samples[is_read]
         ):
-            return  # Only the backoff wants every sample. One stall would raise the delay with each of its calls.
-        # The stalls of a node that calls avoid would raise the delay until they were no longer hedged.
+            return  # The estimates skip this sample, or one stall would count once for each delayed call.
+        # A slow node is ignored while another is up, because its stalls would inflate the hedge delay.
         if not link.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in self.links]):
             round_trips_s = [each.connection.probes.round_trip_s for each in self.links if each.connection is not None]
             self.hedging.record_latency(request_class, seconds, now, max(round_trips_s, default=0.0))

@@ -231,7 +231,8 @@ class RetryingRequest:
         self._doubt, self.answered_by = None, attempt.link
         if self._first and (self._copies is None or self._copies.may_acknowledge):
             attempt.connection.settle(request.key, self._first)
-        # Nodes take turns on a contended key, so a copy may win by chance against one whose queue is moving.
+        # The first node is slow only if it has made no progress since the winning copy left. Nodes take turns on a
+        # contended key, so a copy can also win by chance.
         if attempt is not self._attempts[0] and self._attempts[0].progress_at <= attempt.sent_at:
             self._mark_slow(self._attempts[0].link, self._loop.time())
         if attempt is not self._attempts[-1] and not attempt.link.health.is_slow(self._is_read):

@@ -150,4 +150,17 @@ def test_a_child_that_runs_its_parents_loop_sends_nothing():
     run(script)
 
 
+@catches("R1", "child_flushes", "client.nodes.connection:Connection.flush", "os.getpid()", "self._process")
+def test_a_child_does_not_send_the_frame_that_its_parent_was_filling():
+    async def script(stage, kv):
+        call = asyncio.create_task(kv.incr("counter"))
+        await asyncio.sleep(0)
+        with mock.patch.object(os, "getpid", return_value=os.getpid() + 1):
+            [error] = await asyncio.gather(call, return_exceptions=True)
+        assert "has forked" in str(error)
+        assert (await kv.get("counter")).value is None
+
+    run(script)
+
+
 test_each_mutant_is_caught = rules.mutant_test()
