@@ -215,6 +215,13 @@ def test_a_restart_does_not_legitimise_a_refused_vote():
 
 
 def test_the_only_replica_may_journal_a_step_after_a_later_one() -> None:
-    report = run.Simulations("paxos", None, 100, replicas=3, moves=True).simulate(1792)
-    assert report.failure is None
-    assert any(name.endswith("exempt: overtaken steps") for name in report.marks)
+    counts, ballot = Counter(), Ballot(1, 1)
+    tree = Tree(b"key", {0: Placement(ClusterMap.of((1,)))}, counts)
+    acceptors = Acceptors(1, 0, lambda _: tree, counts)
+    acceptors.apply(1, [Proposals(1, (b"key",), (make_ballot(1, 1),), (0,), (), (), ())])
+    acceptors.commit(1)
+    for sequence, step in enumerate((2, 1), 2):
+        accept = (b"key",), (pack(Version(ballot, step)),), (register.beginning(0),)
+        acceptors.apply(sequence, [Proposals(sequence, (), (), (), *accept)])
+    assert counts["exempt: overtaken steps"] == 1
+    assert acceptors._acceptor_of(b"key").vote.version == Version(ballot, 2)

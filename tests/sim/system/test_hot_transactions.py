@@ -144,6 +144,7 @@ def test_native_and_redis_transactions_commit_in_groups(mode):
             lambda number: stage.redis(1, f"MULTI\r\nINCR a{number}\r\nINCR b{number}\r\nEXEC"),
         ):
             before = grouped()
+            await asyncio.sleep(0.05)  # A transaction that has waited for the last step's locks joins no unrelated one.
             await asyncio.gather(*map(start, range(30)))
             assert grouped() > before
         assert [entry.value for entry in await kv.snapshot(["a", "b", "a7", "b29"])] == [b"31", b"31", b"2", b"2"]
