@@ -16,6 +16,7 @@ import asyncio
 import collections
 import contextlib
 import math
+import os
 from collections.abc import Callable, Container, Iterable
 from typing import Any, Final
 
@@ -73,6 +74,8 @@ class Router:
         self.hedging = Hedging()
         self.timers = [Deadlines() for _ in self.hedging.delays_s]
         """One `Deadlines` for each request class, since only similar timeouts can share a timer."""
+        self.process = 0
+        """The id of the process that has called `start`."""
         self.closed = False
         self.has_sent = False
         """Whether any request was sent, which commits the client to the pinned cluster."""
@@ -121,6 +124,7 @@ class Router:
 
     def start(self) -> None:
         """Start connecting to every node. From now on the router belongs to this process."""
+        self.process = os.getpid()
         if self.key_window is not None:
             self.write_ids = self._new_write_ids()
         if not self.closed:

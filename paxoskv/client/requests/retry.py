@@ -14,6 +14,7 @@ never get here: see `first_attempt`.
 import asyncio
 import contextlib
 import functools
+import os
 from collections.abc import Container
 from typing import Any, Final
 
@@ -36,7 +37,7 @@ from paxoskv.client.requests.attempt import Attempt, Limits
 from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
 from paxoskv.client.requests.kinds import Request, TransactionRequest
 from paxoskv.core import operations, retry
-from paxoskv.core.errors import OutcomeUnknown, OutOfLimits, PaxosKVError, Unavailable, ValueUnavailable
+from paxoskv.core.errors import ClientClosed, OutcomeUnknown, OutOfLimits, PaxosKVError, Unavailable, ValueUnavailable
 from paxoskv.core.operations import CONDITION_FAILED, ERROR_STATUS_MIN
 from paxoskv.core.results import Result
 from paxoskv.core.retry import Verdict, WriteCopies
@@ -52,6 +53,7 @@ _BARE_QUORUM_PATIENCE_S: Final = 1.0
 _TICK_S: Final = 0.001
 # How long to wait for the copy that executed a write, when another copy reports the execution without its value.
 _VALUE_S: Final = 1.0
+_FORKED: Final = "the process has forked during the call, which only the parent continues"
 _NO_RESULTS: Final = "the transaction took effect once, but it was resent and its results were too large to keep"
 
 
@@ -189,6 +191,8 @@ class RetryingRequest:
     def _send(self, link: Link, now: float) -> None:
         router, request, connection = self._router, self._request, link.connection
         assert connection is not None
+        if router.process != os.getpid():
+            raise (ClientClosed if self._is_read else OutcomeUnknown)(_FORKED)
         request.check_limits(link)
         copy = b""
         if self._first:

@@ -136,7 +136,9 @@ def test_each_call_of_a_frame_keeps_its_own_timeout():
     run(script)
 
 
-@catches("lane", "no_fork_check", "client.requests.first_attempt:FirstAttempts.send", "os.getpid()", "self._process")
+@catches(
+    "lane", "no_fork_check", "client.requests.first_attempt:FirstAttempts.send", "os.getpid()", "self.router.process"
+)
 def test_a_child_that_runs_its_parents_loop_sends_nothing():
     async def script(stage, kv):
         await increment(kv)
@@ -157,8 +159,25 @@ def test_a_child_does_not_send_the_frame_that_its_parent_was_filling():
         await asyncio.sleep(0)
         with mock.patch.object(os, "getpid", return_value=os.getpid() + 1):
             [error] = await asyncio.gather(call, return_exceptions=True)
-        assert "has forked" in str(error)
+        assert isinstance(error, paxoskv.OutcomeUnknown)
         assert (await kv.get("counter")).value is None
+
+    run(script)
+
+
+@catches("R1", "child_reconnects", REQUEST + "_send", "os.getpid()", "router.process")
+def test_a_child_does_not_send_a_write_that_was_waiting_for_a_connection():
+    async def script(stage, kv):
+        for link in kv._router.links:
+            link.connection.close()
+        await asyncio.sleep(0.001)
+        call = asyncio.create_task(kv.incr("counter"))
+        await asyncio.sleep(0.001)
+        with mock.patch.object(os, "getpid", return_value=os.getpid() + 1):
+            [error] = await asyncio.gather(call, return_exceptions=True)
+        assert isinstance(error, paxoskv.OutcomeUnknown)
+        async with stage.connect() as other:
+            assert (await other.get("counter")).value is None
 
     run(script)
 
