@@ -10,6 +10,7 @@ from paxoskv.core.retry import ACKNOWLEDGEMENTS_MAX, ID_BYTES, SettledIds, times
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
+# Keeps a SETTLED frame below the smallest frame limit of a node, 1 MiB.
 _KEYS_BYTES_MAX: Final = 512 * 1024
 
 
