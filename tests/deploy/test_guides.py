@@ -23,6 +23,7 @@ import paxoskv
 NOT_RUN = {
     ("deploy", r"^make wheel$"): "takes minutes; `make test-compiled` runs it and tests the wheel",
     ("deploy", r"^python3 -m venv "): "installs from the network; the tests use the package under test",
+    ("deploy", r"/mnt/ssd|service\.d|daemon-reload"): "needs systemd's sandbox; `make test-machine` runs it",
     ("deploy", r"^useradd "): "changes the machine's users",
     ("scale", r"^chown "): "needs the user from useradd",
 }
@@ -114,7 +115,7 @@ def hosts(hosts):
     return hosts
 
 
-INSTALL = ("deploy", r"^(install|sed|systemctl) ")
+INSTALL = ("deploy", r"^(install|sed|systemctl enable) ")
 
 
 def on_machine(hosts, host, lines):

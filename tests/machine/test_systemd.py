@@ -121,23 +121,39 @@ def test_systemd_restarts_a_killed_node(machine):
     assert wait_for_reply("GET", "greeting") == b"hello"
 
 
-def test_the_node_starts_at_boot(machine):
+def test_the_node_moves_to_another_volume_only_with_its_data(machine):
+    assert "overrides" not in machine.run(WARNINGS)
+    machine.run("sed -i 's|/var/lib/paxoskv|/mnt/ssd/paxoskv|' /etc/paxoskv/cluster.toml && systemctl restart paxoskv")
+    assert wait_for_reply("GET", "greeting") == b"hello"
+    assert "overrides data = '/mnt/ssd/paxoskv/data'" in machine.run(WARNINGS)
+
+    follow(machine, commands(example(GUIDE, "RequiresMountsFor")))
+    machine.run("systemctl restart paxoskv")
+    wait_for(lambda: show(machine, "paxoskv", "ActiveState", "ExecMainStatus") == ("failed", "3"))
+    follow(machine, commands(example(GUIDE, "mv -T")))
+    assert wait_for_reply("GET", "greeting") == b"hello"
+    assert machine.run(WARNINGS).count("overrides") == 1
+
+
+def test_the_node_starts_at_boot_with_a_qualified_host_name(machine):
+    machine.run("echo paxoskv-0.example.test >/etc/hostname")
     machine.reboot()
+    assert "PAXOSKV_NODE=paxoskv-0.example.test" in machine.run("systemctl show paxoskv --property=Environment")
     assert wait_for_reply("GET", "greeting") == b"hello"
 
 
 def test_a_node_with_a_damaged_directory_stays_down_and_logs_the_error(machine):
-    machine.run("systemctl stop paxoskv && truncate --size 0 /var/lib/paxoskv/data/paxoskv.db")
+    machine.run("systemctl stop paxoskv && truncate --size 0 /mnt/ssd/paxoskv/data/paxoskv.db")
     machine.run("systemctl start paxoskv")
     wait_for(lambda: show(machine, "paxoskv", "ExecMainStatus") == ("3",))
     # A unit that is about to be restarted is "activating".
     wait_for(lambda: show(machine, "paxoskv", "ActiveState", "SubState", "NRestarts") == ("failed", "failed", "0"))
-    wait_for(lambda: "/var/lib/paxoskv/data" in machine.run("journalctl -u paxoskv -p err"))
+    wait_for(lambda: "/mnt/ssd/paxoskv/data/paxoskv.db" in machine.run("journalctl -u paxoskv -p err"))
 
 
 def test_the_target_starts_and_stops_several_nodes(machine, peers):
     peers.close()
-    machine.run(f"systemctl disable --now paxoskv && rm -r /var/lib/paxoskv/* {CLONE}/cluster.toml")
+    machine.run(f"systemctl disable --now paxoskv && rm {CLONE}/cluster.toml")
     [create] = commands(example(HOSTS_GUIDE, "config create"))
     follow(machine, [create.replace("host-a host-b host-c", " ".join(NAMES))])
     follow(machine, commands(example(HOSTS_GUIDE, "systemctl enable --now")))

@@ -27,6 +27,7 @@ from paxoskv.core.errors import ConfigurationError, Unavailable
 from paxoskv.server.config import ClusterConfig, from_document, load
 from paxoskv.storage.directory import datafile
 from paxoskv.tools import host_layout
+from paxoskv.tools.drop_in import BASE_PORT, STATE_DIRECTORY, drop_in_for
 from paxoskv.tools.host_layout import HostPlan, Table
 
 _REPLICAS_DEFAULT: Final = 3
@@ -74,7 +75,7 @@ def config() -> None:
     "--base-port",
     type=click.IntRange(1, 65_000),
     metavar="PORT",
-    default=7400,
+    default=BASE_PORT,
     show_default=True,
     envvar="PAXOSKV_BASE_PORT",
     help="A host's node i listens for clients on PORT+i, for peers on PORT+100+i, and for HTTP on "
@@ -83,7 +84,7 @@ def config() -> None:
 @click.option(
     "--data",
     metavar="DIR",
-    default="/var/lib/paxoskv",
+    default=STATE_DIRECTORY,
     show_default=True,
     help="Parent of the data directories on each host.",
 )
@@ -95,7 +96,7 @@ def config() -> None:
     show_default=True,
     help="The file, which must not exist.",
 )
-@json_option("Print the path, the epoch and the nodes as JSON.")
+@json_option("Print the path, the epoch, the nodes and any systemd drop-in as JSON.")
 def create(
     hosts: tuple[str, ...],
     nodes_per_host: int,
@@ -140,11 +141,18 @@ def create(
         document.update({"cluster": name, "mode": mode, "epoch": 1} | ({"replicas": replicas} if replicas else {}))
         document["nodes"] = tables
         if os.path.lexists(out):
-            raise ValueError(f"{out} exists; give another --out, or change it with `paxoskv config add-host`")
+            raise ValueError(
+                f"{out} exists, and a new file describes a new, empty cluster; give another --out for that, or see "
+                "docs/guides/hosts.md to add hosts or nodes to this one"
+            )
         written = _save(document, out)
     if (copies := replicas or len(names)) < _REPLICAS_DEFAULT:
         warn(f"with {copies} of 3 recommended copies of each key, one failed host makes keys unavailable")
-    _report(written, list(written.nodes), as_json)
+    drop_in = drop_in_for(data, base_port, nodes_per_host)
+    _report(written, list(written.nodes), as_json, drop_in=drop_in and drop_in._asdict())
+    if drop_in and not as_json:
+        owner = "" if data == STATE_DIRECTORY else f"create {data} for the user paxoskv, and "
+        say(f"under systemd, {owner}save this as {drop_in.path} on each host:\n\n{drop_in.text}\n")
     if tls and not as_json:
         say(f"next, issue the certificates: paxoskv certs --config {out}")
 
@@ -301,10 +309,12 @@ def _save(document: tomlkit.TOMLDocument, path: Path) -> ClusterConfig:
     return parsed
 
 
-def _report(file: ClusterConfig, new: list[int], as_json: bool) -> None:
+def _report(file: ClusterConfig, new: list[int], as_json: bool, **more: object) -> None:
     tables = [table for table in file.document["nodes"] if table["id"] in new]
     if as_json:
-        say(json.dumps({"path": str(file.path), "epoch": file.epoch, "replicas": file.replicas, "nodes": tables}))
+        say(
+            json.dumps({"path": str(file.path), "epoch": file.epoch, "replicas": file.replicas, "nodes": tables} | more)
+        )
         return
     say(f"wrote {file.path}: epoch {file.epoch}, nodes: {len(file.nodes)}, replicas: {file.replicas or 'all'}")
     for table in tables:

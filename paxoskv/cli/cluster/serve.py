@@ -10,6 +10,7 @@ from typing import NoReturn
 import click
 
 from paxoskv.cli import check_asserts, json_option
+from paxoskv.cli.cluster.overrides import warn_of_overrides
 from paxoskv.cli.params import Keyword, ListOption, Size, UserPath
 from paxoskv.cli.streams import warn
 from paxoskv.client.nodes.endpoints import parse_endpoints
@@ -360,6 +361,8 @@ def serve(
         warn(f"--join {effect}, because {startup.data} already holds a node")
     if warning := startup.data_setting.expand().warning:
         warn(warning)
+    if file is not None and (entry := startup.entry) is not None:
+        warn_of_overrides(click.get_current_context(), file, entry.id)
     # Closing the loop also starts a thread, so this wraps the whole run.
     with resources.explain_thread_errors():
         code = loops.run(lambda: process.serve(startup, options, _ask_to_join))

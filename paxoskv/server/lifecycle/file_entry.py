@@ -15,23 +15,29 @@ from paxoskv.server.lifecycle.node_files import SavedSettings
 
 
 def find_node(file: ClusterConfig, name: str, addresses: Mapping[str, Address] | None = None) -> int:
-    """Return the node that a host name stands for: by its peer address, or else by a StatefulSet ordinal. 0 if none.
+    """Return the node that a host name stands for, or 0. A name may end in a client port, to tell a host's nodes apart.
 
-    A name may end in a client port, which tells a host's nodes apart.
-
-    The ordinal is a guess, so it selects no entry that differs from the machine's "client" or "peer" in `addresses`.
+    A name that no address has is matched without its domain, and then by a StatefulSet ordinal. These are guesses, so
+    they select no entry that differs from the machine's "client" or "peer" in `addresses`.
     """
     matches = [node.id for node in file.nodes.values() if _is_named(node, name)]
     if len(matches) == 1:
         return matches[0]
-    # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
-    pod = ":" not in name and re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
-    hosts = [node.peer.host.lower() for node in file.nodes.values()]
-    if not pod or int(pod[2]) >= len(hosts) or any(host.startswith(pod[1]) for host in hosts):
+    shorter = [] if matches else [node for node in file.nodes.values() if _is_qualified_name(node, name)]
+    guess = shorter[0] if len(shorter) == 1 else _at_ordinal(file, name)
+    if guess is None:
         return 0
-    guess = list(file.nodes.values())[int(pod[2])]
     listed = {"client": (guess.client, guess.listen_client), "peer": (guess.peer, guess.listen_peer)}
     return guess.id if all(address in listed[port] for port, address in (addresses or {}).items()) else 0
+
+
+def _at_ordinal(file: ClusterConfig, name: str) -> NodeConfig | None:
+    pod = ":" not in name and re.fullmatch(r"(.+-)([0-9]{1,3})", name.lower().partition(".")[0])
+    hosts = [node.peer.host.lower() for node in file.nodes.values()]
+    # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
+    if not pod or int(pod[2]) >= len(hosts) or any(host.startswith(pod[1]) for host in hosts):
+        return None
+    return list(file.nodes.values())[int(pod[2])]
 
 
 def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
@@ -41,7 +47,7 @@ def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
     if ":" in node:
         clients = ", ".join([str(each.client) for each in file.nodes.values()])
         return f"{node!r} is not the host name and client port of one node of {file.path}, which has {clients}"
-    if len(ids := [each.id for each in file.nodes.values() if _is_named(each, node)]) > 1:
+    if len(ids := [each.id for each in file.nodes.values() if has_name(each, node)]) > 1:
         example = f"{node}:{file.nodes[ids[0]].client.port}"
         return f"{node!r} has the nodes {named(ids)} in {file.path}; give an id, or add a client port, as in {example}"
     return (
@@ -50,11 +56,25 @@ def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
     )
 
 
+def has_name(node: NodeConfig, name: str) -> bool:
+    """Whether the name is that of the node's host, with or without a domain."""
+    return _is_named(node, name) or _is_qualified_name(node, name)
+
+
 def _is_named(node: NodeConfig, name: str) -> bool:
+    return any([host.startswith(given) for host, given in _names_to_compare(node, name)])
+
+
+def _is_qualified_name(node: NodeConfig, name: str) -> bool:
+    return any([given.startswith(host) and ":" not in given for host, given in _names_to_compare(node, name)])
+
+
+def _names_to_compare(node: NodeConfig, name: str) -> list[tuple[str, str]]:
+    """Pair the node's hosts with the name, less the node's port. A final dot makes a prefix end with a whole label."""
     hosts = [node.peer.host]
     if name.endswith(port := f":{node.client.port}"):
         name, hosts = name.removesuffix(port).strip("[]"), [node.peer.host, node.client.host]
-    return any([f"{host.lower()}.".startswith(f"{name.lower()}.") for host in hosts])
+    return [(f"{host.lower()}.", f"{name.lower()}.") for host in hosts]
 
 
 def selects_joined_node(selected: NodeConfig | int | str, saved: SavedSettings, own: NodeConfig) -> bool:
@@ -62,7 +82,7 @@ def selects_joined_node(selected: NodeConfig | int | str, saved: SavedSettings, 
     if isinstance(selected, int):
         return selected in (own.id, saved.replaced or own.id) or str(selected) == saved.name
     if isinstance(selected, str):
-        return selected.lower() == saved.name or _is_named(own, selected)
+        return selected.lower() == saved.name or has_name(own, selected)
     if selected.id in (own.id, saved.file_id or saved.replaced):
         return True
     # An entry with this address and a higher id is the node's successor, which needs an empty directory.

@@ -10,6 +10,7 @@ from paxoskv.core.engine import Administration
 from paxoskv.core.scan_budget import ScanBudget
 from paxoskv.server.config import Options
 from paxoskv.server.lifecycle import resources, run
+from paxoskv.server.lifecycle.first_start import check_first_start
 from paxoskv.server.lifecycle.signals import shutdown_signals
 from paxoskv.server.lifecycle.startup import Startup
 from paxoskv.server.membership import join
@@ -32,6 +33,7 @@ async def serve(startup: Startup, options: Options, ask: join.Ask) -> int:
     # Install the handlers first, so that startup can be interrupted.
     process = _RealProcess(options)
     resources.check_threads()
+    await check_first_start(startup)
     await run.serve(startup, options, ask, process)
     return 0
 

@@ -151,7 +151,8 @@ def test_a_node_can_be_configured_by_environment_variables_alone(tmp_path: Path,
     command = [*PROGRAM, "serve"]
     with started(command, env=os.environ | variables, stderr=subprocess.PIPE) as node:
         assert node.stderr is not None
-        ready = node.stderr.readline()
+        *warnings, ready = [node.stderr.readline() for _ in range(4)]
+        assert [line.split(" overrides ")[1].split()[0] for line in warnings] == ["data", "client", "peer"]
         assert " info node=1 event=ready client=outside.example:1 peer=outside.example:2 " in ready
         assert f' bound="127.0.0.1:{base + 2},127.0.0.1:{base + 102}" ' in ready
         assert f" data={tmp_path}/elsewhere " in ready
@@ -361,9 +362,9 @@ paxoskv.cli.main()
 
 def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path, base: int) -> None:
     """Otherwise the next start would expect a WAL that does not exist."""
-    with socket.create_server(("127.0.0.1", base + 1)):
+    with socket.create_server(("127.0.0.1", base + 201)):
         for _ in range(2):
-            done = program("serve", "--config", str(file), "--node", "1")
+            done = program("serve", "--config", str(file), "--node", "1", "--listen-http", f"127.0.0.1:{base + 201}")
             assert done.returncode == 2
             assert b"Address already in use" in done.stderr
     assert sorted(os.listdir(tmp_path / "node-1")) == [datafile.LOCK, "node.json", datafile.FILE, datafile.JOURNAL]

@@ -1,0 +1,86 @@
+"""Checks a node's entry in cluster.toml before the node creates a database, which binds the directory to its id."""
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.server import config
+from paxoskv.server.config import ClusterConfig, NodeConfig
+from paxoskv.server.lifecycle import file_entry, node_files
+from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.lifecycle.listening import listen
+from paxoskv.server.lifecycle.node_files import SavedSettings
+from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.storage.directory import datafile
+from paxoskv.storage.errors import refusal
+
+
+async def check_first_start(startup: Startup) -> None:
+    """Do nothing unless the node is about to create a database. Raises ConfigurationError and StorageError."""
+    if startup.file is None or startup.directory.has(datafile.FILE) or startup.must_join():
+        return
+    cluster, settings = startup.resolve()
+    own = cluster.node(settings.node)
+    _check_for_old_data(startup.file, own, may_rejoin=startup.may_give_up_id)
+    try:
+        # A machine cannot listen on the addresses of another's entry.
+        for port, address in (("client", own.listen_client), ("peer", own.listen_peer)):
+            (await listen(address, asyncio.Protocol, port)).close()
+    except ConfigurationError as error:
+        if not startup.host or file_entry.has_name(startup.file.node(own.id), startup.host):
+            raise
+        raise ConfigurationError(
+            f"{error}. The number in {startup.host!r} selected node {own.id}, counting the entries from 0; if this "
+            "machine is another node, give its id with --node (PAXOSKV_NODE)"
+        ) from None
+
+
+def _check_for_old_data(file: ClusterConfig, own: NodeConfig, may_rejoin: bool) -> None:
+    """Refuse to start empty while the host has a member's data under another path.
+
+    Peers refuse one node that returns empty. If every node does so, they found a new cluster, which is healthy and has
+    no keys. Two changes lead there: a new file with another number of nodes per host, and a new volume.
+
+    Only the directory names of `paxoskv config create` are searched, beside the node's own directory and in the one
+    that systemd provides. An operator who wants a new cluster can thus rename the old directory.
+    """
+    parent, ports = own.data.parent, _ports_on_host(file, own.id)
+    for path, saved, previous in _members_in([parent, Path(os.environ.get("STATE_DIRECTORY") or parent)], ports):
+        port = previous.node(saved.node).client.port
+        # A member that joined without the file does not know its host's other nodes.
+        if port not in ports or (may_rejoin and saved.has_joined):
+            continue
+        is_edit = file.epoch > 1
+        is_own = port == file.node(own.id).client.port and not (is_edit and own.id > saved.node)
+        if ports != _ports_on_host(previous, saved.node) and (is_own or not is_edit):
+            remedy = (
+                f"{file.path} has another number of nodes per host, and does not continue that cluster. Return to the "
+                'previous file, and follow "Add nodes to each host" in docs/guides/hosts.md.'
+            )
+        elif is_own and path.parent != parent and not may_rejoin:
+            remedy = 'Stop the node and move its directory, as in "Use another volume" in docs/guides/deploy.md.'
+        else:
+            continue
+        raise refusal(
+            own.data,
+            f"has no data, but {path} holds node {saved.node} of the cluster {previous.cluster!r}",
+            f"{remedy} To start without that data, rename {path}.",
+        )
+
+
+def _ports_on_host(file: ClusterConfig, node: int) -> list[int]:
+    """Return the client ports of a node's host."""
+    return sorted([each.client.port for each in file.nodes.values() if each.peer.host == file.node(node).peer.host])
+
+
+def _members_in(parents: list[Path], ports: list[int]) -> Iterator[tuple[Path, SavedSettings, ClusterConfig]]:
+    """Yield each readable directory of a member, with its settings and the file with which it last ran."""
+    for path in [parent / str(name) for parent in parents for name in ("data", *ports)]:
+        directory = DataDirectory(path)
+        with contextlib.suppress(StorageError, ConfigurationError, ValueError):
+            saved = directory.read(node_files.SETTINGS, SavedSettings)
+            if saved is not None and saved.node not in saved.departed and directory.has(datafile.FILE):
+                yield path, saved, config.from_document(saved.config, Path(saved.config_path))

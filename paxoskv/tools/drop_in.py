@@ -1,0 +1,41 @@
+"""Writes the systemd drop-in with which the units in deploy/ follow a cluster.toml that departs from their defaults."""
+
+import re
+from pathlib import PurePosixPath
+from typing import Final, NamedTuple
+
+STATE_DIRECTORY: Final = "/var/lib/paxoskv"
+"""The only directory in which the units let a node write."""
+BASE_PORT: Final = 7400
+
+
+class DropIn(NamedTuple):
+    """A file that extends a unit."""
+
+    path: str
+    text: str
+
+
+def drop_in_for(data: str, base_port: int, nodes_per_host: int) -> DropIn | None:
+    """Return the drop-in for these options of `paxoskv config create`, or None if there is nothing to set.
+
+    systemd needs an absolute path, so a directory that the node has to expand gets no settings.
+    """
+    parent, unit, service = PurePosixPath(data), [], []
+    if parent.is_absolute() and "$" not in data and data.isprintable() and str(parent) != STATE_DIRECTORY:
+        unit = ["[Unit]", f"RequiresMountsFor={_quote(str(parent))}"]
+        service.append(f"ReadWritePaths={_quote(str(parent))}")
+        if nodes_per_host == 1:
+            service.append("Environment=" + _quote(f"PAXOSKV_DATA={parent / 'data'}"))
+    if nodes_per_host == 1 and base_port != BASE_PORT:
+        service.append("Environment=PAXOSKV_LISTEN_HTTP=")
+    if not service:
+        return None
+    name = "paxoskv" if nodes_per_host == 1 else "paxoskv@"
+    return DropIn(f"/etc/systemd/system/{name}.service.d/local.conf", "\n".join([*unit, "[Service]", *service]))
+
+
+def _quote(word: str) -> str:
+    """Quote a word as systemd.syntax(7) requires."""
+    escaped = re.sub(r'["\\]', r"\\\g<0>", word.replace("%", "%%"))
+    return f'"{escaped}"' if re.search(r"""[\s"'\\]""", word) else escaped
