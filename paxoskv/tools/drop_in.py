@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 STATE_DIRECTORY: Final = "/var/lib/paxoskv"
 """The only directory in which the units let a node write."""
 BASE_PORT: Final = 7400
+_HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 
 
 class DropIn(NamedTuple):
@@ -14,6 +15,11 @@ class DropIn(NamedTuple):
 
     path: str
     text: str
+
+
+def is_hidden_by_units(data: str) -> bool:
+    """Whether ProtectHome or PrivateTmp keeps a node from seeing this directory."""
+    return any([PurePosixPath(data).is_relative_to(each) for each in _HIDDEN])
 
 
 def drop_in_for(data: str, base_port: int, nodes_per_host: int) -> DropIn | None:

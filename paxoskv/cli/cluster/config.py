@@ -27,7 +27,7 @@ from paxoskv.core.errors import ConfigurationError, Unavailable
 from paxoskv.server.config import ClusterConfig, from_document, load
 from paxoskv.storage.directory import datafile
 from paxoskv.tools import host_layout
-from paxoskv.tools.drop_in import BASE_PORT, STATE_DIRECTORY, drop_in_for
+from paxoskv.tools.drop_in import BASE_PORT, STATE_DIRECTORY, drop_in_for, is_hidden_by_units
 from paxoskv.tools.host_layout import HostPlan, Table
 
 _REPLICAS_DEFAULT: Final = 3
@@ -148,11 +148,14 @@ def create(
         written = _save(document, out)
     if (copies := replicas or len(names)) < _REPLICAS_DEFAULT:
         warn(f"with {copies} of 3 recommended copies of each key, one failed host makes keys unavailable")
-    drop_in = drop_in_for(data, base_port, nodes_per_host)
+    drop_in = None if is_hidden_by_units(data) else drop_in_for(data, base_port, nodes_per_host)
     _report(written, list(written.nodes), as_json, drop_in=drop_in and drop_in._asdict())
-    if drop_in and not as_json:
-        owner = "" if data == STATE_DIRECTORY else f"create {data} for the user paxoskv, and "
-        say(f"under systemd, {owner}save this as {drop_in.path} on each host:\n\n{drop_in.text}\n")
+    if is_hidden_by_units(data) and not as_json:
+        say(f"the systemd units hide {data} from a node; to use them, choose a directory such as /mnt/ssd/paxoskv")
+    elif drop_in and not as_json:
+        owner = "" if data == STATE_DIRECTORY else f"create {data} for the user paxoskv, "
+        say(f"on each host with systemd, {owner}save this as {drop_in.path}, and run `systemctl daemon-reload`:")
+        say(f"\n{drop_in.text}\n")
     if tls and not as_json:
         say(f"next, issue the certificates: paxoskv certs --config {out}")
 

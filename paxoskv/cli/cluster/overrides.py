@@ -15,9 +15,8 @@ from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle.file_entry import table_of
 from paxoskv.server.lifecycle.paths import expand_path
 
-_DATA_REMEDY: Final = (
-    'to use the file\'s directory, first move the data there, as in "Use another volume" in docs/guides/deploy.md'
-)
+_DATA_REMEDY: Final = 'to use the file\'s directory, follow "Use another volume" in docs/guides/deploy.md'
+_REMEDY: Final = "to use the file's value, give the variable an empty one (under systemd, in /etc/paxoskv/paxoskv.env)"
 
 
 def warn_of_overrides(context: click.Context, file: ClusterConfig, node: int) -> None:
@@ -27,7 +26,7 @@ def warn_of_overrides(context: click.Context, file: ClusterConfig, node: int) ->
         setting, variable = option.removeprefix("advertise_"), f"PAXOSKV_{option.upper()}"
         is_variable = context.get_parameter_source(option) is ParameterSource.ENVIRONMENT
         if is_variable and setting in table and not _agrees(file.node(node), setting, value):
-            remedy = _DATA_REMEDY if setting == "data" else "to use the file's value, unset the variable or empty it"
+            remedy = _DATA_REMEDY if setting == "data" else _REMEDY
             warn(
                 f"{variable}={os.environ[variable]!r} overrides {setting} = {table[setting]!r} in {file.path}; {remedy}"
             )

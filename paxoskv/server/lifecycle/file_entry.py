@@ -20,7 +20,7 @@ def find_node(file: ClusterConfig, name: str, addresses: Mapping[str, Address] |
     A name that no address has is matched without its domain, and then by a StatefulSet ordinal. These are guesses, so
     they select no entry that differs from the machine's "client" or "peer" in `addresses`.
     """
-    matches = [node.id for node in file.nodes.values() if _is_named(node, name)]
+    matches = [node.id for node in file.nodes.values() if is_named(node, name)]
     if len(matches) == 1:
         return matches[0]
     shorter = [] if matches else [node for node in file.nodes.values() if _is_qualified_name(node, name)]
@@ -58,10 +58,16 @@ def explain_unlisted(file: ClusterConfig, node: int | str) -> str:
 
 def has_name(node: NodeConfig, name: str) -> bool:
     """Whether the name is that of the node's host, with or without a domain."""
-    return _is_named(node, name) or _is_qualified_name(node, name)
+    return is_named(node, name) or _is_qualified_name(node, name)
 
 
-def _is_named(node: NodeConfig, name: str) -> bool:
+def has_longer_name(node: NodeConfig, name: str) -> bool:
+    """Whether the name is that of the node's host only without its domain."""
+    return _is_qualified_name(node, name) and not is_named(node, name)
+
+
+def is_named(node: NodeConfig, name: str) -> bool:
+    """Whether the name is that of the node's host, or its first labels."""
     return any([host.startswith(given) for host, given in _names_to_compare(node, name)])
 
 

@@ -43,12 +43,9 @@ def _check_for_old_data(file: ClusterConfig, own: NodeConfig, may_rejoin: bool) 
 
     Peers refuse one node that returns empty. If every node does so, they found a new cluster, which is healthy and has
     no keys. Two changes lead there: a new file with another number of nodes per host, and a new volume.
-
-    Only the directory names of `paxoskv config create` are searched, beside the node's own directory and in the one
-    that systemd provides. An operator who wants a new cluster can thus rename the old directory.
     """
-    parent, ports = own.data.parent, _ports_on_host(file, own.id)
-    for path, saved, previous in _members_in([parent, Path(os.environ.get("STATE_DIRECTORY") or parent)], ports):
+    ports, state_directory = _ports_on_host(file, own.id), os.environ.get("STATE_DIRECTORY")  # systemd sets it.
+    for path, saved, previous in _members_in(_usual_directories(file, own, state_directory)):
         port = previous.node(saved.node).client.port
         # A member that joined without the file does not know its host's other nodes.
         if port not in ports or (may_rejoin and saved.has_joined):
@@ -57,11 +54,11 @@ def _check_for_old_data(file: ClusterConfig, own: NodeConfig, may_rejoin: bool) 
         is_own = port == file.node(own.id).client.port and not (is_edit and own.id > saved.node)
         if ports != _ports_on_host(previous, saved.node) and (is_own or not is_edit):
             remedy = (
-                f"{file.path} has another number of nodes per host, and does not continue that cluster. Return to the "
-                'previous file, and follow "Add nodes to each host" in docs/guides/hosts.md.'
+                f"{file.path} has another number of nodes per host, and does not continue that cluster. Edit the "
+                'previous file and raise its epoch, as in "Add nodes to each host" in docs/guides/hosts.md.'
             )
-        elif is_own and path.parent != parent and not may_rejoin:
-            remedy = 'Stop the node and move its directory, as in "Use another volume" in docs/guides/deploy.md.'
+        elif is_own and state_directory and not may_rejoin:
+            remedy = 'Give the node that directory, or move it; see "Use another volume" in docs/guides/deploy.md.'
         else:
             continue
         raise refusal(
@@ -76,9 +73,17 @@ def _ports_on_host(file: ClusterConfig, node: int) -> list[int]:
     return sorted([each.client.port for each in file.nodes.values() if each.peer.host == file.node(node).peer.host])
 
 
-def _members_in(parents: list[Path], ports: list[int]) -> Iterator[tuple[Path, SavedSettings, ClusterConfig]]:
+def _usual_directories(file: ClusterConfig, own: NodeConfig, state_directory: str | None) -> Iterator[Path]:
+    """Yield the paths that the file, `paxoskv config create` and the units use. A renamed directory is none of them."""
+    for parent in (own.data.parent, Path(state_directory or own.data.parent)):
+        yield from [parent / str(name) for name in ("", "data", *_ports_on_host(file, own.id))]
+    with contextlib.suppress(ConfigurationError):
+        yield file.node(own.id).data
+
+
+def _members_in(paths: Iterator[Path]) -> Iterator[tuple[Path, SavedSettings, ClusterConfig]]:
     """Yield each readable directory of a member, with its settings and the file with which it last ran."""
-    for path in [parent / str(name) for parent in parents for name in ("data", *ports)]:
+    for path in paths:
         directory = DataDirectory(path)
         with contextlib.suppress(StorageError, ConfigurationError, ValueError):
             saved = directory.read(node_files.SETTINGS, SavedSettings)

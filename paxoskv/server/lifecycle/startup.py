@@ -158,6 +158,9 @@ class Startup:
             own, selected = self._parse(saved)[1], entry
             if self.name == saved.name and not saved.file_id and entry is not None and entry.id != own.id:
                 selected = self._entry_at({"peer": own.peer})  # The flags with which it joined may be gone.
+            is_own_name = not saved.file_id and (self.name == saved.name or file_entry.is_named(own, self.host))
+            if is_own_name and entry and entry.id != own.id and file_entry.has_longer_name(entry, self.host):
+                selected = None  # The node's exact name takes precedence over another's name without the domain.
             if file_entry.selects_joined_node(selected or self.host or self.node, saved, own):
                 saved = structs.replace(self._require(saved), config_path=path)
                 return self._joined_settings(file, selected or file.nodes.get(saved.file_id), saved, own, flags)

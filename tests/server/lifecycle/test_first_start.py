@@ -98,6 +98,19 @@ async def test_a_node_refuses_an_empty_volume_unless_it_may_rejoin(tmp_path, sta
     assert await start(layout(tmp_path / "ssd", 1), "b", rejoin=True) == 2
 
 
+async def test_a_node_under_systemd_refuses_to_leave_the_files_directory_for_an_empty_one(tmp_path, start, monkeypatch):
+    monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path / "root"))
+    await start(tables := layout(tmp_path / "ssd", 1), "b")
+    with pytest.raises(StorageError, match="ssd/data holds node 2"):
+        await check_first_start(Startup(file_of(tmp_path, tables), 2, {"data": str(tmp_path / "root/data")}))
+
+
+async def test_a_new_layout_is_refused_inside_the_old_directory(tmp_path, start):
+    await start(layout(tmp_path, 1), "b")
+    with pytest.raises(StorageError, match="holds node 2"):
+        await start(layout(tmp_path / "data", 2), "b:7402")
+
+
 @pytest.mark.parametrize(("node", "is_guess"), [("kv-0", True), ("1", False)])
 @pytest.mark.parametrize("offset", [1, 101])
 def test_a_node_without_its_ports_leaves_no_directory(tmp_path, node, is_guess, offset):
@@ -168,6 +181,11 @@ def test_config_create_prints_the_drop_in_of_the_guide(tmp_path):
     assert (path in output, "\n".join(lines) in output) == (True, True)
     output = CliRunner().invoke(main, [*create, str(tmp_path / "json"), "--json"]).stdout
     assert json.loads(output)["drop_in"] == {"path": path, "text": "\n".join(lines)}
+
+
+def test_config_create_offers_no_drop_in_for_a_directory_that_the_units_hide(tmp_path):
+    output = CliRunner().invoke(main, ["config", "create", "a", "--data", "/home/kv", "--out", f"{tmp_path}/f"]).stdout
+    assert ("hide /home/kv" in output, "ReadWritePaths" in output) == (True, False)
 
 
 def test_a_drop_in_sets_only_what_differs_from_its_unit():

@@ -98,6 +98,13 @@ def test_an_added_node_keeps_the_options_with_which_it_joined_or_moved(data):
     assert (str(own.tls_dir), own.peer.host) == ("/tls", "kv-9")
 
 
+@pytest.mark.parametrize(("host", "fields"), [("kv-1.west", {}), ("kv-1", {"name": "kv-1.west", "replaced": 2})])
+def test_a_joined_node_does_not_adopt_the_entry_of_its_name_without_the_domain(data, host, fields):
+    fill(data, 4, host, overrides={"listen_peer": "0.0.0.0:7501"}, **fields)
+    cluster, settings = startup(data, "kv-1.west").resolve()
+    assert (settings.node, cluster.node(4).listen_peer.host) == (4, "0.0.0.0")
+
+
 def test_an_added_node_follows_the_file_once_that_lists_it(data):
     fill(data, 4, "kv-3")
     assert start(data, 4, FOUNDERS | {4: "moved"}) == (4, "moved", [1, 2, 3, 4])
