@@ -87,6 +87,11 @@ def certs(
     ]
     issued += [authority.issue(path, cluster.cluster, 0, peer, hosts, lifetime) for path, peer in joined.items()]
     ca = directory / tls.CA_FILE
+    if authority.is_new:
+        warn(
+            f"{directory} had no CA, so a new one was created. Nodes and clients that already use TLS will not trust "
+            f"these certificates; to issue some that they trust, give --dir the directory with their {CA_KEY_FILE}"
+        )
     if not authority.has_root:
         warn(
             f"{ca} is an intermediate CA without its root, so nodes will refuse each other's certificates; append the "

@@ -394,6 +394,13 @@ def certs(tmp_path):
     return certs
 
 
+@pytest.mark.parametrize("words", [[], ["--json"], ["--peer", "[::1]:7504"]])
+def test_only_the_run_that_creates_a_ca_warns_of_it(certs, words):
+    first = certs(*words)
+    assert (first.exit_code, "will not trust" in first.stderr) == (0, True)
+    assert certs(*words).stderr == ""
+
+
 def test_renewal_covers_joined_nodes_and_keeps_host_names(certs, tmp_path):
     certs("--days", "1", "--host", "first.test")
     certs("--days", "1", "--peer", "[::1]:7504", "--host", "joined.test")
