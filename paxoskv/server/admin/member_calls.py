@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
+
+from msgspec.structs import asdict
 
 from paxoskv.core import features
 from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
@@ -17,6 +19,7 @@ from paxoskv.server.membership import move_plan, standby
 from paxoskv.server.membership.cluster_state import ClusterState
 from paxoskv.server.membership.members import Execute, Members, Planner
 from paxoskv.server.membership.rejoin import CertificateCheck, predecessor, require_predecessor
+from paxoskv.server.peers.registry import format_nodes
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing
 from paxoskv.wire import members as wire
@@ -61,13 +64,14 @@ class MemberCalls:
     async def _change(self, caller: Session, request: wire.ChangeRequest) -> wire.ChangeReply:
         self._check_informed()
         try:
-            if isinstance(request.change, wire.Abort):
-                current = self._context.cluster_map
-                if current.epoch == request.change.epoch and current.move is None:
-                    await self._members.confirm_map(self._execute)
-                await self._abort(request.change.epoch, request.dry_run)
-                return wire.ChangeReply("accepted", epoch=self._context.cluster_map.epoch)
-            joint = await self._begin(request.change, request.dry_run)
+            with contextlib.nullcontext() if request.dry_run else self._log_change(caller, _describe(request.change)):
+                if isinstance(request.change, wire.Abort):
+                    current = self._context.cluster_map
+                    if current.epoch == request.change.epoch and current.move is None:
+                        await self._members.confirm_map(self._execute)
+                    await self._abort(request.change.epoch, request.dry_run)
+                    return wire.ChangeReply("accepted", epoch=self._context.cluster_map.epoch)
+                joint = await self._begin(request.change, request.dry_run)
         except _Stuck:
             raise
         except OutcomeUnknown as error:
@@ -75,6 +79,17 @@ class MemberCalls:
         except Unavailable as error:
             return wire.ChangeReply("busy" if isinstance(error, move_plan.Busy) else "refused", str(error))
         return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))
+
+    @contextlib.contextmanager
+    def _log_change(self, caller: Session, fields: dict[str, object]) -> Iterator[None]:
+        """Log who asked for a change, unless it is refused. A proposal may be chosen after its caller has gone."""
+        log = partial(self._context.log.info, "member change", user=caller.user or "anonymous", **fields)
+        try:
+            yield
+        except (OutcomeUnknown, asyncio.CancelledError):
+            log(outcome="unknown")
+            raise
+        log(outcome="accepted")
 
     async def _abort(self, epoch: int, dry_run: bool = False) -> None:
         """End the move of this epoch, or raise an error that names the nodes for which the abort waits."""
@@ -247,6 +262,7 @@ class MemberCalls:
             if request.standby:
                 return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
             return await self._admit(
+                caller,
                 candidate,
                 lambda current: (predecessor(current, candidate) if request.rejoin else 0) or request.replaces,
             )
@@ -260,7 +276,7 @@ class MemberCalls:
             await self._certificates.verify(candidate, self._reachable())
             self._check_cluster(request)
             self._cluster.check_candidate(candidate)
-            return await self._admit(candidate, lambda current: require_predecessor(current, candidate))
+            return await self._admit(caller, candidate, lambda current: require_predecessor(current, candidate))
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))
 
@@ -272,13 +288,21 @@ class MemberCalls:
                 f"{self._context.id} belongs to {own!r}; check --join and --config"
             )
 
-    async def _admit(self, candidate: wire.Candidate, replaced: Callable[[ClusterMap], int]) -> wire.JoinReply:
+    async def _admit(
+        self, caller: Session, candidate: wire.Candidate, replaced: Callable[[ClusterMap], int]
+    ) -> wire.JoinReply:
         """Add a reachable candidate, in place of the member that `replaced` selects from the newest map, if any."""
         if self._admission(candidate) is None:
             current = self._context.cluster_map
-            if current.move and replaced(current) in current.move.joining:
-                await self._replace_joiner(replaced(current), candidate)
-            await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
+            fields: dict[str, object] = {
+                "change": "join",
+                "peer": candidate.peer,
+                "replaces": replaced(current) or "none",
+            }
+            with self._log_change(caller, fields):
+                if current.move and replaced(current) in current.move.joining:
+                    await self._replace_joiner(replaced(current), candidate)
+                await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
         return wire.JoinReply(self._admission(candidate))
 
     async def _resume_join(self, caller: Session, candidate: wire.Candidate) -> wire.JoinReply:
@@ -310,6 +334,20 @@ class MemberCalls:
                     current.encode(),
                 )
         return None
+
+
+def _describe(change: wire.Change) -> dict[str, object]:
+    """Return the log fields of a change. The field `node` is taken: it names the node that logs."""
+    fields: dict[str, object]
+    if isinstance(change, wire.Remove):
+        fields = {"nodes": format_nodes(change.nodes)}
+    elif isinstance(change, wire.Replace):
+        fields = {"replaces": change.node}
+    elif isinstance(change, wire.ApplyFile):
+        fields = {"file_epoch": change.epoch, "nodes": format_nodes([node.id for node in change.nodes])}
+    else:
+        fields = asdict(change)
+    return {"change": change.__struct_config__.tag, **fields}
 
 
 def _is_abort(request: wire.ChangeRequest) -> bool:

@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
+from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.server.peers.outgoing import Outgoing
 from paxoskv.server.peers.path_mtu import PathMtu
@@ -234,7 +235,7 @@ class PeerLink:
                 self._spare.transport.abort()
 
     async def _stay_connected(self) -> None:
-        backoff = _BACKOFF_S_MIN
+        backoff, failures = _BACKOFF_S_MIN, Repeats()
         while True:
             self._wakeup.clear()
             reason = refusal = ""
@@ -243,7 +244,7 @@ class PeerLink:
                 connection = connection or await self._dial()
                 self.version, hello = await self._shake_hands(connection)
                 self._connection = connection
-                backoff = _BACKOFF_S_MIN
+                backoff, failures = _BACKOFF_S_MIN, Repeats()
                 self._connected(hello)
                 reason = await self._wait_until_lost(connection)
             except TimeoutError:
@@ -266,9 +267,8 @@ class PeerLink:
             self._connection = None
             if was_up:
                 self._host.on_unreachable(self.target.id)
-            if reason != self.reason:
-                # Log each new reason once, not every attempt.
-                self.reason = reason
+            previous, self.reason = self.reason, reason
+            if failures.record_failure(str(self.target.peer), reason, self._context.now()) and reason != previous:
                 self._context.log.warning(
                     "peer lost" if was_up else "peer not connected",
                     peer=self.target.id,

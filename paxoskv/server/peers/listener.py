@@ -5,6 +5,7 @@ from typing import Final, cast
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
+from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
@@ -15,7 +16,6 @@ _HANDSHAKE_S_MAX: Final = 5.0
 _NO_HANDSHAKE: Final = f"no handshake arrived within {_HANDSHAKE_S_MAX:g} s"
 # Limit on connections without a handshake, to save file descriptors. The oldest one is dropped first.
 _PENDING_MAX: Final = 32
-_LOGGED_REFUSALS_MAX: Final = 1000
 # A frame that takes this long to arrive delays the sender's replies enough for the engine to suspect it.
 _PARTIAL_FRAME_S: Final = 0.005
 # Usual interval between receipts. It must be well below the time after which the sender suspects a stall.
@@ -32,7 +32,7 @@ class PeerListener:
         self._host = host
         self._connections: dict[PeerConnection, None] = {}
         self._pending: list[PeerConnection] = []
-        self._logged_refusals: dict[str, str] = {}
+        self._refusals = Repeats()
 
     def accept(self) -> "PeerConnection":
         """Create the protocol for a new connection."""
@@ -58,12 +58,14 @@ class PeerListener:
         self.clear_pending(connection)
 
     def log_refusal(self, sender: str, reason: str) -> None:
-        """Log a refused connection, unless the sender's last one had the same reason."""
-        if self._logged_refusals.get(sender) != reason:
-            if len(self._logged_refusals) > _LOGGED_REFUSALS_MAX:
-                self._logged_refusals.clear()
-            self._logged_refusals[sender] = reason
+        """Log a refused connection, unless the sender keeps being refused for this reason."""
+        if self._refusals.record_failure(sender, reason, self._context.now()):
             self._context.log.warning("peer refused", peer=sender, reason=reason)
+
+    def forget_refusals(self, node: int, host: str) -> None:
+        """Record that a peer works, so that its next refusal is logged."""
+        self._refusals.record_success(_name_sender(node, host))
+        self._refusals.record_success(_name_sender(0, host))
 
     def is_connected(self, node: int) -> bool:
         """Whether a connection from the peer's latest incarnation is open."""
@@ -103,6 +105,7 @@ class PeerConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         """The handshake's timeout, and later the end of the interval after a receipt."""
         self._wants_receipts = False
+        self._has_heartbeat = False
         self._received_bytes = self._reported_bytes = 0
 
     def is_from(self, node: int, incarnation: int | None = None) -> bool:
@@ -190,6 +193,9 @@ class PeerConnection(asyncio.Protocol):
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
                 self._host.on_heartbeat(hello, frame)
+                if not self._has_heartbeat:  # Until now, either side could still refuse the other.
+                    self._has_heartbeat = True
+                    self._listener.forget_refusals(hello.node, self._remote_host)
             elif isinstance(frame, Notes):
                 self._host.on_notes(hello.node, frame)
             elif isinstance(frame, CursorQuery | CursorPosition):
@@ -209,8 +215,7 @@ class PeerConnection(asyncio.Protocol):
         self._host.on_messages(hello.node, [*map(self._context.codec.decode, frame.messages)])
 
     def _log_refusal(self, reason: str) -> None:
-        sender = self._hello.node if self._hello else "unknown"
-        self._listener.log_refusal(f"{sender}@{self._remote_host}", reason)
+        self._listener.log_refusal(_name_sender(self._claimed_node, self._remote_host), reason)
 
     def _refuse(self, error: ProtocolError) -> None:
         self._log_refusal(str(error))
@@ -230,3 +235,7 @@ class PeerConnection(asyncio.Protocol):
         """Close the connection immediately."""
         if self._transport is not None:
             self._transport.abort()
+
+
+def _name_sender(node: int, host: str) -> str:
+    return f"{node or 'unknown'}@{host}"
