@@ -136,6 +136,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.member }} has rejected its certificate files, and would fail after a restart.'
+      - alert: PaxoskvConnectionsHigh
+        expr: group by (job, cluster, member) (paxoskv_finding{kind="connections-high"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.member }} uses at least 90% of its client connections.'
+      - alert: PaxoskvNodeIdsLow
+        expr: group by (job, cluster) (paxoskv_finding{kind="node-ids-low"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Too few node ids remain to replace every member. Run `paxoskv health` for the remedy.'
       # The metric is also 1 while a restore runs. Raise `for` if yours take longer.
       - alert: PaxoskvRestoreUnfinished
         expr: max by (job, cluster) (paxoskv_restore_unfinished) == 1

@@ -75,7 +75,7 @@ class Dispatcher:
         self.runs_scripts = context.options.runs_scripts
         self.key_bytes_max = context.config.limits.key_bytes_max
         self.value_bytes_max = context.config.limits.value_bytes_max
-        self.clients_max = clients_max()
+        self.clients_max = context.machine.clients_max or clients_max()
         self.output_budget = driver.output_budget
         self.cursors = peers.cursor_exchange.cursors
         self.access = AccessControl()

@@ -80,7 +80,7 @@ class Node:
         self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.restore = RestoreState(context, self.dispatcher)
-        self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore, self.cluster)
+        self.monitor = Monitor(context, storage, self.driver, self.peers, self.restore, self.cluster, self.clients)
         MemberCalls(context, storage, self.cluster, self.members, self.dispatcher.execute).register(
             self.dispatcher.calls
         )
@@ -186,6 +186,7 @@ class Node:
         self.context.log.info(
             "cluster map", epoch=current.epoch, members=named(current.ids), moving=current.move is not None
         )
+        self.clients.update_limit()
         self.clients.announce_cluster_state()
         self._reconciler.wake()
 
@@ -248,7 +249,6 @@ class Node:
             "uptime_s": round(context.uptime_s(), 1),
             "clock": context.clocks.status(),
             "keys": max(storage.record_count - storage.reserved_count, cached_keys),
-            "clients": self.clients.count,
             "watches": self.watches.count,
             "lock_waiters": self.lock_waiters.count,
             "transactions": driver.transactions.status(),
@@ -259,6 +259,7 @@ class Node:
             "storage": storage.status(),
             "peers": {str(number): self._peer_status(link) for number, link in self.peers.member_links().items()},
             "membership": msgspec.to_builtins(self.members.describe()),
+            "last_node_id": context.cluster_map.last_id,
             "replica_sets": [list(nodes) for nodes in self.driver.engine.required_majorities()],
             "batches": {
                 "turns": driver.runner.batches,

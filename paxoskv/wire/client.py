@@ -22,6 +22,7 @@
 Trailing fields that have a default may be omitted. Version 4 adds negotiation, the cluster id, CALL, CANCEL and PING.
 A node reports an empty cluster id until it has one. A client may repeat HELLO to pin an id on an open connection.
 RECEIPT, and PING with keys, need the capability PROGRESS, and SETTLED needs SETTLED_IDS.
+A node at its connection limit still admits a client that offers STATUS_ONLY, briefly and only to read the status.
 """
 
 import hashlib
@@ -53,6 +54,7 @@ LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
 CLUSTER_ID: Final = "cluster-id"
 PROGRESS: Final = "progress"
 SETTLED_IDS: Final = "settled-ids"
+STATUS_ONLY: Final = "status-only"
 CAPABILITIES: Final = (CLUSTER_ID, LOCK_QUEUES, PROGRESS, SETTLED_IDS, *features.ALL)
 """The features that this release's client can use."""
 
@@ -310,9 +312,10 @@ def _shape(kind: type[Fields]) -> str:
     return f"[{', '.join(kind.__struct_fields__)}]"
 
 
-def pack_hello(cluster_id: str = "") -> bytes:
+def pack_hello(cluster_id: str = "", is_status_only: bool = False) -> bytes:
     """Encode a client's handshake, with the cluster id that it has pinned, if any."""
-    return framing.pack((HELLO, *astuple(ClientHello(VERSIONS.newest, VERSIONS.oldest, CAPABILITIES, cluster_id))))
+    offered = (*CAPABILITIES, STATUS_ONLY) if is_status_only else CAPABILITIES
+    return framing.pack((HELLO, *astuple(ClientHello(VERSIONS.newest, VERSIONS.oldest, offered, cluster_id))))
 
 
 def pack_legacy_hello() -> bytes:

@@ -33,6 +33,9 @@ class Condition(Struct):
     """The share of one core that its event loop has used lately. None until it has run for a whole window."""
     preferred_over: tuple[int, ...] = ()
     """The other replicas of the keys whose preferred node it is. Empty in Raft mode, and while keys are spread."""
+    clients: int | None = None
+    clients_max: int | None = None
+    """Its open client connections, and their limit."""
 
 
 class Vitals(Condition):

@@ -44,6 +44,11 @@ _RECEIPT: Final = framing.pack((wire.RECEIPT,))
 _BAD: Final = errors.BadRequest.status
 _TIME_UNKNOWN: Final = Result(errors.Unavailable.status, TIME_UNKNOWN.encode(), 0)
 _ANSWERS_BYTES_MAX: Final = 512 * 1024
+# What a connection over the node's limit may do, and for how long. A login may have to queue for 10 s.
+_STATUS_FRAMES: Final = (wire.HELLO, wire.PING, wire.STATUS, wire.CANCEL)
+_STATUS_CALLS: Final = ("login", "map")
+_STATUS_S_MAX: Final = 15.0
+_STATUS_ONLY: Final = f"this node has too many connections, and only reports its status; {wire.FULL}"
 
 
 class ClientConnection(asyncio.Protocol):
@@ -81,6 +86,12 @@ class ClientConnection(asyncio.Protocol):
         """Whether `PartialRequests` counts this connection."""
         self._receipt_at = 0.0
         """When the incomplete frame is due for a receipt, or 0 between frames."""
+        self._status_timer: asyncio.TimerHandle | None = None
+        """Set if the connection may only read the status, and ends it."""
+
+    def restrict_to_status(self) -> None:
+        """Keep a connection that was admitted over the limit from doing other work, and from staying."""
+        self._status_timer = self._context.loop.call_later(_STATUS_S_MAX, self._socket.abort)
 
     # asyncio callbacks.
 
@@ -100,6 +111,8 @@ class ClientConnection(asyncio.Protocol):
         self._calls.shut_down()
         if self._stall_timer is not None:
             self._stall_timer.cancel()
+        if self._status_timer is not None:
+            self._status_timer.cancel()
         if self._frames:
             self._dispatcher.log_refusal(f"the connection of {self._peername} ended in the middle of a frame")
         self._drop_partial_frame()
@@ -118,6 +131,8 @@ class ClientConnection(asyncio.Protocol):
         try:
             for body in self._frames.feed(data):
                 self._receipt_at = 0.0
+                if self._status_timer is not None and not _is_for_status(framing.unpack(body)):
+                    raise ProtocolError(_STATUS_ONLY)
                 if body[:2] == wire.REQUESTS_BEGIN or (other := framing.unpack(body))[0] == wire.REQUESTS:
                     self._submit(wire.parse_requests(body))
                 else:
@@ -412,6 +427,13 @@ class ClientConnection(asyncio.Protocol):
     def close(self) -> None:
         """Send the buffered replies, then close."""
         self._socket.close()
+
+
+def _is_for_status(body: tuple[Any, ...]) -> bool:
+    """Whether a client sends this frame in order to connect and read the status."""
+    if body[0] == wire.CALL:
+        return validate(body[1:], wire.CallRequest, "CALL").name in _STATUS_CALLS
+    return body[0] in _STATUS_FRAMES
 
 
 def _may_have_written(request: wire.Request, result: Result) -> bool:

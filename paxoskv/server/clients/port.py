@@ -4,11 +4,12 @@ import asyncio
 import contextlib
 from typing import Final, Protocol, cast
 
-from paxoskv.core.errors import Overloaded
+from paxoskv.core.errors import Overloaded, ProtocolError
 from paxoskv.server.auth.login import LOGIN_S_MAX
 from paxoskv.server.clients.connection import ClientConnection
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.server.lifecycle.resources import extra_peer_files
 from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.session import Sessions
 from paxoskv.wire import client as wire
@@ -17,8 +18,10 @@ from paxoskv.wire.net.sockets import keep_alive
 from paxoskv.wire.security.tls_stream import HANDSHAKE_RECORD
 
 # A few connections over the limit get time to reveal their protocol, so that the error can be sent in it.
+# Those of `paxoskv health` and `paxoskv status` are served instead.
 _EXCESS_GRACE_S: Final = 1.0
 _EXCESS_MAX: Final = 32
+_HELLO_BYTES_MAX: Final = 4096
 _DISCONNECT_S_MAX: Final = 1.0
 
 
@@ -37,6 +40,8 @@ class Clients:
 
     def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
         self.undetected: dict[ProtocolDetector, None] = {}
+        self.excess: dict[ProtocolDetector, None] = {}
+        """The undetected connections that arrived over the limit, oldest first."""
         self.http: dict[HttpConnection, None] = {}
         self._context = context
         self._dispatcher = dispatcher
@@ -44,6 +49,17 @@ class Clients:
         self._redis = Sessions(context.options.redis_serial, context.options.script_worker)
         self._leader_hint = 0
         self._disconnected = asyncio.Event()
+        self._files = dispatcher.clients_max
+        self.update_limit()
+
+    def update_limit(self) -> None:
+        """Leave file descriptors for the links to all current members."""
+        self._dispatcher.clients_max = max(self._files - extra_peer_files(len(self._context.cluster_map.members)), 1)
+
+    @property
+    def limit(self) -> int:
+        """The number of connections from which further clients are refused."""
+        return self._dispatcher.clients_max
 
     @property
     def count(self) -> int:
@@ -63,9 +79,11 @@ class Clients:
         """Create the protocol for a Redis client."""
         return RedisConnection(self._dispatcher, self._redis)
 
-    def open_native(self) -> ClientConnection:
+    def open_native(self, is_excess: bool = False) -> ClientConnection:
         """Create the protocol for a native client."""
         connection = ClientConnection(self._context, self._dispatcher, self._on_native_closed)
+        if is_excess:
+            connection.restrict_to_status()
         self._native[connection] = None
         return connection
 
@@ -127,16 +145,20 @@ class ProtocolDetector(asyncio.Protocol):
         self._dispatcher = dispatcher
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._received = b""
+        """The beginning of a HELLO that arrives over the limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
         self._clients.undetected[self] = None
         excess = self._clients.count - self._dispatcher.clients_max
-        if excess > _EXCESS_MAX:
-            self._refuse()
-        elif excess > 0:
+        if excess > 0:
+            self._clients.excess[self] = None
             self._timer = asyncio.get_running_loop().call_later(_EXCESS_GRACE_S, self._refuse)
+            if excess > _EXCESS_MAX:
+                # Drop the oldest, so that silent connections cannot keep a health check out.
+                next(iter(self._clients.excess))._refuse()
         elif self._dispatcher.access.requires_login:
             self._timer = asyncio.get_running_loop().call_later(LOGIN_S_MAX, self.close)
 
@@ -146,6 +168,7 @@ class ProtocolDetector(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         transport = self._transport
         assert transport is not None
+        data = self._received + data
         if data[0] == HANDSHAKE_RECORD:
             reason = "the client uses TLS, but this node has no certificate"
             self._dispatcher.log_refusal(reason)
@@ -153,23 +176,31 @@ class ProtocolDetector(asyncio.Protocol):
             transport.close()
             return
         is_redis = data[0] in wire.REDIS_FIRST_BYTES
-        if self._clients.count > self._dispatcher.clients_max:
-            self._refuse(is_redis)
-            return
+        is_excess = self._clients.count > self._dispatcher.clients_max
+        if is_excess:
+            is_admitted = False if is_redis else _is_status_only(data)
+            if is_admitted is None:
+                self._received = data
+                return
+            if not is_admitted:
+                self._refuse(is_redis)
+                return
         self._release()
-        connection = self._clients.open_redis() if is_redis else self._clients.open_native()
+        connection = self._clients.open_redis() if is_redis else self._clients.open_native(is_excess)
         transport.set_protocol(connection)
         connection.connection_made(transport)
         connection.data_received(data)
 
     def _release(self) -> None:
         self._clients.undetected.pop(self, None)
+        self._clients.excess.pop(self, None)
         self._transport = None
         if self._timer is not None:
             self._timer.cancel()
 
     def _refuse(self, is_redis: bool = True) -> None:
         """Reject a connection over the limit. The native client also understands the Redis error."""
+        self._clients.excess.pop(self, None)
         transport = self._transport
         if transport is None or transport.is_closing():
             return
@@ -183,3 +214,15 @@ class ProtocolDetector(asyncio.Protocol):
         """Close the connection."""
         if self._transport is not None:
             self._transport.close()
+
+
+def _is_status_only(data: bytes) -> bool | None:
+    """Whether a native client's first frame is a HELLO that offers STATUS_ONLY. None if that frame is incomplete."""
+    try:
+        frames = framing.FrameBuffer(_HELLO_BYTES_MAX).feed(data)
+        if not frames:
+            return None
+        body = framing.unpack(frames[0])
+        return body[0] == wire.HELLO and wire.STATUS_ONLY in wire.parse_hello(body).capabilities
+    except ProtocolError:
+        return False

@@ -9,7 +9,9 @@ from typing import Final
 from paxoskv.core.errors import ConfigurationError
 
 _CLIENTS_MAX: Final = 100_000
+# For storage and the event loop, 32 client connections over the limit, and the links of a small cluster.
 _OWN_FILES: Final = 128
+_SMALL_CLUSTER_MEMBERS: Final = 16
 # Logging, SQLite, libuv and io_uring need 14. The rest are for name resolution.
 _THREADS: Final = 20
 
@@ -25,6 +27,11 @@ def clients_max() -> int:
         )
     resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
     return wanted - _OWN_FILES
+
+
+def extra_peer_files(members: int) -> int:
+    """Return the file descriptors that a node's links need beyond those that `clients_max` has set aside."""
+    return 2 * max(members - _SMALL_CLUSTER_MEMBERS, 0)
 
 
 def check_threads(root: Path = Path("/")) -> None:

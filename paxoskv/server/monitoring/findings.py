@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from paxoskv.core.cluster.map import NODE_ID_MAX
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.server.monitoring.domains import list_domains
 from paxoskv.server.monitoring.view import DOWN, JOINING, LOGIN_FAILED, REFUSED, REJECTED, TLS_FAILED, Report, View
@@ -24,6 +25,7 @@ DAY_S: Final = 86400
 # Both must hold, so that neither a small nor a very large disk is reported while it has plenty of room.
 _LOW_DISK_FRACTION: Final = 0.1
 _LOW_DISK_BYTES: Final = 20 << 30
+_HIGH_CONNECTIONS_FRACTION: Final = 0.9
 CPU_WINDOW_S: Final = 30
 # Shares of one core, over that window.
 _SATURATED_LOAD: Final = 0.8
@@ -158,6 +160,21 @@ KINDS: Final = {
         "If this lasts, give the node a larger cache or a faster disk.",
         is_notice=True,
     ),
+    "connections-high": Kind(
+        WARNING,
+        f"At least {_HIGH_CONNECTIONS_FRACTION:.0%} of the node's client connections are in use. At the limit it "
+        "refuses new clients",
+        "Close unused clients, or raise the hard limit on open files (`ulimit -Hn`, or LimitNOFILE of the service) and "
+        "restart the node.",
+        is_notice=True,
+    ),
+    "node-ids-low": Kind(
+        WARNING,
+        "Fewer node ids remain than there are members. Each added or replaced node needs a new id",
+        "Move to a new cluster while all nodes work: stop the writers, run `paxoskv backup`, and restore the file "
+        "there (docs/guides/backup.md).",
+        is_notice=True,
+    ),
     "preferred-node-saturated": Kind(
         WARNING,
         f"A preferred Paxos node has used over {_SATURATED_LOAD:.0%} of a core for {CPU_WINDOW_S} s, and the other "
@@ -218,7 +235,7 @@ def printable(text: str) -> str:
 def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> list[Finding]:
     """Return all findings, the most serious first. `working` are the members that count towards quorums."""
     found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view), *_check_load(view)]
-    found += [*_check_lag(view), *_check_layout(view)]
+    found += [*_check_lag(view), *_check_layout(view), *_check_node_ids(view)]
     for report in view.reports:
         found += _check_state(report)
         # A node that is cut off cannot know the time, but its clock is not the cause.
@@ -226,6 +243,7 @@ def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> l
             found += _check_clock(report)
         if report.condition is not None:
             found += _check_disk(report.node, report.condition, report.is_out_of_space)
+            found += _check_connections(report.node, report.condition)
             found += _check_certificate(report.node, report.condition, view.now_s)
     return sorted(found, key=lambda each: (_ORDER[each.kind], each.node or 0))
 
@@ -311,6 +329,15 @@ def _check_layout(view: View) -> Iterator[Finding]:
                 yield finding(f"replicas-share-{domains.kind}", None, message, f"it runs {name_nodes(nodes)}")
 
 
+def _check_node_ids(view: View) -> Iterator[Finding]:
+    free, members = NODE_ID_MAX - view.last_node_id, len(view.reports)
+    # During a move, the members include both a node and its replacement.
+    if free < members and not view.is_moving:
+        effect = f"at most {free} of the {members} members" if free else "no member"
+        message = f"node ids are used up to {view.last_node_id} of {NODE_ID_MAX}, so {effect} can be replaced"
+        yield finding("node-ids-low", None, message)
+
+
 def _check_links(view: View) -> Iterator[Finding]:
     for node, own in _group_by_node(view.broken_links()):
         yield finding("link-broken", node, f"node {node} has no link to {name_nodes(own)}", max(own.values(), key=bool))
@@ -369,6 +396,14 @@ def _check_disk(node: int, condition: Condition, is_full: bool) -> Iterator[Find
         yield finding("disk-hangs", node, f"{disk} hangs")
     elif condition.disk == "behind":
         yield finding("disk-behind", node, f"{disk} is behind with checkpoints")
+
+
+def _check_connections(node: int, condition: Condition) -> Iterator[Finding]:
+    count, limit = condition.clients, condition.clients_max
+    if count and limit and count >= limit * _HIGH_CONNECTIONS_FRACTION:
+        # The count includes connections over the limit, such as that of the command itself.
+        message = f"node {node} uses {min(count, limit):,} of its {limit:,} client connections"
+        yield finding("connections-high", node, message)
 
 
 def _check_certificate(node: int, condition: Condition, now_s: float) -> Iterator[Finding]:

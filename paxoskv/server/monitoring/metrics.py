@@ -22,6 +22,7 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 # Name, path in the status, and help. Names that end in _total are counters. Each mode has only some of the paths.
 SCALARS: Final = (
     ("clients", "clients", "Open client connections."),
+    ("clients_max", "clients_max", "Limit on client connections."),
     ("requests_in_flight", "operations_in_flight", "Operations that have no result yet."),
     ("keys", "keys", "Approximate number of keys on this node, including tombstones."),
     ("preemptions_total", "engine.preemptions", "Times that a higher ballot or term displaced this node."),

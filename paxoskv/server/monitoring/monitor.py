@@ -10,6 +10,7 @@ from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError
 from paxoskv.server.admin.restore_state import RestoreState
+from paxoskv.server.clients.port import Clients
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.membership.cluster_state import ClusterState
@@ -47,6 +48,7 @@ class Monitor:
         peers: Peers,
         restore: RestoreState,
         cluster: ClusterState,
+        clients: Clients,
     ) -> None:
         self._context = context
         self._log = context.log
@@ -55,6 +57,7 @@ class Monitor:
         self._peers = peers
         self._restore = restore
         self._cluster = cluster
+        self._clients = clients
         self._placement = Placement(context.cluster_map)
         self._cpu_samples: deque[tuple[float, float]] = deque(maxlen=int(CPU_WINDOW_S / _INTERVAL_S) + 1)
         """Monotonic time and CPU time."""
@@ -122,6 +125,7 @@ class Monitor:
     def _update_vitals(self) -> None:
         vitals, tls = self._context.vitals, self._context.tls
         vitals.certificate_expires_at, vitals.certificate_rejected = tls.expires_at, bool(tls.reload_error)
+        vitals.clients, vitals.clients_max = self._clients.count, self._clients.limit
         vitals.restore_unfinished = self._restore.unfinished is not None
         vitals.lacks_keys = self._context.cluster_map.move is None and not self._driver.engine.move_progress().synced
         links = self._peers.member_links()

@@ -172,6 +172,10 @@ def view_of(statuses: Sequence[Status]) -> View:
             if each.get("cause") in STATE_BY_CAUSE and address not in asked_in_vain
         ],
         places=_find_places(newest, own),
+        # Releases up to 0.3.0 report only the ids of the present members.
+        last_node_id=max(
+            [0, *addresses, *[each.get("last_node_id", 0) for each in answers if not each.get("refusal")]]
+        ),
     )
 
 

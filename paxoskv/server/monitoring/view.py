@@ -105,6 +105,8 @@ class View(Struct, frozen=True):
     """The state and error of each endpoint that gave no status and cannot be matched with a member."""
     places: Mapping[int, Place] = field(default_factory=dict)
     """Where the members run, as far as that is known."""
+    last_node_id: int = 0
+    """The highest node id that the cluster is known to have used."""
 
     def lagging(self) -> set[int]:
         """Return the working members that may lack acknowledged writes, by their own report or that of a peer."""

@@ -58,6 +58,8 @@ class Host(Machine):
     All its clocks and timers follow one oscillator, which runs at `clock_rate` times the true speed.
     """
 
+    clients_max = 100_000
+
     def __init__(self, scheduler: Scheduler, name: str, address: str, rng: random.Random) -> None:
         self.scheduler = scheduler
         self.name = name

@@ -22,6 +22,8 @@ class Machine:
 
     rng: random.Random = random.SystemRandom()
     """Stateless, so forked processes never draw the same numbers. Cryptographically secure."""
+    clients_max: int | None = None
+    """A node's connection limit, if not derived from the process's file limit. It affects the size of heartbeats."""
 
     def monotonic(self) -> float:
         """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""

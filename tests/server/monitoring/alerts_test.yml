@@ -241,6 +241,26 @@ tests:
   # Both instances report each of these faults, which must give one alert.
   - interval: 1m
     input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="connections-high",severity="warning",member="2"}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="connections-high",severity="warning",member="2"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvConnectionsHigh
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, member: "2", severity: warning}
+            exp_annotations: {summary: 'Node 2 uses at least 90% of its client connections.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
+      - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="node-ids-low",severity="warning",member=""}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvNodeIdsLow
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, severity: warning}
+            exp_annotations: {summary: 'Too few node ids remain to replace every member. Run `paxoskv health` for the remedy.'}
+  - interval: 1m
+    input_series:
       - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="certificate-rejected",severity="warning",member="2"}', values: '1+0x40'}
       - {series: 'paxoskv_finding{job="paxoskv",instance="b",kind="certificate-rejected",severity="warning",member="2"}', values: '1+0x40'}
       - {series: 'paxoskv_finding{job="paxoskv",instance="a",kind="certificate-rejected",severity="warning",member="1"}', values: '_x38 1 1 1'}

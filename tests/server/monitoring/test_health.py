@@ -228,6 +228,8 @@ def test_a_link_that_loses_large_packets_keeps_its_quorum_but_adds_no_margin():
         ({"disk_size_bytes": 100 << 30, "disk_available_bytes": 0}, "disk-full", 3, "degraded"),
         ({"lagging_followers": [2]}, "node-lagging", 2, "degraded"),
         ({"lacks_keys": True}, "node-syncing", 3, "degraded"),
+        ({"clients": 90, "clients_max": 100}, "connections-high", 3, "healthy"),
+        ({"last_node_id": 253}, "node-ids-low", None, "healthy"),
         ({"release": "9.0"}, "mixed-releases", None, "healthy"),
         ({"restore_unfinished": True}, "restore-unfinished", None, "degraded"),
         ({"state": "refused", "refusal": "why"}, "node-refused", 3, "degraded"),
@@ -238,6 +240,11 @@ def test_each_condition_has_one_finding(fields, kind, node, state):
     reports = [*linked([])[:2], report(3, [1, 2], **fields)]
     assert (kinds(*reports), assess(reports).state) == ([(kind, node)], state)
     assert assess(reports).findings[0].remedy == KINDS[kind].remedy
+
+
+@pytest.mark.parametrize("fields", [{"clients": 89, "clients_max": 100}, {"clients": 9999}, {"last_node_id": 252}])
+def test_enough_connections_and_ids_have_no_finding(fields):
+    assert kinds(*linked([])[:2], report(3, [1, 2], **fields)) == []
 
 
 @pytest.mark.parametrize(
