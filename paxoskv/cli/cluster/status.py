@@ -5,6 +5,7 @@ import json
 import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -14,7 +15,9 @@ from rich.text import Text
 
 from paxoskv.cli import DEFINITE_ERROR, json_option, make_console
 from paxoskv.cli.data.keys import endpoints_option, timeout_option
-from paxoskv.client.client import connect
+from paxoskv.client.arguments import seconds_of
+from paxoskv.client.nodes.credentials import Credentials
+from paxoskv.client.nodes.routing import Router
 from paxoskv.core import features
 from paxoskv.core.cluster.map import SPREAD
 from paxoskv.core.cluster.membership import named
@@ -167,14 +170,15 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
 
 
 async def survey(endpoints: str, timeout: float) -> tuple[list[Status], list[Status]]:
-    """Return the status of each endpoint, and of each other member."""
+    """Return the status of each endpoint, and of each other member, even of one at its connection limit."""
 
     async def ask(addresses: str) -> list[Status]:
-        client = connect(addresses, timeout=timeout, discover=False)
+        router = Router(addresses, credentials=replace(Credentials.resolve(), is_status_only=True))
+        router.start()
         try:
-            return await client.status()
+            return await router.status(seconds_of(timeout))
         finally:
-            await client.close()
+            await router.close()
 
     return await ask_cluster(endpoints, ask)
 

@@ -24,6 +24,8 @@ class Credentials:
     tls: ssl.SSLContext | CaFile | None = None
     user: str = ""
     password: str = field(default="", repr=False)
+    is_status_only: bool = False
+    """Whether the client only reads the status, for which even a node at its connection limit admits it."""
 
     @classmethod
     def resolve(cls, tls: Tls = None, user: str | None = None, password: str | None = None) -> "Credentials":

@@ -74,7 +74,7 @@ async def open_connection(
     connection: Connection | None = None
     try:
         async with limit:
-            connection = await dial(wire.pack_hello(cluster_id))
+            connection = await dial(wire.pack_hello(cluster_id, credentials.is_status_only))
             try:
                 await connection.handshake
             except ProtocolError as error:
