@@ -14,6 +14,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
 from paxoskv.server.auth.reload import Reloader
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.wire import client, framing, peer
 from paxoskv.wire.security.node_certificate import NodeCertificate, PeerIdentity, Role
 from paxoskv.wire.security.tls_stream import TlsStream
@@ -155,6 +156,7 @@ class _Handshakes:
         self._log = log
         self._pending: dict[asyncio.Future[str], TlsStream] = {}
         self._next_log_at: dict[str, float] = {}
+        self._repeats = Repeats()
 
     def add(self, stream: TlsStream, limit: int) -> TlsStream:
         """Over the limit, drop the oldest handshake, so that idle connections cannot lock others out."""
@@ -168,7 +170,13 @@ class _Handshakes:
         self._pending.pop(stream.handshake, None)
         reason, now = stream.handshake.result(), time.monotonic()
         # TCP health checks connect without sending anything.
-        if reason and stream.has_received and now >= self._next_log_at.get(reason, 0.0):
+        if not reason or not stream.has_received:
+            return
+        if self._port == "peer":
+            is_due = self._repeats.record_failure(stream.remote_host, reason, now)
+        else:
+            is_due = now >= self._next_log_at.get(reason, 0.0)
+        if is_due:
             self._next_log_at[reason] = now + _LOG_INTERVAL_S
             self._log.warning(f"{self._port} refused", address=stream.remote_host, reason=reason)
 
