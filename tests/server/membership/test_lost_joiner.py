@@ -6,7 +6,7 @@ tests/sim/system/test_lost_joiner.py has the other remedies, in both modes.
 import asyncio
 import json
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from harness.joiners import lose_joiner
@@ -77,14 +77,14 @@ async def change_with_undecided_abort(change, nodes, up, dry_run=False):
         raise paxoskv.OutcomeUnknown("undecided")
 
     joint = ClusterMap.of(range(1, nodes + 1)).begin_move(map(Member, range(1, nodes + 2)), 0)
-    context = SimpleNamespace(cluster_map=joint)
+    context = SimpleNamespace(cluster_map=joint, log=Mock())
     storage = SimpleNamespace(membership=SimpleNamespace(joining=False))
     listed = SimpleNamespace(members=[SimpleNamespace(id=node, up=node in up) for node in joint.ids])
     calls = CallTable()
     cluster = SimpleNamespace(check_candidate=lambda candidate: None)
     members = SimpleNamespace(abort=time_out, describe=lambda: listed)
     MemberCalls(context, storage, cluster, members, AsyncMock()).register(calls)
-    return await calls.by_name[CHANGE].handler(None, ChangeRequest(change, dry_run))
+    return await calls.by_name[CHANGE].handler(Mock(), ChangeRequest(change, dry_run))
 
 
 @pytest.mark.parametrize("change", [Abort(1), Remove((2,))])
