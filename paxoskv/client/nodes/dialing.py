@@ -1,7 +1,8 @@
 """Opens a connection to one node: TCP, TLS, the protocol handshake and the login."""
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+from collections.abc import AsyncIterator, Callable
 from typing import Final, cast
 
 from paxoskv.client.nodes.causes import ConnectionFailed, NoAnswer, cause_of, explain
@@ -14,10 +15,48 @@ from paxoskv.wire.security.tls_stream import TlsStream
 
 # The timeout of a login. It is long because a node hashes passwords one at a time, so a login may have to queue.
 _LOGIN_S: Final = 10.0
+# The number of checks in a round trip's time limit. It exceeds the event-loop iterations that a round trip needs.
+_CHECKS: Final = 8
 
 
 class _TlsStream(TlsStream, ReceivingProtocol):
     """A TLS transport whose session, unlike asyncio's, a blocking caller can borrow (see `blocking.loan`)."""
+
+
+class _RoundTripLimit:
+    """A timeout that is counted in checks and not in seconds, so that a starved process does not blame the node.
+
+    The event loop reads its sockets between any two checks, however late they are.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._interval_s = seconds / _CHECKS
+        self._timeout = asyncio.timeout(None)
+        self._timer: asyncio.TimerHandle
+
+    @contextlib.asynccontextmanager
+    async def enforced(self) -> AsyncIterator[None]:
+        """Raise TimeoutError if a round trip of the block exceeds the limit."""
+        async with self._timeout:
+            self._check(_CHECKS, self._loop.time())
+            try:
+                yield
+            finally:
+                self._timer.cancel()
+
+    def restart(self) -> None:
+        """Give the next round trip the whole time."""
+        self._timer.cancel()
+        self._check(_CHECKS, self._loop.time())
+
+    def _check(self, checks_left: int, due: float) -> None:
+        if checks_left:
+            # Small delays are made up for, so that a process that is only busy leaves a dead path on time.
+            due = max(due + self._interval_s, self._loop.time() + self._interval_s / 4)
+            self._timer = self._loop.call_at(due, self._check, checks_left - 1, due)
+        else:
+            self._timeout.reschedule(self._loop.time())
 
 
 async def open_connection(
@@ -42,22 +81,17 @@ async def open_connection(
     tls = await credentials.tls_context()
     loop = asyncio.get_running_loop()
     address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
-
-    limit = asyncio.timeout(timeout_s)
-
-    def extend_limit() -> None:
-        if not limit.expired():
-            limit.reschedule(loop.time() + timeout_s)
+    limit = _RoundTripLimit(timeout_s)
 
     async def dial(hello: bytes) -> Connection:
         dialed = Connection(address, on_lost, hello)
         if tls is None:
             await loop.create_connection(lambda: dialed, host, port)
-            extend_limit()
+            limit.restart()
             return dialed
         stream = _TlsStream(tls, lambda: cast(asyncio.Protocol, dialed), server_name=server_name or host)
         await loop.create_connection(lambda: stream, host, port)
-        extend_limit()
+        limit.restart()
         try:
             failure = await stream.handshake
         except BaseException:
@@ -68,12 +102,12 @@ async def open_connection(
                 # Closing without a byte is no TLS problem: a proxy or a published port does so when its node is down.
                 raise ConnectionFailed(f"{address}: {failure}")
             raise ConnectionFailed(f"{address}: TLS failed: {failure.removeprefix('TLS failed: ')}", "tls")
-        extend_limit()
+        limit.restart()
         return dialed
 
     connection: Connection | None = None
     try:
-        async with limit:
+        async with limit.enforced():
             connection = await dial(wire.pack_hello(cluster_id, credentials.is_status_only))
             try:
                 await connection.handshake
@@ -99,6 +133,10 @@ async def open_connection(
             connection.close()
         raise
     assert connection.hello is not None
+    if connection.probes.round_trip_s > timeout_s:
+        # This process has read the HELLO late. Measure again, because a long round trip delays failover.
+        connection.probes.round_trip_s = timeout_s
+        connection.probe()
     # A node of another cluster never gets the password.
     if credentials.user and (not cluster_id or connection.hello.cluster_id in ("", cluster_id)):
         if is_discovered and not connection.hello.cluster_id:

@@ -371,7 +371,9 @@ class Router:
 
     def slow_write_s(self) -> float:
         """Return the time after which a write is overdue. Handshakes give an estimate before the first write."""
-        handshake_s = min([link.handshake_s for link in self.links])
+        # A handshake has up to four round trips. Any further time, such as a pause of this process, is not distance.
+        bounds_s = [4 * link.connection.probes.round_trip_s for link in self.links if link.connection is not None]
+        handshake_s = min([link.handshake_s for link in self.links] + bounds_s)
         return max(self.hedging.delays_s[WRITE], handshake_s if handshake_s < math.inf else 0.0)
 
     def check_reachable(self) -> None:

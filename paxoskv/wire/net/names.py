@@ -28,12 +28,11 @@ class Name:
         return self._lookup is not None and not self._known
 
     async def attempts(self, seconds: float) -> Iterator[tuple[str, float]]:
-        """Return the addresses to try, best first, each with its share of the remaining time.
+        """Return the addresses to try, best first, each with its share of what is left of `seconds`.
 
+        The lookup gets `seconds` of its own, because a slow one would otherwise leave too little for every attempt.
         If no name server answers, use the last known addresses. Raise OSError if there are none.
         """
-        loop = asyncio.get_running_loop()
-        end = loop.time() + seconds
         try:
             self._known = await self._addresses(seconds)
         except OSError as error:
@@ -41,8 +40,7 @@ class Name:
                 raise
             if not self._known:
                 raise socket.gaierror(socket.EAI_AGAIN, "no name server answers") from None
-        hosts = self._known
-        return ((host, max(end - loop.time(), seconds / 4) / (len(hosts) - index)) for index, host in enumerate(hosts))
+        return _share_time(self._known, seconds)
 
     async def _addresses(self, seconds: float) -> list[str]:
         with contextlib.suppress(ValueError):
@@ -52,6 +50,8 @@ class Name:
             lookup = asyncio.get_running_loop().create_future()
             threading.Thread(target=self._look_up, args=(lookup,), name=f"lookup of {self._host}", daemon=True).start()
             self._lookup = lookup  # Set last, because starting the thread can fail.
+        elif self._known:
+            seconds = 0  # A hung lookup delays only the attempt that started it.
         await asyncio.wait([lookup], timeout=seconds)
         if not lookup.done():
             raise TimeoutError  # The lookup continues for the next caller.
@@ -72,3 +72,12 @@ class Name:
             outcome = socket.gaierror(socket.EAI_NONAME, "invalid host name")
         with contextlib.suppress(RuntimeError):  # The loop is closed.
             lookup.get_loop().call_soon_threadsafe(lookup.set_result, outcome)
+
+
+def _share_time(hosts: list[str], seconds: float) -> Iterator[tuple[str, float]]:
+    """Give each address an equal share of `seconds`, plus its part of the time that earlier ones have not used."""
+    loop = asyncio.get_running_loop()
+    for index, host in enumerate(hosts):
+        began, share_s = loop.time(), seconds / (len(hosts) - index)
+        yield host, share_s
+        seconds -= min(loop.time() - began, share_s)

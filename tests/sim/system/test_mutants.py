@@ -272,7 +272,7 @@ TRIAL_CASES = [
         ),
         (
             "connecting has a fixed time limit",
-            {"client.nodes.dialing:open_connection": ("if not limit.expired():", "if False:")},
+            {"client.nodes.dialing:_RoundTripLimit.restart": lambda self: None},
             ("progress",),
             "distant-client",
             ("paxos",),
