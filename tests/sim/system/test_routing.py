@@ -171,6 +171,21 @@ def test_a_slow_preferred_node_is_left_although_the_others_have_no_samples(sent,
     run(script)
 
 
+@pytest.mark.parametrize("delay_s", [0.018, 0.06])
+def test_a_new_client_stays_on_a_preferred_node_that_was_already_slow_until_the_guide_is_followed(sent, delay_s):
+    async def script(stage, _):
+        for other in (None, 2, 3):
+            stage.world.network.slow[stage.host(1).address, stage.host(other).address] = delay_s / 2
+        async with stage.connect() as kv, stage.connect(prefer=stage.server(2).client_address) as told:
+            await asyncio.sleep(0.5)
+            assert set(await write_for(stage, kv, sent, 2)) == {1}
+            assert set(await write_for(stage, told, sent, 0.2)) == {2}
+            await stage.stop(1)
+            assert set(await write_for(stage, kv, sent, 0.2)) == {2}
+
+    run(script)
+
+
 def test_an_unanswered_trial_read_does_not_let_one_late_frame_move_the_writes(sent, monkeypatch):
     async def script(stage, kv):
         await write_for(stage, kv, sent, 0.3)
