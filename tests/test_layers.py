@@ -53,7 +53,7 @@ ALLOWED = {
     "sim.workload": {"core"},
     "testing": {"core", "client", "sim", "tools.local", "wire"},
     "tools": set(),
-    "backup": {*ENGINES, "client", "wire", "storage", "server"},
+    "backup": {*ENGINES, "client", "wire", "wire.security", "storage", "server"},
     "tools.host_layout": {"core", "core.cluster", "server", "wire"},
     "tools.load": {"core", "core.cluster", "client", "wire.net"},
     "tools.compare": {"core", "core.cluster", "tools.load", "tools.local", "raft", "server"},

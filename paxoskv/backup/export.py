@@ -23,6 +23,7 @@ from paxoskv.backup.catch_up import CatchUp
 from paxoskv.backup.changes import Changes, temporary_changes
 from paxoskv.backup.pages import Page, read_decided_page, read_page
 from paxoskv.backup.retrying import TRANSIENT, with_retries
+from paxoskv.backup.users import read_users
 from paxoskv.client.client import Client
 from paxoskv.client.nodes.connection import CallsUnsupported
 from paxoskv.client.requests.rpc import call
@@ -40,11 +41,13 @@ async def export(
     report: Callable[[str], None],
     on_empty: Callable[[], None] = lambda: None,
     on_doubt: Callable[[str], None] = lambda reason: None,
+    on_users: Callable[[file.Users], None] = lambda users: None,
 ) -> int:
     """Write every key to `path` and return their number. On any error, `path` is unchanged.
 
     `on_empty` is called just before a backup without keys replaces `path`. `on_doubt` is called, with the reason, once
     it is clear that the backup may hold part of a transaction. Either may raise to end the backup.
+    `on_users` gets what the file will say about users.
     """
     source = await _check_source(kv)
     if source.collected is None:
@@ -62,13 +65,15 @@ async def export(
             await catch_up.finish()
         finally:
             await catch_up.close()
+        users = await with_retries(partial(read_users, kv))
+        on_users(users)
         # Check again: a scan silently omits keys once the read right for them is revoked.
         source = await _check_source(kv)
         collected = source.collected
         if collected is None or not is_complete:
             read_bound = partial(_highest_version, kv, not is_complete, report)
             collected = max(await with_retries(partial(_ask_nodes, source, read_bound)), default=0)
-        writer.finish(max(scanned, collected, source.version_floor, catch_up.highest_version))
+        writer.finish(max(scanned, collected, source.version_floor, catch_up.highest_version), users)
         if changes.has_values or catch_up.doubt != header.not_atomic_reason:
             reader = file.Reader(draft.stream, draft.path.name)
             draft = files.enter_context(file.draft_of(path))
@@ -122,7 +127,7 @@ async def _copy_with_changes(
         writer.add(chain([first], islice(entries, wire.BLOCK_KEYS_MAX)))
         report(f"wrote {writer.keys:,} keys to the final file")
         await asyncio.sleep(0)  # Lets Ctrl-C through.
-    writer.finish(scanned.trailer.highest_version)
+    writer.finish(scanned.trailer.highest_version, scanned.trailer.users)
 
 
 async def _make_header(kv: Client) -> file.Header:

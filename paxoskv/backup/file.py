@@ -21,6 +21,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.storage import fsync
 from paxoskv.wire.backup import BLOCK_KEYS_MAX, Block, Entry, Natural
+from paxoskv.wire.security.users import UserTable
 
 MAGIC: Final = b"paxoskv backup\n"
 FORMAT: Final = 1
@@ -52,12 +53,36 @@ class Header(Struct, frozen=True):
     not_atomic_reason: str = ""
 
 
+class Users(Struct, frozen=True):
+    """What a backup knows about its cluster's users."""
+
+    exist: bool | None
+    """Whether the cluster had users, or None if that is unknown."""
+    table: UserTable | None = None
+    omitted_reason: str = ""
+    """Why there is no table, although the cluster had users or may have had."""
+
+    @classmethod
+    def of(cls, table: UserTable) -> "Users":
+        """Include a table, without the ids of changes that concern only its cluster."""
+        return cls(exist=True, table=msgspec.structs.replace(table, recent_changes=()))
+
+    @property
+    def count(self) -> int:
+        """The number of users in the file."""
+        return len(self.table.users) if self.table else 0
+
+
+_UNRECORDED_USERS: Final = Users(exist=None, omitted_reason="release 0.3.0 or earlier wrote the file")
+
+
 class Trailer(Struct, frozen=True):
     """Marks the file as complete."""
 
     keys: Natural
     highest_version: Natural
     """At least every entry's version. Also covers deleted keys, as far as the source could tell."""
+    users: Users = _UNRECORDED_USERS
 
 
 class Writer:
@@ -92,10 +117,10 @@ class Writer:
             self._highest_version = max(self._highest_version, version)
             self.keys += 1
 
-    def finish(self, highest_version: int) -> None:
+    def finish(self, highest_version: int, users: Users = _UNRECORDED_USERS) -> None:
         """Complete the file. `highest_version` accounts for versions that no entry has."""
         self._flush_block()
-        self._write_frame(TRAILER, Trailer(self.keys, max(highest_version, self._highest_version)))
+        self._write_frame(TRAILER, Trailer(self.keys, max(highest_version, self._highest_version), users))
 
     def _flush_block(self) -> None:
         if self._block:

@@ -18,10 +18,12 @@ from paxoskv.backup.merge import DamagedKey, Merge
 from paxoskv.backup.survivor import RaftSurvivor, Survivor, open_copy
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.core.slots import SLOTS
-from paxoskv.core.system_keys import RESTORE_KEY
+from paxoskv.core.system_keys import RESTORE_KEY, USERS_KEY
+from paxoskv.server.auth.user_store import has_seen_users
 from paxoskv.storage import errors
 from paxoskv.storage.directory import datafile, locking
 from paxoskv.wire.backup import RestoreProgress
+from paxoskv.wire.security.users import UserTable
 
 SKIP_DAMAGED: Final = "Add --skip-damaged to use what is readable and get a report of the rest."
 
@@ -65,7 +67,7 @@ class Salvaged(NamedTuple):
     missing_nodes: list[int]
     last_restore: RestoreProgress | None
     is_restore_known: bool
-    """False if `last_restore` may be missing or outdated. No other system record decides what the backup holds."""
+    """False if `last_restore` may be missing or outdated. No other system record decides which keys are saved."""
     damaged_directories: list[DamagedDirectory]
     damaged_keys: list[DamagedKey]
     uncertain_slots: tuple[tuple[int, int], ...]
@@ -73,6 +75,7 @@ class Salvaged(NamedTuple):
     joined_log: JoinedLog | None
     """None unless a Raft journal is damaged."""
     outdated_directories: list[OutdatedDirectory]
+    users: file.Users
 
 
 async def salvage(
@@ -223,7 +226,7 @@ async def _write_backup(
         atomic=False,
         not_atomic_reason="a salvage cannot tell which writes reached only lost nodes",
     )
-    last_restore = None
+    last_restore, users = None, _explain_absent_users(survivors, merge)
     with file.replace_atomically(path) as stream:
         writer = file.Writer(stream, header)
         async for key, _, value, version, expires_at, _ in merge.records():
@@ -231,10 +234,12 @@ async def _write_backup(
             if value is not None:
                 if key == RESTORE_KEY:
                     last_restore = msgspec.msgpack.decode(value, type=RestoreProgress)
+                elif key == USERS_KEY:
+                    users = file.Users.of(UserTable.decode(value))
                 writer.add([(key, value, version, expires_at)])
                 report(f"saved {writer.keys:,} keys")
         highest = [await survivor.highest_version() for survivor in survivors]
-        writer.finish(max(merge.decisions.highest_version, *highest))
+        writer.finish(max(merge.decisions.highest_version, *highest), users)
     nodes = sorted(survivor.node for survivor in survivors)
     missing_nodes = [node for node in merge.newest.cluster_map.ids if node not in nodes]
     uncertain = _ranges(merge.uncertain_slots())
@@ -258,7 +263,17 @@ async def _write_backup(
         uncertain,
         log,
         outdated,
+        users,
     )
+
+
+def _explain_absent_users(survivors: Sequence[Survivor], merge: Merge) -> file.Users:
+    """Return what the backup says if no record of the users survives."""
+    # A node's own copy of the users has no version, so the newest one cannot be chosen.
+    had_users = any(has_seen_users(each.storage) for each in survivors)
+    if not had_users and merge.is_unaffected(USERS_KEY):
+        return file.Users(exist=False)
+    return file.Users(exist=had_users or None, omitted_reason="the data that would hold them is damaged or lost")
 
 
 def _ranges(slots: Collection[int]) -> tuple[tuple[int, int], ...]:

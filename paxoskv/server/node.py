@@ -75,7 +75,8 @@ class Node:
         self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers, self)
         self.users = UserStore(context, storage, self.cluster, self.peers, self.dispatcher)
-        UserCalls(context, self.dispatcher, self.users).register()
+        user_calls = UserCalls(context, self.dispatcher, self.users)
+        user_calls.register()
         self.watches = Watches(context, self.driver, self.dispatcher)
         self.lock_waiters = LockWaiters(context, self.peers, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
@@ -86,7 +87,7 @@ class Node:
         )
         StorageCalls(context, storage, self.driver.checkpointer).register(self.dispatcher.calls)
         BackupCalls(context, storage, self.driver, self.dispatcher, self.cluster, self.peers, self.restore).register()
-        RestoreCalls(self.dispatcher, self.restore, self.members.raise_version_floor).register()
+        RestoreCalls(context, self.dispatcher, self.restore, user_calls, self.members.raise_version_floor).register()
         context.clocks.on_heartbeat_due = self._schedule_heartbeats
         context.clocks.on_step = self.clients.announce_time
         self.peers.address_listener = self.clients.announce_cluster_state

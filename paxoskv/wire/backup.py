@@ -5,6 +5,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from paxoskv.wire.client import TIMEOUT_MS_MAX
+from paxoskv.wire.security.users import UserTable
 
 SOURCE: Final = "backup.source"
 VERSIONS: Final = "backup.versions"
@@ -15,6 +16,8 @@ TAKE_REPORT: Final = "backup.take-report"
 CLOSE_REPORT: Final = "backup.close-report"
 READ_PAGE: Final = "backup.read-page"
 READ_KEYS: Final = "backup.read-keys"
+READ_USERS: Final = "backup.users"
+RESTORE_USERS: Final = "restore.users"
 BEGIN_RESTORE: Final = "restore.begin"
 RESTORE_BLOCK: Final = "restore.block"
 SAVE_PROGRESS: Final = "restore.progress"
@@ -123,6 +126,25 @@ class ReadKeys(Struct, frozen=True):
 
     keys: Annotated[list[bytes], Meta(min_length=1, max_length=READ_KEYS_MAX)]
     timeout_ms: _TimeoutMs
+
+
+class RestoreUsers(Struct, frozen=True):
+    """Adds a file's users before `BeginRestore`. The other fields let the node refuse now what that would refuse."""
+
+    digest: Digest
+    longest_key: Natural
+    longest_value: Natural
+    table: UserTable
+
+
+class RestoredUsers(Struct, frozen=True):
+    """The answer to `RestoreUsers`."""
+
+    kept: list[str]
+    """The file's users that the cluster already had, with another password hash or other rights."""
+    allows_anonymous: bool
+    has_keys: bool
+    """Whether an earlier restore has loaded all of the file's keys."""
 
 
 class BeginRestore(Struct, frozen=True):

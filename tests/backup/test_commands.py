@@ -138,7 +138,7 @@ def test_an_abandoned_restore_stops_keeps_its_keys_and_leaves_a_way_to_restore_a
 
 def test_restore_needs_either_a_file_or_abandon(tmp_path):
     assert "FILE" in run(None, "restore", code=2).stderr
-    for extra in ([write_backup(tmp_path / "backup", [])], ["--dry-run"], ["--version-floor", 0]):
+    for extra in ([write_backup(tmp_path / "backup", [])], ["--dry-run"], ["--with-users"], ["--version-floor", 0]):
         assert "--abandon takes no" in run(None, "restore", "--abandon", *extra, code=2).stderr
 
 
@@ -175,7 +175,10 @@ def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
     with connect(clear(sharded)) as kv:
         for key in "abc":
             kv.put(key, key)
-    for session in (example("docs/guides/backup.md", "is intact"), example("docs/guides/backup.md", "restored 3 keys")):
+    for session in (
+        example("docs/guides/backup.md", "is intact"),
+        example("docs/guides/backup.md", "backup\nrestored"),
+    ):
         for command, output in re.findall(r"^\$ paxoskv (.+)\n(.+)$", session, re.M):
             assert run(sharded, *shlex.split(command)).stdout.strip() == output
         assert len(contents(sharded)) == 3

@@ -58,7 +58,16 @@ def test_in_a_script_an_empty_backup_keeps_every_previous_file_that_may_have_key
     for previous, name in ((intact, "backup.previous"), (intact[:40], "backup.previous-2")):
         path.write_bytes(previous)
         result = run(cluster, "backup", path, "--json")
-        assert json.loads(result.stdout).keys() == {"file", "keys", "bytes", "atomic", "not_atomic_reason"}
+        assert json.loads(result.stdout).keys() == {
+            "file",
+            "keys",
+            "bytes",
+            "atomic",
+            "not_atomic_reason",
+            "had_users",
+            "users",
+            "users_omitted_reason",
+        }
         assert result.stderr.endswith(f"kept as {tmp_path / name}\n")
         assert ((tmp_path / name).read_bytes(), read_backup(path)[0]) == (previous, {})
     assert run(cluster, "backup", path).stderr == ""

@@ -6,13 +6,14 @@ import subprocess
 import sys
 
 import pytest
-from harness.backups import read_backup, read_header, run, write_backup
+from harness.backups import ROOT, USERS, read_backup, read_header, read_users, run, write_backup
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIRST, MODES, SECOND, THIRD, unpack_data
+from compat.release import FIRST, FOURTH, MODES, SECOND, THIRD, unpack_data
+from paxoskv.backup.file import Users
 from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import backup as wire
@@ -102,6 +103,27 @@ def upgrade(cluster):
 async def send(cluster, name, request, node=None):
     async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
         return await call(kv, name, request, int, node=node)
+
+
+@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+def test_a_release_ignores_the_users_of_a_file_and_one_upgraded_node_restores_and_saves_them(release, tmp_path):
+    table = USERS.remove("shop")  # 0.2.0 cannot deny scripts.
+    path = write_backup(tmp_path / "backup", [(b"key", b"", 1, 0)], users=Users.of(table))
+    with release.running(new_cluster(tmp_path / "cluster")) as cluster:
+        assert "upgrade the cluster" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
+        assert run_on_release(release, cluster, "restore", path).stdout == "restored 1 key\n"
+        delete_all_keys(cluster)
+        cluster.stop(3)
+        cluster.start(3)
+        cluster.wait_ready(3)
+        assert run(cluster, "restore", path, "--with-users", **ROOT).stdout == "restored 1 key\nrestored 1 user\n"
+        run(cluster, "backup", tmp_path / "mixed", **ROOT)
+        assert read_users(tmp_path / "mixed").table == table
+        cluster.stop(3)
+        release.start_node(cluster, 3)
+        cluster.wait_ready(3)
+        assert "lacks the cluster's users" in run(cluster, "backup", path, **ROOT).stderr
+    assert (read_users(path).exist, list(read_backup(path)[0])) == (True, [b"key"])
 
 
 @pytest.mark.parametrize("commit", [FIRST])

@@ -6,6 +6,28 @@ from click.testing import CliRunner
 
 from paxoskv.backup import file
 from paxoskv.cli import main
+from paxoskv.wire.security import passwords
+from paxoskv.wire.security.users import Rights, User, UserTable
+
+
+def cheap_hash(password):
+    return passwords.PasswordHash(bytes(16), passwords._scrypt(password.encode(), bytes(16), 16), 16)
+
+
+def login(name):
+    """Return the environment of one of `USERS`."""
+    return {"PAXOSKV_USER": name, "PAXOSKV_PASSWORD": f"{name}'s password"}
+
+
+ROOT = login("root")
+USERS = UserTable(
+    {
+        "root": User(cheap_hash("root's password"), Rights(admin=True)),
+        "shop": User(
+            cheap_hash("shop's password"), Rights(read=(b"",), write=(b"shop/", b"\xff")), may_run_scripts=False
+        ),
+    }
+)
 
 
 def run(cluster, *arguments, code=0, stdin=None, **environment):
@@ -24,11 +46,18 @@ def read_backup(path):
         return {entry[0]: entry[1:] for block in reader.blocks() for entry in block}, reader.trailer.highest_version
 
 
-def write_backup(path, entries, atomic=True):
+def read_users(path):
+    with path.open("rb") as stream:
+        reader = file.Reader(stream, path.name)
+        list(reader.blocks())
+        return reader.trailer.users
+
+
+def write_backup(path, entries, atomic=True, users=None):
     with path.open("wb") as stream:
         writer = file.Writer(stream, file.Header("source", "paxos", time.time_ns() // 1_000_000, atomic=atomic))
         writer.add(entries)
-        writer.finish(0)
+        writer.finish(0, users or file._UNRECORDED_USERS)
     return path
 
 

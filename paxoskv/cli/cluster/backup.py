@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -12,10 +13,12 @@ import msgspec
 from paxoskv import Client, connect
 from paxoskv.backup.abandon import abandon_restore
 from paxoskv.backup.export import export
-from paxoskv.backup.file import Header, keep_previous, may_have_keys
+from paxoskv.backup.file import Header, Users, keep_previous, may_have_keys
 from paxoskv.backup.restore import Restore, Restored
+from paxoskv.backup.users import has_users, require_users, restore_users
 from paxoskv.backup.versions import EXACT_DOUBLE_MAX
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
+from paxoskv.cli.cluster import backup_users
 from paxoskv.cli.cluster.salvage_report import damage_fields, describe_slots, print_damage, print_outdated
 from paxoskv.cli.data.keys import endpoints_option, escaped, timeout_option
 from paxoskv.cli.data.progress import count_keys
@@ -59,11 +62,14 @@ def _output_file(context: click.Context, parameter: click.Parameter, path: Path)
     return _regular_file(context, parameter, path)
 
 
-def _print_saved(path: Path, keys: int, doubt: str, as_json: bool, remark: str = "", **details: object) -> None:
+def _print_saved(
+    path: Path, keys: int, users: Users, doubt: str, as_json: bool, remark: str = "", **details: object
+) -> None:
     """`doubt` says why the file may hold part of a transaction."""
     fields = {"file": str(path), "keys": keys, "bytes": path.stat().st_size}
-    fields |= {"atomic": not doubt, "not_atomic_reason": doubt, **details}
+    fields |= {"atomic": not doubt, "not_atomic_reason": doubt, **backup_users.json_fields(users), **details}
     click.echo(json.dumps(fields) if as_json else f"saved {count_keys(keys)} to {click.format_filename(path)}{remark}")
+    backup_users.print_contents(users, as_json)
 
 
 def _describe_doubt(header: Header) -> str:
@@ -95,8 +101,8 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
     The backup holds each transaction wholly or not at all, but is not a snapshot of one moment. If that cannot be
     ensured, for example because a node is down, the command warns and marks FILE as consistent per key only.
 
-    Users and their rights are not included. You need the read right for all keys. An existing FILE is replaced only
-    once the new backup is complete.
+    You need the read right for all keys. An admin's backup also has the users, with their rights and password hashes.
+    Only its owner can read FILE. An existing FILE is replaced only once the new backup is complete.
 
     If the cluster is empty and FILE has keys, the command asks first on a terminal. Otherwise, and with --json, it
     warns and keeps the old file as FILE.previous.
@@ -106,7 +112,11 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
         paxoskv backup monday.backup
         paxoskv backup monday.backup --require-atomic
     """
-    doubt = ""
+    doubt, users = "", Users(exist=None)
+
+    def record_users(found: Users) -> None:
+        nonlocal users
+        users = found
 
     def record_doubt(reason: str) -> None:
         nonlocal doubt
@@ -127,14 +137,15 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
 
     async def run() -> int:
         async with connect(endpoints, timeout=timeout) as kv:
-            return await export(kv, file, _Progress(), protect_previous, record_doubt)
+            return await export(kv, file, _Progress(), protect_previous, record_doubt, record_users)
 
     keys = run_until_sigterm(run())
-    _print_saved(file, keys, doubt, as_json, " (consistent per key only)" if doubt else "")
+    _print_saved(file, keys, users, doubt, as_json, " (consistent per key only)" if doubt else "")
 
 
 @click.command(short_help="Load a backup into an empty cluster.")
 @click.argument("file", required=False, type=FilePath(exists=True, dir_okay=False), callback=_regular_file)
+@click.option("--with-users", is_flag=True, help="Also restore the users and their rights, before any key.")
 @click.option("--abandon", is_flag=True, help="End an unfinished restore, and keep its keys. Takes no FILE.")
 @click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
 @click.option("--require-atomic", is_flag=True, help="Refuse a FILE that may hold part of a transaction.")
@@ -150,6 +161,7 @@ def backup(file: Path, yes: bool, require_atomic: bool, endpoints: str, timeout:
 @_json_option
 def restore(
     file: Path | None,
+    with_users: bool,
     abandon: bool,
     dry_run: bool,
     require_atomic: bool,
@@ -161,28 +173,29 @@ def restore(
     """Load the backup FILE into a running, empty cluster of any mode and size. You need the admin right.
 
     The whole file is verified before anything is written. After an interruption, run the command again to continue,
-    or give up with --abandon. New versions are above those of the old cluster, so fencing tokens stay valid. The
-    cluster keeps its own users. Exits with 3 if FILE is damaged, and with 4
-    if the restore is incomplete.
+    or give up with --abandon. New versions are above those of the old cluster, so fencing tokens stay valid. Exits
+    with 3 if FILE is damaged, and with 4 if the restore is incomplete.
+
+    The cluster keeps its own users, and --with-users adds the others from FILE. If it has none yet, that option needs
+    the login of one of FILE's admins in PAXOSKV_USER and PAXOSKV_PASSWORD.
 
     \b
     Examples:
         paxoskv restore monday.backup
+        paxoskv restore monday.backup --with-users
         paxoskv restore monday.backup --dry-run
         paxoskv restore --abandon
     """
     if abandon:
-        if file is not None or dry_run or require_atomic or is_given("version_floor"):
-            raise click.UsageError("--abandon takes no FILE, --dry-run, --require-atomic or --version-floor")
+        if file is not None or with_users or dry_run or require_atomic or is_given("version_floor"):
+            raise click.UsageError(
+                "--abandon takes no FILE, --with-users, --dry-run, --require-atomic or --version-floor"
+            )
         _abandon_restore(endpoints, timeout, as_json)
         return
     if file is None:
         raise click.UsageError("Missing argument 'FILE'.")
     name = click.format_filename(file)
-
-    async def run(verified: Restore) -> Restored:
-        async with connect(endpoints, timeout=timeout) as kv:
-            return await verified.run(kv, version_floor)
 
     with file.open("rb") as stream, interrupt_on_sigterm():
         verified = Restore(stream, name, _Progress())
@@ -194,12 +207,19 @@ def restore(
         _warn_if_salvaged(header)
         if header.damaged:
             warn("the salvage skipped damaged data; its report says which keys may be stale or lost")
+        if with_users:
+            require_users(trailer.users)
+            if header.salvaged:
+                warn(backup_users.SALVAGED)
         if dry_run:
-            fields = msgspec.to_builtins(header) | msgspec.to_builtins(trailer)
+            fields = msgspec.to_builtins(header) | {"keys": trailer.keys, "highest_version": trailer.highest_version}
+            fields |= backup_users.json_fields(trailer.users)
             click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {count_keys(trailer.keys)}")
+            if trailer.users.exist:
+                backup_users.print_contents(trailer.users, as_json)
             return
         try:
-            result = run_until_sigterm(run(verified))
+            result, users = run_until_sigterm(_load(verified, with_users, version_floor, endpoints, timeout))
         except KeyboardInterrupt:
             warn("the restore is incomplete; run it again to continue, or run `paxoskv restore --abandon`")
             raise
@@ -207,7 +227,33 @@ def restore(
         warn("versions now exceed 2^53; do not store them as floating-point numbers")
     skipped = f"; skipped {result.expired:,} that had expired" if result.expired else ""
     fields = result._asdict() | {"atomic": header.atomic, "not_atomic_reason": header.not_atomic_reason}
-    click.echo(json.dumps(fields) if as_json else f"restored {count_keys(result.keys - result.expired)}{skipped}")
+    text = f"restored {count_keys(result.keys - result.expired)}{skipped}"
+    fields |= backup_users.json_fields(trailer.users) | {"restored_users": 0, "kept_users": []}
+    if users is not None:
+        count = trailer.users.count - len(users.kept)
+        fields |= {"restored_users": count, "kept_users": users.kept}
+        text = "the keys were already restored" if users.has_keys else text
+        text += f"\nrestored {backup_users.count_users(count)}"
+    click.echo(json.dumps(fields) if as_json else text)
+
+
+async def _load(
+    verified: Restore, with_users: bool, version_floor: int, endpoints: str, timeout: float
+) -> tuple[Restored, wire.RestoredUsers | None]:
+    """Restore the users, if they are wanted, and then the keys. Warnings come first, in case of an interruption."""
+    trailer, users = verified.contents.trailer, None
+    if with_users:
+        users = await restore_users(partial(connect, endpoints, timeout=timeout), verified.contents)
+        backup_users.warn_after_merge(users)
+    async with connect(endpoints, timeout=timeout) as kv:
+        if users is None and trailer.users.exist and not await has_users(kv):
+            backup_users.warn_of_open_cluster(trailer.users)
+        if users is not None and users.has_keys:
+            floor = ClusterMap.decode(await call(kv, "map", None, bytes)).version_floor
+            if floor < version_floor:
+                warn("--version-floor was not applied, because the keys were already restored")
+            return Restored(trailer.keys, expired=0, resumed_at=trailer.keys, version_floor=floor), users
+        return await verified.run(kv, version_floor), users
 
 
 def _abandon_restore(endpoints: str, timeout: float, as_json: bool) -> None:
@@ -292,6 +338,7 @@ def salvage(directories: tuple[Path, ...], out: Path, skip_damaged: bool, as_jso
     _print_saved(
         out,
         result.keys,
+        result.users,
         result.header.not_atomic_reason,
         as_json,
         remark="",

@@ -17,8 +17,10 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
 from paxoskv.server.admin.restore_state import RestoreState
+from paxoskv.server.admin.user_calls import UserCalls
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
+from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.future_target import raise_if_error
 from paxoskv.wire import backup as wire
@@ -53,9 +55,16 @@ class RestoreCalls:
     """The steps of a restore. All need the admin right."""
 
     def __init__(
-        self, dispatcher: Dispatcher, state: RestoreState, raise_version_floor: Callable[[int], Awaitable[None]]
+        self,
+        context: NodeContext,
+        dispatcher: Dispatcher,
+        state: RestoreState,
+        users: UserCalls,
+        raise_version_floor: Callable[[int], Awaitable[None]],
     ) -> None:
+        self._context = context
         self._state = state
+        self._users = users
         self._dispatcher = dispatcher
         self._raise_version_floor = raise_version_floor
         self._writing: dict[asyncio.Future[None], None] = {}
@@ -63,39 +72,58 @@ class RestoreCalls:
     def register(self) -> None:
         """Add the calls to the dispatcher."""
         calls = self._dispatcher.calls
+        calls.register(wire.RESTORE_USERS, wire.RestoreUsers, self._add_users, Access.ADMIN)
         calls.register(wire.BEGIN_RESTORE, wire.BeginRestore, self._begin, Access.ADMIN)
         calls.register(wire.RESTORE_BLOCK, wire.RestoreBlock, self._write_block, Access.ADMIN)
         calls.register(wire.SAVE_PROGRESS, wire.RestoreProgress, self._save_progress, Access.ADMIN)
         calls.register(wire.ABANDON_RESTORE, type(None), self._abandon, Access.ADMIN)
         calls.register(wire.DRAIN_RESTORE, type(None), self._drain, Access.ADMIN)
 
+    async def _add_users(self, caller: Session, request: wire.RestoreUsers) -> wire.RestoredUsers:
+        """Add the users of a file whose keys can be restored, or were restored into a cluster that is still open."""
+        self._check_limits(request.longest_key, request.longest_value)
+        progress, _ = await self._state.read()
+        is_restored = progress is not None and progress.finished and progress.digest == request.digest
+        # In a cluster that has users, a repeated command would bring back those that were removed since.
+        has_keys = is_restored and not self._dispatcher.has_users and not await self._is_empty()
+        if not has_keys:
+            await self._admit_file(request.digest, progress)
+        table = await self._users.restore(caller, request.table)
+        kept = sorted(name for name, user in request.table.users.items() if table.users[name] != user)
+        return wire.RestoredUsers(kept, table.allows_anonymous, has_keys)
+
     async def _begin(self, caller: Session, request: wire.BeginRestore) -> int:
         """Claim the cluster, and return the number of entries that need not be sent again."""
+        author = caller.user
         self._check_limits(request.longest_key, request.longest_value)
         progress, version = await self._state.read()
-        if progress and not progress.finished and progress.digest != request.digest:
+        if progress and progress.abandoned and request.run and progress.run == request.run:
+            raise errors.BadRequest(_ABANDONED)
+        done = await self._admit_file(request.digest, progress)
+        # Blocks are accepted once the claim is stored, so the version floor must come first.
+        await self._raise_version_floor(request.version_floor)
+        await self._store(wire.RestoreProgress(request.digest, done, run=request.run), version)
+        self._context.log.info("restore started", resumed_at=done, by=author or "anonymous")
+        return done
+
+    async def _admit_file(self, digest: bytes, progress: wire.RestoreProgress | None) -> int:
+        """Return how many of a file's entries are written. Raises BadRequest if the cluster cannot take the rest."""
+        if progress and not progress.finished and progress.digest != digest:
             raise errors.BadRequest(
                 "the restore of another file is unfinished; finish it, or run `paxoskv restore --abandon`"
             )
-        if progress and progress.abandoned and request.run and progress.run == request.run:
-            raise errors.BadRequest(_ABANDONED)
         if await self._is_empty():
-            done = 0
-        elif progress and progress.abandoned:
+            return 0
+        if progress and progress.abandoned:
             raise errors.BadRequest(
                 "the cluster is not empty, and its last restore was abandoned; restore into a new cluster, or "
                 f"first remove every key with `{wire.DELETE_ALL_KEYS}`"
             )
-        elif progress is None or progress.digest != request.digest:
+        if progress is None or progress.digest != digest:
             raise errors.BadRequest("the cluster is not empty; restore into a new cluster")
-        elif progress.finished:
+        if progress.finished:
             raise errors.BadRequest("the cluster is not empty: this file has already been restored into it")
-        else:
-            done = progress.keys
-        # Blocks are accepted once the claim is stored, so the version floor must come first.
-        await self._raise_version_floor(request.version_floor)
-        await self._store(wire.RestoreProgress(request.digest, done, run=request.run), version)
-        return done
+        return progress.keys
 
     async def _write_block(self, caller: Session, request: wire.RestoreBlock) -> int:
         """Create the keys, and return how many were skipped because they have expired."""
@@ -132,11 +160,13 @@ class RestoreCalls:
 
     async def _abandon(self, caller: Session, request: None) -> wire.RestoreProgress:
         """End an unfinished restore. Return the last restore's record, or an empty finished one if there is none."""
+        author = caller.user
         while True:
             progress, version = await self._state.read()
             if progress is None or progress.finished:
                 return progress or wire.RestoreProgress(bytes(32), finished=True)
             if await self._state.replace(progress.abandon(), version):
+                self._context.log.info("abandoning the restore", by=author or "anonymous")
                 return progress.abandon()
 
     async def _drain(self, caller: Session, request: None) -> None:

@@ -1,4 +1,4 @@
-"""The calls behind `paxoskv user`."""
+"""The calls behind `paxoskv user`, and the users' part in backups and restores."""
 
 from collections.abc import Callable
 
@@ -9,7 +9,8 @@ from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import users as wire
-from paxoskv.wire.security.users import UserTable
+from paxoskv.wire.backup import READ_USERS
+from paxoskv.wire.security.users import Rights, UserTable
 from paxoskv.wire.users import ListedRights, UserChange
 
 
@@ -35,6 +36,19 @@ class UserCalls:
         calls.register(wire.SET_PASSWORD, UserChange, self._set_password, Access.USER)
         calls.register(wire.REQUIRE_LOGIN, type(None), self._require_login, Access.ADMIN)
         calls.register(wire.IS_LOGIN_REQUIRED, type(None), self._is_login_required, Access.ADMIN)
+        calls.register(READ_USERS, type(None), self._read_table, Access.ADMIN)
+
+    async def restore(self, caller: Session, saved: UserTable) -> UserTable:
+        """Add a backup's users, and return the new table. Raises PaxosKVError."""
+        author = caller.user
+        for user in saved.users.values():
+            self._check_prefixes(user.rights)
+        table = await self._store.update(lambda table: _authorize(caller, table).merge(saved))
+        self._context.log.info("users restored", by=author or "anonymous")
+        return table
+
+    async def _read_table(self, caller: Session, _request: None) -> UserTable:
+        return _authorize(caller, await self._store.read())
 
     async def _log_in(self, caller: Session, credentials: tuple[str, str]) -> None:
         await self._dispatcher.log_in(caller, credentials[0], credentials[1].encode())
@@ -98,16 +112,23 @@ class UserCalls:
         change: Callable[[UserTable], UserTable],
         needs_admin: bool = True,
     ) -> None:
-        limit, author = self._dispatcher.key_bytes_max, caller.user
-        if any(len(prefix) > limit for prefix in request.rights.read + request.rights.write):
+        author = caller.user
+        self._check_prefixes(request.rights)
+        await self._store.update(
+            lambda table: _authorize(caller, table, needs_admin).apply_once(request.change_id, change)
+        )
+        self._context.log.info(event, user=request.name, by=author or "anonymous")
+
+    def _check_prefixes(self, rights: Rights) -> None:
+        limit = self._dispatcher.key_bytes_max
+        if any(len(prefix) > limit for prefix in rights.read + rights.write):
             raise BadRequest(f"a prefix cannot be longer than a key, which has at most {limit} bytes")
 
-        def authorized_change(table: UserTable) -> UserTable:
-            # The session's rights come from an older table. A demoted admin must not use them to undo the demotion.
-            user = caller.find_user(table)
-            if table.users and (user is None or (needs_admin and not user.rights.admin)):
-                raise PermissionDenied("this change needs the admin right")
-            return table.apply_once(request.change_id, change)
 
-        await self._store.update(authorized_change)
-        self._context.log.info(event, user=request.name, by=author or "anonymous")
+def _authorize(caller: Session, table: UserTable, needs_admin: bool = True) -> UserTable:
+    """Return a table that was just read, if it still gives the caller access. Raises PermissionDenied."""
+    # The session's rights come from an older table. A demoted admin must not use them to undo the demotion.
+    user = caller.find_user(table)
+    if table.users and (user is None or (needs_admin and not user.rights.admin)):
+        raise PermissionDenied("this request needs the admin right")
+    return table

@@ -52,6 +52,11 @@ def may_serve_unconfirmed(table: UserTable | None, cluster_map: ClusterMap, reac
     return not has_quorum(cluster_map.range_of(key_slot(USERS_KEY))) and any(map(has_quorum, cluster_map.ranges))
 
 
+def has_seen_users(storage: Storage) -> bool:
+    """Whether a node has stored a table with users (rule 3), even if it is no replica of USERS_KEY."""
+    return bool(storage.metadata.get(_METADATA_NAME))
+
+
 class UserStore:
     """Reads and changes the table, and feeds `Dispatcher.access`."""
 
@@ -162,8 +167,8 @@ class UserStore:
         """Read the table from a quorum. Raises PaxosKVError."""
         return UserTable.decode((await self._read())[0])
 
-    async def update(self, change: Callable[[UserTable], UserTable]) -> None:
-        """Apply a change by compare-and-set, then give the other nodes time to poll it. Raises PaxosKVError."""
+    async def update(self, change: Callable[[UserTable], UserTable]) -> UserTable:
+        """Compare and set the table, give the other nodes time to poll it, and return it. Raises PaxosKVError."""
         while True:
             encoded, version = await self._read()
             before = UserTable.decode(encoded)
@@ -180,6 +185,7 @@ class UserStore:
         # The other nodes need one poll interval and one read. This node's own read approximates the time of theirs.
         await asyncio.sleep(POLL_S)
         await self._access.refresh()
+        return after
 
     async def _enable_script_rights(self) -> None:
         """Wait until every member has stored the feature, which keeps older releases out (rule 6)."""

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 PASSWORD_BYTES_MAX: Final = 1024
 _COST: Final = 2**15
+_VALID_COSTS: Final = tuple(2**power for power in range(1, 20))  # hashlib allows less than 2 GiB.
 _BLOCK_SIZE: Final = 8
 _ENCODED_HASH: Final = re.compile(r'(?<=\\"password\\":\[)\\"[\w+/]{22}==\\",\\"[\w+/]{43}=\\"')
 
@@ -26,6 +27,11 @@ class PasswordHash(Struct, frozen=True, array_like=True):
         """Hash a password with a new salt."""
         salt = secrets.token_bytes(16)
         return cls(salt, _scrypt(password, salt, _COST))
+
+    @property
+    def has_valid_cost(self) -> bool:
+        """Whether `matches` can compute this hash."""
+        return self.cost in _VALID_COSTS
 
     def matches(self, password: bytes) -> bool:
         """Whether this is the hash of `password`."""

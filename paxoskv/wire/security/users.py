@@ -94,6 +94,19 @@ class UserTable(Struct, frozen=True):
         table = self._with_users({**self.users, name: User(password, Rights().plus(rights))})
         return replace(table, allows_anonymous=self.allows_anonymous or allow_anonymous)
 
+    def merge(self, saved: "UserTable") -> "UserTable":
+        """Add a backup's users. Existing users stay as they are, so that nobody loses a login."""
+        is_valid = all(_NAME.fullmatch(name) and user.password.has_valid_cost for name, user in saved.users.items())
+        if not is_valid or not any(user.rights.admin for user in saved.users.values()):
+            raise BadRequest("the backup's users have no admin, or an invalid name or password hash")
+        if self.allows_anonymous and not saved.allows_anonymous:
+            raise BadRequest(
+                "the backup's cluster required a login, but this one lets anonymous clients use all keys; "
+                "first run `paxoskv user require-login`"
+            )
+        table = self._with_users(saved.users | self.users)
+        return table if self.users else replace(table, allows_anonymous=saved.allows_anonymous)
+
     def require_login(self) -> "UserTable":
         """End anonymous access."""
         if not self.users:

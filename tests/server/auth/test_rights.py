@@ -18,7 +18,7 @@ from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
 from paxoskv.core.watch.messages import Poll
-from paxoskv.server.admin.user_calls import UserCalls
+from paxoskv.server.admin import user_calls
 from paxoskv.server.auth import login, user_store
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import Session
@@ -238,7 +238,7 @@ MUTANTS = [
         test_a_reused_write_id_reveals_no_value_without_the_read_right,
     ),
     (Session, "find_user", "user.password != self._password", test_changes_apply_to_open_connections),
-    (UserCalls, "_change", "not user.rights.admin", test_users_may_change_only_their_own_password),
+    (user_calls, "_authorize", "not user.rights.admin", test_users_may_change_only_their_own_password),
 ]
 
 

@@ -1,0 +1,247 @@
+"""Users in backups, salvages and restores. Logins need threads, so most of these tests use a real node."""
+
+import contextlib
+import json
+import os
+import shlex
+import stat
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+from compat.release import MODES, SECOND, unpack_data
+from harness.backups import ROOT, USERS, cheap_hash, login, read_users, run, write_backup
+from harness.manual import example
+from harness.native import node_in_thread
+from harness.processes import running_cluster
+from harness.rules import Rules
+from msgspec.structs import replace
+from sim.system import scripted
+
+from paxoskv import BadRequest, OutcomeUnknown, PermissionDenied
+from paxoskv.backup import catch_up, file, loader, users
+from paxoskv.backup.abandon import abandon_restore
+from paxoskv.client.requests.rpc import call
+from paxoskv.core.address import Address
+from paxoskv.wire import backup as wire
+from paxoskv.wire.security.passwords import PasswordHash
+from paxoskv.wire.security.users import Rights, User, UserTable
+
+ENTRIES = [(key, b"v", 1, 0) for key in (b"a", b"b", b"shop/c")]
+rules = Rules()
+
+
+@contextlib.contextmanager
+def node_and_backup(table=USERS):
+    with tempfile.TemporaryDirectory() as folder, node_in_thread(Path(folder)) as (_, address):
+        cluster = SimpleNamespace(endpoints=[str(Address(*address))])
+        yield cluster, write_backup(Path(folder, "backup"), ENTRIES, users=file.Users.of(table))
+
+
+def assert_no_users(cluster):
+    assert run(cluster, "user", "list").stdout.startswith("no users")
+
+
+@pytest.mark.parametrize(("mode", "replicas"), [("paxos", 1), ("raft", 0)])
+def test_users_survive_a_restore_a_backup_and_a_salvage(mode, replicas, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    command, *output = example("docs/guides/backup.md", "--with-users").splitlines()
+    with running_cluster(tmp_path, 2, mode=mode, replicas=replicas) as cluster:
+        write_backup(tmp_path / "monday.backup", ENTRIES, users=file.Users.of(USERS))
+        assert run(cluster, *shlex.split(command)[2:], **ROOT).stdout.splitlines() == output
+        for endpoint in cluster.endpoints:
+            assert "authentication" in run(cluster, "get", "a", code=3, PAXOSKV_ENDPOINTS=endpoint).stderr
+        run(cluster, "put", "shop/c", "new", **login("shop"))
+        run(cluster, "put", "a", "new", code=3, **login("shop"))
+        assert "includes 2 users" in run(cluster, "backup", "again", **ROOT).stdout
+        assert len(run(cluster, "export", "", **ROOT).stdout.splitlines()) == len(ENTRIES)
+        assert "resumed_at=0 by=root" in "".join(log.read_text() for log in tmp_path.rglob("*.log"))
+    run(None, "salvage", "node-1", "node-2", "--out", "salvaged")
+    for path in (tmp_path / "again", tmp_path / "salvaged"):
+        assert (read_users(path).table, stat.S_IMODE(path.stat().st_mode)) == (USERS, 0o600)
+    assert "outdated passwords" in run(None, "restore", "salvaged", "--with-users", "--dry-run").stderr
+    if replicas:
+        halves = [run(None, "salvage", f"node-{node}", "--out", node, "--json") for node in (1, 2)]
+        found = {(json.loads(each.stdout)["users"], "lacks the cluster's users" in each.stderr) for each in halves}
+        assert found == {(2, False), (0, True)}
+
+
+@pytest.mark.parametrize(("scenario", "had_users"), [("secure", True), ("killed", False)])
+def test_a_salvage_finds_out_whether_released_directories_have_users(scenario, had_users, tmp_path):
+    unpack_data("paxos", scenario, tmp_path, SECOND)
+    run(None, "salvage", *tmp_path.glob("node-?"), "--out", tmp_path / "salvaged")
+    found = read_users(tmp_path / "salvaged")
+    assert (found.exist, found.count > 0, found.omitted_reason) == (had_users, had_users, "")
+
+
+@rules.catches(
+    "users", "any password", "backup.users:restore_users", "_check_admin_login", "print", also=["cli.cluster.backup"]
+)
+def test_users_that_would_lock_the_operator_out_are_refused():
+    with node_and_backup() as (cluster, path):
+        for credentials in ({}, login("shop"), ROOT | {"PAXOSKV_PASSWORD": "wrong"}):
+            assert "admins (root)" in run(cluster, "restore", path, "--with-users", code=3, **credentials).stderr
+        assert_no_users(cluster)
+        run(cluster, "get", "a", code=1)
+
+
+@rules.catches("users", "any cluster", "server.admin.restore_calls:RestoreCalls._add_users", "not has_keys", "False")
+def test_a_cluster_that_refuses_the_keys_gets_no_users():
+    with node_and_backup() as (cluster, path):
+        run(cluster, "put", "in use", "")
+        assert "not empty" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
+        assert_no_users(cluster)
+
+
+def test_an_interrupted_restore_exposes_no_key_and_the_same_command_resumes_it():
+    with node_and_backup() as (cluster, path):
+        for step in ("send", "finish"):
+            with mock.patch.object(loader.Loader, step, side_effect=OutcomeUnknown("interrupted")):
+                run(cluster, "restore", path, "--with-users", code=4, **ROOT)
+            assert "authentication" in run(cluster, "get", "a", code=3).stderr
+        result = json.loads(run(cluster, "restore", path, "--with-users", "--json", **ROOT).stdout)
+        assert (result["keys"], result["restored_users"], result["kept_users"]) == (3, 2, [])
+
+
+@rules.catches(
+    "users",
+    "removed users return",
+    "server.admin.restore_calls:RestoreCalls._add_users",
+    "self._dispatcher.has_users",
+    "False",
+)
+def test_a_plain_restore_warns_and_the_users_can_follow_once():
+    with node_and_backup() as (cluster, path):
+        plain = run(cluster, "restore", path)
+        assert (plain.stdout, "again with --with-users" in plain.stderr) == ("restored 3 keys\n", True)
+        assert_no_users(cluster)
+        run(cluster, "delete", "a")
+        assert "already restored\nrestored 2 users" in run(cluster, "restore", path, "--with-users", **ROOT).stdout
+        run(cluster, "get", "a", code=1, **ROOT)
+        run(cluster, "user", "remove", "shop", **ROOT)
+        assert "already been restored" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
+        assert "shop" not in run(cluster, "user", "list", **ROOT).stdout
+
+
+def test_an_operator_without_the_old_password_adds_an_admin_first():
+    own = ROOT | {"PAXOSKV_PASSWORD": "new"}
+    with node_and_backup() as (cluster, path):
+        run(cluster, "user", "add", "root", "--admin", stdin="new\n")
+        result = run(cluster, "restore", path, "--with-users", **own)
+        assert result.stdout.endswith("restored 1 user\n")
+        assert result.stderr.endswith("rights: root\n")
+        run(cluster, *shlex.split(wire.DELETE_ALL_KEYS)[1:], **own)
+        assert "admin right" in run(cluster, "restore", path, "--with-users", code=3, **login("shop")).stderr
+        assert "warning" not in run(cluster, "restore", path, **own).stderr
+
+
+def test_only_the_backup_of_an_admin_has_password_hashes():
+    with node_and_backup(replace(USERS, allows_anonymous=True)) as (cluster, path):
+        assert "warning" not in run(cluster, "backup", path.with_name("open")).stderr
+        assert read_users(path.with_name("open")) == file.Users(exist=False)
+        assert "require-login" in run(cluster, "restore", path, "--with-users", **ROOT).stderr
+        for credentials in ({}, login("shop")):
+            result = run(cluster, "backup", path, "--json", **credentials)
+            assert "only an admin" in result.stderr
+            assert json.loads(result.stdout).items() >= {"keys": 3, "had_users": True, "users": 0}.items()
+            assert USERS.users["root"].password.digest not in path.read_bytes()
+        with node_and_backup() as (other, _):
+            assert "paxoskv user add" in run(other, "restore", path).stderr
+
+
+def test_a_backup_that_is_written_twice_keeps_its_users_and_is_never_readable_by_others(monkeypatch):
+    modes, publish = [], file.Draft.publish
+
+    async def give_up(self):
+        self.doubt = "a test"
+
+    def record_modes(draft):
+        modes.extend(stat.S_IMODE(each.stat().st_mode) for each in draft.path.parent.glob(f"{file.TEMPORARY_PREFIX}*"))
+        publish(draft)
+
+    monkeypatch.setattr(catch_up.CatchUp, "finish", give_up)
+    monkeypatch.setattr(file.Draft, "publish", record_modes)
+    with node_and_backup() as (cluster, path), contextlib.ExitStack() as stack:
+        run(cluster, "restore", path, "--with-users", **ROOT)
+        stack.callback(os.umask, os.umask(0))
+        path.chmod(0o644)
+        run(cluster, "backup", path, **ROOT)
+        assert [*modes, stat.S_IMODE(path.stat().st_mode)] == [0o600] * 4
+        assert read_users(path).table == USERS
+
+
+@pytest.mark.parametrize(
+    ("saved", "problem"),
+    [
+        (None, "0.3.0 or earlier"),
+        (file.Users(False), "had none"),
+        (file.Users(True, omitted_reason="\x1b[2J"), r"\x1b"),
+        (file.Users.of(UserTable({"shop": USERS.users["shop"]})), "no admin"),
+        (file.Users.of(UserTable({"\n": USERS.users["root"]})), "invalid"),
+        (file.Users.of(UserTable({"root": User(PasswordHash(b"", b"", 2**40), Rights(True))})), "invalid"),
+    ],
+)
+def test_with_users_refuses_a_file_without_valid_users(saved, problem, tmp_path):
+    path = write_backup(tmp_path / "backup", ENTRIES, users=saved)
+    assert problem in run(None, "restore", path, "--with-users", "--dry-run", code=2).stderr
+    assert "\x1b" not in run(None, "restore", path, "--dry-run").output
+
+
+def test_a_dry_run_counts_the_users_but_prints_no_hash(tmp_path):
+    path = write_backup(tmp_path / "backup", ENTRIES, users=file.Users.of(USERS))
+    output = run(None, "restore", path, "--dry-run", "--json").stdout
+    assert (json.loads(output)["users"], "password" in output) == (2, False)
+
+
+@rules.catches(
+    "users", "replaced", "wire.security.users:UserTable.merge", "saved.users | self.users", "self.users | saved.users"
+)
+@rules.catches("users", "reopened", "wire.security.users:UserTable.merge", "table if self.users else", "")
+def test_a_merge_changes_no_existing_user_and_opens_no_cluster():
+    own = UserTable().add("root", cheap_hash("new"), Rights(True))
+    assert own.merge(replace(USERS, allows_anonymous=True)) == UserTable(USERS.users | own.users)
+    with pytest.raises(BadRequest, match="require-login"):
+        replace(own, allows_anonymous=True).merge(USERS)
+
+
+@rules.catches("users", "stale reader", "server.admin.user_calls:UserCalls._read_table", "_authorize(caller, ", "(")
+@rules.catches(
+    "users", "stale writer", "server.admin.user_calls:UserCalls.restore", "_authorize(caller, table)", "table"
+)
+def test_a_node_with_outdated_users_neither_reveals_nor_adds_any():
+    request, served = wire.RestoreUsers(bytes(32), 1, 1, USERS), []
+
+    async def script(stage, kv):
+        stage.server(2).node.users._learn_table = lambda encoded, version: None
+        await call(kv, wire.RESTORE_USERS, request, wire.RestoredUsers, node=1)
+        for name, argument in ((wire.READ_USERS, None), (wire.RESTORE_USERS, request)):
+            with contextlib.suppress(PermissionDenied):
+                served.append(await call(kv, name, argument, dict, node=2))
+
+    scripted.run(script)
+    assert not served
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_first_users_wait_for_all_nodes_and_each_step_logs_its_author(mode):
+    request = wire.RestoreUsers(b"d" * 32, 1, 1, USERS)
+
+    async def script(stage, kv):
+        await call(kv, wire.BEGIN_RESTORE, wire.BeginRestore(request.digest, 2**50, 1, 1), int)
+        await abandon_restore(kv, print)
+        with stage.killed(3):
+            with pytest.raises(OutcomeUnknown, match="node 3"):
+                await users._send_users(kv, request)
+            assert not await users.has_users(kv)
+        await users._send_users(kv, request)
+        assert await users.has_users(kv)
+        lines = [line for node in (1, 2, 3) for line in stage.log(node).splitlines() if "by=anonymous" in line]
+        for event in ("restore started", "abandoning the restore", "users restored"):
+            assert sum(event in line for line in lines) == 1
+
+    scripted.run(script, mode)
+
+
+test_mutant = rules.mutant_test()
