@@ -89,8 +89,8 @@ def certs(
     ca = directory / tls.CA_FILE
     if authority.is_new:
         warn(
-            f"{directory} had no CA, so a new one was created. Nodes and clients that already use TLS will not trust "
-            f"these certificates; to issue some that they trust, give --dir the directory with their {CA_KEY_FILE}"
+            f"{directory} had no CA, so a new one was created, as a new cluster needs. Nodes and clients that already "
+            f"use TLS will not trust these certificates; for them, give --dir the directory with their {CA_KEY_FILE}"
         )
     if not authority.has_root:
         warn(

@@ -64,7 +64,8 @@ class MemberCalls:
     async def _change(self, caller: Session, request: wire.ChangeRequest) -> wire.ChangeReply:
         self._check_informed()
         try:
-            with contextlib.nullcontext() if request.dry_run else self._log_change(caller, _describe(request.change)):
+            logged = self._log_change(caller.user, _describe(request.change))
+            with contextlib.nullcontext() if request.dry_run else logged:
                 if isinstance(request.change, wire.Abort):
                     current = self._context.cluster_map
                     if current.epoch == request.change.epoch and current.move is None:
@@ -81,13 +82,18 @@ class MemberCalls:
         return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))
 
     @contextlib.contextmanager
-    def _log_change(self, caller: Session, fields: dict[str, object]) -> Iterator[None]:
-        """Log who asked for a change, unless it is refused. A proposal may be chosen after its caller has gone."""
-        log = partial(self._context.log.info, "member change", user=caller.user or "anonymous", **fields)
+    def _log_change(self, author: str, fields: dict[str, object]) -> Iterator[None]:
+        """Log who asked for a change, unless it is refused without any effect."""
+        log = partial(self._context.log.info, "member change", by=author or "anonymous", **fields)
+        epoch = self._context.cluster_map.epoch
         try:
             yield
         except (OutcomeUnknown, asyncio.CancelledError):
-            log(outcome="unknown")
+            log(outcome="unknown")  # A proposal may be chosen after its caller has gone.
+            raise
+        except (BadRequest, Unavailable):
+            if self._context.cluster_map.epoch != epoch:  # It may have aborted a move before it was refused.
+                log(outcome="refused")
             raise
         log(outcome="accepted")
 
@@ -262,7 +268,7 @@ class MemberCalls:
             if request.standby:
                 return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
             return await self._admit(
-                caller,
+                caller.user,
                 candidate,
                 lambda current: (predecessor(current, candidate) if request.rejoin else 0) or request.replaces,
             )
@@ -276,7 +282,9 @@ class MemberCalls:
             await self._certificates.verify(candidate, self._reachable())
             self._check_cluster(request)
             self._cluster.check_candidate(candidate)
-            return await self._admit(caller, candidate, lambda current: require_predecessor(current, candidate))
+            return await self._admit(
+                "its certificate", candidate, lambda current: require_predecessor(current, candidate)
+            )
         except Unavailable as error:
             return wire.JoinReply(reason=str(error))
 
@@ -289,7 +297,7 @@ class MemberCalls:
             )
 
     async def _admit(
-        self, caller: Session, candidate: wire.Candidate, replaced: Callable[[ClusterMap], int]
+        self, author: str, candidate: wire.Candidate, replaced: Callable[[ClusterMap], int]
     ) -> wire.JoinReply:
         """Add a reachable candidate, in place of the member that `replaced` selects from the newest map, if any."""
         if self._admission(candidate) is None:
@@ -299,7 +307,7 @@ class MemberCalls:
                 "peer": candidate.peer,
                 "replaces": replaced(current) or "none",
             }
-            with self._log_change(caller, fields):
+            with self._log_change(author, fields):
                 if current.move and replaced(current) in current.move.joining:
                     await self._replace_joiner(replaced(current), candidate)
                 await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))

@@ -118,16 +118,16 @@ class Connection(web.RequestHandler):
         )
         self._session.address = (transport.get_extra_info("peername") or [""])[0]
         self._clients.http[self] = None
-        self._is_excess = self._clients.count > self._dispatcher.clients_max
+        self._is_excess = self._clients.is_over_limit
         if self._is_excess:
             self._ticks_left = 2
             self._dispatcher.count_request("connection", errors.Overloaded.status)
-        if self._clients.free_connections < 0:
-            self._socket.abort()
+            self._clients.add_excess(self, self._socket.abort)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         super().connection_lost(exc)
         self._clients.http.pop(self, None)
+        self._clients.excess.pop(self, None)
         del self._server.request_factory, self._server.request_handler  # Both are reference cycles.
         if self._backlog is not None:
             self._backlog.reset()

@@ -170,13 +170,9 @@ class _Handshakes:
         self._pending.pop(stream.handshake, None)
         reason, now = stream.handshake.result(), time.monotonic()
         # TCP health checks connect without sending anything.
-        if not reason or not stream.has_received:
+        if not reason or not stream.has_received or now < self._next_log_at.get(reason, 0.0):
             return
-        if self._port == "peer":
-            is_due = self._repeats.record_failure(stream.remote_host, reason, now)
-        else:
-            is_due = now >= self._next_log_at.get(reason, 0.0)
-        if is_due:
+        if self._port != "peer" or self._repeats.record_failure(stream.remote_host, reason, now):
             self._next_log_at[reason] = now + _LOG_INTERVAL_S
             self._log.warning(f"{self._port} refused", address=stream.remote_host, reason=reason)
 

@@ -91,7 +91,11 @@ class ClientConnection(asyncio.Protocol):
 
     def restrict_to_status(self) -> None:
         """Keep a connection that was admitted over the limit from doing other work, and from staying."""
-        self._status_timer = self._context.loop.call_later(_STATUS_S_MAX, self._socket.abort)
+        self._status_timer = self._context.loop.call_later(_STATUS_S_MAX, self.abort)
+
+    def abort(self) -> None:
+        """Close at once."""
+        self._socket.abort()
 
     # asyncio callbacks.
 

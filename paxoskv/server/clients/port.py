@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import Final, Protocol, cast
 
 from paxoskv.core.errors import Overloaded, ProtocolError
@@ -40,8 +41,9 @@ class Clients:
 
     def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
         self.undetected: dict[ProtocolDetector, None] = {}
-        self.excess: dict[ProtocolDetector, None] = {}
-        """The undetected connections that arrived over the limit, oldest first."""
+        self.excess: dict[object, Callable[[], None]] = {}
+        """The connections that arrived over the limit, oldest first, each with the function that closes it."""
+        self._status_only: set[ClientConnection] = set()
         self.http: dict[HttpConnection, None] = {}
         self._context = context
         self._dispatcher = dispatcher
@@ -71,6 +73,17 @@ class Clients:
         """How many more connections the node has file descriptors for."""
         return self._dispatcher.clients_max + _EXCESS_MAX - self.count
 
+    @property
+    def is_over_limit(self) -> bool:
+        """Whether the newest client must be refused. Connections that only read the status take no client's place."""
+        return self.count - len(self._status_only) > self.limit
+
+    def add_excess(self, connection: object, close: Callable[[], None]) -> None:
+        """Track a connection over the limit. The oldest gives way, so that idle ones cannot keep a health check out."""
+        self.excess[connection] = close
+        if self.free_connections < 0:
+            self.excess.pop(next(iter(self.excess)))()
+
     def accept(self) -> "ProtocolDetector":
         """Create the protocol for a new connection."""
         return ProtocolDetector(self, self._dispatcher)
@@ -84,11 +97,15 @@ class Clients:
         connection = ClientConnection(self._context, self._dispatcher, self._on_native_closed)
         if is_excess:
             connection.restrict_to_status()
+            self._status_only.add(connection)
+            self.excess[connection] = connection.abort
         self._native[connection] = None
         return connection
 
     def _on_native_closed(self, connection: ClientConnection) -> None:
         self._native.pop(connection, None)
+        self._status_only.discard(connection)
+        self.excess.pop(connection, None)
         self._disconnected.set()
 
     def announce_leader(self, leader_hint: int) -> None:
@@ -152,13 +169,9 @@ class ProtocolDetector(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
         self._clients.undetected[self] = None
-        excess = self._clients.count - self._dispatcher.clients_max
-        if excess > 0:
-            self._clients.excess[self] = None
+        if self._clients.is_over_limit:
             self._timer = asyncio.get_running_loop().call_later(_EXCESS_GRACE_S, self._refuse)
-            if excess > _EXCESS_MAX:
-                # Drop the oldest, so that silent connections cannot keep a health check out.
-                next(iter(self._clients.excess))._refuse()
+            self._clients.add_excess(self, self._refuse)
         elif self._dispatcher.access.requires_login:
             self._timer = asyncio.get_running_loop().call_later(LOGIN_S_MAX, self.close)
 
@@ -176,7 +189,7 @@ class ProtocolDetector(asyncio.Protocol):
             transport.close()
             return
         is_redis = data[0] in wire.REDIS_FIRST_BYTES
-        is_excess = self._clients.count > self._dispatcher.clients_max
+        is_excess = self._clients.is_over_limit
         if is_excess:
             is_admitted = False if is_redis else _is_status_only(data)
             if is_admitted is None:

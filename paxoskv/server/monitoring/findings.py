@@ -165,7 +165,7 @@ KINDS: Final = {
         f"At least {_HIGH_CONNECTIONS_FRACTION:.0%} of the node's client connections are in use. At the limit it "
         "refuses new clients",
         "Close unused clients, or raise the hard limit on open files (`ulimit -Hn`, or LimitNOFILE of the service) and "
-        "restart the node.",
+        "restart the node. A node accepts at most 100,000.",
         is_notice=True,
     ),
     "node-ids-low": Kind(

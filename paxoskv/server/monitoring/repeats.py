@@ -7,7 +7,7 @@ FAILURES_MAX: Final = 1000
 # Much longer than the interval between a peer's attempts.
 _QUIET_S: Final = 30.0
 # The refusal of an outdated disk quotes a count that rises while the original runs.
-_COMMITS: Final = re.compile(r"had \d+ commits")
+_COMMITS: Final = re.compile(r"had \d+ commits|has \d+ now")
 
 
 class Repeats:

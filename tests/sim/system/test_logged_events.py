@@ -48,7 +48,7 @@ def test_member_changes_are_logged_with_their_user_unless_refused_or_dry_runs(mo
         stage.cluster.add_joiner()
         await settled(kv, 1, 2, 3, 4)
         [joined] = changes()
-        assert re.fullmatch(r"user=anonymous change=join peer=\S+ replaces=none outcome=accepted", joined)
+        assert re.fullmatch(r"by=anonymous change=join peer=\S+ replaces=none outcome=accepted", joined)
         async with stage.through(1) as admin:
             for connection in stage.server(1).node.clients._native:
                 connection._session.user = "ada"
@@ -57,12 +57,12 @@ def test_member_changes_are_logged_with_their_user_unless_refused_or_dry_runs(mo
                 await apply(admin, wire.Remove((9,)))
             assert changes() == [joined]
             await apply(admin, wire.Remove((4,)))
-            assert set(changes()) == {joined, "user=ada change=remove nodes=4 outcome=accepted"}
+            assert set(changes()) == {joined, "by=ada change=remove nodes=4 outcome=accepted"}
             await settled(kv, 1, 2, 3)
             await asyncio.sleep(1)  # Node 1 is busy until its peers report the new map.
             with stage.paused(2, 3):
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(apply(admin, wire.Remove((3,))), 0.2)
-                await stage.until_logged(1, "user=ada change=remove nodes=3 outcome=unknown", within_s=1)
+                await stage.until_logged(1, "by=ada change=remove nodes=3 outcome=unknown", within_s=1)
 
     run(script, mode)

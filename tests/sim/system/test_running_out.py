@@ -54,6 +54,17 @@ def test_a_full_node_reports_its_status_even_while_silent_connections_wait(mode)
     run(script, mode)
 
 
+def test_idle_status_connections_keep_out_neither_a_health_check_nor_a_client_within_the_limit():
+    async def script(stage, kv):
+        address = fill(stage)
+        idle = [await connect_for_status(address) for _ in range(40)]
+        assert (await idle[-1].status())["clients"] == 1 + 32
+        stage.server(1).node.dispatcher.clients_max += 1
+        assert await (await stage.through(1, timeout=0.5)).put("k", "v")
+
+    run(script)
+
+
 def test_no_client_can_work_or_stay_over_the_limit():
     async def script(stage, kv):
         address, answers = fill(stage), []
