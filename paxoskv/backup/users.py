@@ -20,7 +20,7 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, OutcomeUnknown, PermissionDenied
 from paxoskv.wire import backup as wire
 from paxoskv.wire.security.users import UserTable
-from paxoskv.wire.users import LIST, ListedRights
+from paxoskv.wire.users import IS_LOGIN_REQUIRED, LIST, ListedRights
 
 _NOT_ADMIN: Final = (AuthenticationFailed, PermissionDenied)
 
@@ -40,6 +40,14 @@ async def has_users(kv: Client) -> bool:
         return False
     except _NOT_ADMIN:
         return True  # Without users, every client is an admin.
+
+
+async def is_open(kv: Client) -> bool:
+    """Whether the cluster is known to serve keys without a login."""
+    try:
+        return not await has_users(kv) or not await call(kv, IS_LOGIN_REQUIRED, None, bool)
+    except (BadRequest, *_NOT_ADMIN):  # A release without that call has no anonymous access either.
+        return False
 
 
 async def read_users(kv: Client) -> file.Users:
@@ -98,8 +106,8 @@ def _check_admin_login(table: UserTable, login: Credentials) -> None:
     if login.user not in admins or not admins[login.user].password.matches(os.fsencode(login.password)):
         raise AuthenticationFailed(
             f"the backup's users would lock you out; set {USER_VARIABLE} and {PASSWORD_VARIABLE} to a valid login of "
-            f"one of its admins ({', '.join(sorted(admins))}), or first add your own with "
-            "`paxoskv user add NAME --admin`"
+            f"one of its admins ({', '.join(sorted(admins))}), or restore into an empty cluster to which you have "
+            "added your own with `paxoskv user add NAME --admin`"
         )
 
 

@@ -143,7 +143,7 @@ class RestoredUsers(Struct, frozen=True):
     kept: list[str]
     """The file's users that the cluster already had, with another password hash or other rights."""
     allows_anonymous: bool
-    has_keys: bool
+    keys_already_restored: bool
     """Whether an earlier restore has loaded all of the file's keys."""
 
 

@@ -87,7 +87,9 @@ def test_users_that_would_lock_the_operator_out_are_refused():
         run(cluster, "get", "a", code=1)
 
 
-@rules.catches("users", "any cluster", "server.admin.restore_calls:RestoreCalls._add_users", "not has_keys", "False")
+@rules.catches(
+    "users", "any cluster", "server.admin.restore_calls:RestoreCalls._add_users", "not keys_already_restored", "False"
+)
 def test_a_cluster_that_refuses_the_keys_gets_no_users():
     with node_and_backup() as (cluster, path):
         run(cluster, "put", "in use", "")
@@ -123,6 +125,19 @@ def test_a_plain_restore_warns_and_the_users_can_follow_once():
         run(cluster, "user", "remove", "shop", **ROOT)
         assert "already been restored" in run(cluster, "restore", path, "--with-users", code=2, **ROOT).stderr
         assert "shop" not in run(cluster, "user", "list", **ROOT).stdout
+
+
+def test_a_plain_restore_warns_if_the_clusters_users_keep_nobody_out():
+    with node_and_backup() as (cluster, path):
+        run(cluster, "user", "add", "root", "--admin", "--allow-anonymous", stdin=ROOT["PAXOSKV_PASSWORD"])
+        assert "require-login" in run(cluster, "restore", path, **ROOT).stderr
+
+
+def test_a_file_whose_versions_are_too_high_adds_no_users():
+    with node_and_backup() as (cluster, path):
+        write_backup(path, [(b"a", b"", 2**63 - 1, 0)], users=file.Users.of(USERS))
+        assert "version" in run(cluster, "restore", path, "--with-users", code=3, **ROOT).stderr
+        assert_no_users(cluster)
 
 
 def test_an_operator_without_the_old_password_adds_an_admin_first():
@@ -181,6 +196,7 @@ def test_a_backup_that_is_written_twice_keeps_its_users_and_is_never_readable_by
         (file.Users.of(UserTable({"shop": USERS.users["shop"]})), "no admin"),
         (file.Users.of(UserTable({"\n": USERS.users["root"]})), "invalid"),
         (file.Users.of(UserTable({"root": User(PasswordHash(b"", b"", 2**40), Rights(True))})), "invalid"),
+        (file.Users.of(UserTable({"root": User(PasswordHash(b"", b"", 2), Rights(True))})), "invalid"),
     ],
 )
 def test_with_users_refuses_a_file_without_valid_users(saved, problem, tmp_path):

@@ -15,8 +15,8 @@ from paxoskv.backup.abandon import abandon_restore
 from paxoskv.backup.export import export
 from paxoskv.backup.file import Header, Users, keep_previous, may_have_keys
 from paxoskv.backup.restore import Restore, Restored
-from paxoskv.backup.users import has_users, require_users, restore_users
-from paxoskv.backup.versions import EXACT_DOUBLE_MAX
+from paxoskv.backup.users import is_open, require_users, restore_users
+from paxoskv.backup.versions import EXACT_DOUBLE_MAX, choose_version_floor
 from paxoskv.cli import DEFINITE_ERROR, check_writable, is_given, json_option
 from paxoskv.cli.cluster import backup_users
 from paxoskv.cli.cluster.salvage_report import damage_fields, describe_slots, print_damage, print_outdated
@@ -215,7 +215,7 @@ def restore(
             fields = msgspec.to_builtins(header) | {"keys": trailer.keys, "highest_version": trailer.highest_version}
             fields |= backup_users.json_fields(trailer.users)
             click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {count_keys(trailer.keys)}")
-            if trailer.users.exist:
+            if backup_users.may_have_existed(verified.contents):
                 backup_users.print_contents(trailer.users, as_json)
             return
         try:
@@ -232,7 +232,7 @@ def restore(
     if users is not None:
         count = trailer.users.count - len(users.kept)
         fields |= {"restored_users": count, "kept_users": users.kept}
-        text = "the keys were already restored" if users.has_keys else text
+        text = "the keys were already restored" if users.keys_already_restored else text
         text += f"\nrestored {backup_users.count_users(count)}"
     click.echo(json.dumps(fields) if as_json else text)
 
@@ -243,12 +243,13 @@ async def _load(
     """Restore the users, if they are wanted, and then the keys. Warnings come first, in case of an interruption."""
     trailer, users = verified.contents.trailer, None
     if with_users:
+        choose_version_floor(trailer.highest_version, 0, version_floor)  # Refuse before any user is added.
         users = await restore_users(partial(connect, endpoints, timeout=timeout), verified.contents)
         backup_users.warn_after_merge(users)
     async with connect(endpoints, timeout=timeout) as kv:
-        if users is None and trailer.users.exist and not await has_users(kv):
+        if users is None and backup_users.may_have_existed(verified.contents) and await is_open(kv):
             backup_users.warn_of_open_cluster(trailer.users)
-        if users is not None and users.has_keys:
+        if users is not None and users.keys_already_restored:
             floor = ClusterMap.decode(await call(kv, "map", None, bytes)).version_floor
             if floor < version_floor:
                 warn("--version-floor was not applied, because the keys were already restored")

@@ -48,6 +48,8 @@ class _RoundTripLimit:
     def restart(self) -> None:
         """Give the next round trip the whole time."""
         self._timer.cancel()
+        if not self._timeout.expired():
+            self._timeout.reschedule(None)
         self._check(_CHECKS, self._loop.time())
 
     def _check(self, checks_left: int, due: float) -> None:

@@ -85,12 +85,12 @@ class RestoreCalls:
         progress, _ = await self._state.read()
         is_restored = progress is not None and progress.finished and progress.digest == request.digest
         # In a cluster that has users, a repeated command would bring back those that were removed since.
-        has_keys = is_restored and not self._dispatcher.has_users and not await self._is_empty()
-        if not has_keys:
+        keys_already_restored = is_restored and not self._dispatcher.has_users and not await self._is_empty()
+        if not keys_already_restored:
             await self._admit_file(request.digest, progress)
         table = await self._users.restore(caller, request.table)
         kept = sorted(name for name, user in request.table.users.items() if table.users[name] != user)
-        return wire.RestoredUsers(kept, table.allows_anonymous, has_keys)
+        return wire.RestoredUsers(kept, table.allows_anonymous, keys_already_restored)
 
     async def _begin(self, caller: Session, request: wire.BeginRestore) -> int:
         """Claim the cluster, and return the number of entries that need not be sent again."""

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 PASSWORD_BYTES_MAX: Final = 1024
 _COST: Final = 2**15
-_VALID_COSTS: Final = tuple(2**power for power in range(1, 20))  # hashlib allows less than 2 GiB.
+_VALID_COSTS: Final = tuple(2**power for power in range(2, 20))  # hashlib allows less than 2 GiB.
 _BLOCK_SIZE: Final = 8
 _ENCODED_HASH: Final = re.compile(r'(?<=\\"password\\":\[)\\"[\w+/]{22}==\\",\\"[\w+/]{43}=\\"')
 

@@ -60,7 +60,8 @@ def test_idle_status_connections_keep_out_neither_a_health_check_nor_a_client_wi
         idle = [await connect_for_status(address) for _ in range(40)]
         assert (await idle[-1].status())["clients"] == 1 + 32
         stage.server(1).node.dispatcher.clients_max += 1
-        assert await (await stage.through(1, timeout=0.5)).put("k", "v")
+        async with stage.through(1, timeout=0.5) as client:
+            assert await client.put("k", "v")
 
     run(script)
 
