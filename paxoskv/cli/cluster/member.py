@@ -137,7 +137,7 @@ def apply(config_path: Path, endpoints: str, timeout: float, yes: bool, dry_run:
 
     file = load(config_path)
     endpoints, change = endpoints_or_listed(endpoints, file), file.as_change()
-    current = _run(endpoints, timeout, members.list_members).members
+    current = _run(endpoints, timeout, lambda kv: members.list_members(kv, members.excluded_by(change))).members
     listed = {node.id: (node.client, node.peer) for node in change.nodes}
     addresses = {each.id: (each.client, each.peer) for each in current}
     if moved := [node for node in addresses if listed.get(node, addresses[node]) != addresses[node]]:
@@ -294,7 +294,7 @@ def _reduction_of(plan: ChangeReply) -> _Reduction | None:
 
 async def _predict_reduction(kv: Client, change: Remove | SetReplicas | ApplyFile) -> _Reduction | None:
     """Work from the map, because a cluster that is moving refuses dry runs but queues the change itself."""
-    current = await members.fetch_map(kv)
+    current = await members.fetch_map(kv, members.excluded_by(change))
     staying = set(current.ids).difference(current.move.leaving if current.move else ())
     replicas = (current.move or current).replicas
     if isinstance(change, Remove):
@@ -340,7 +340,7 @@ async def _change(kv: Client, change: MapChange, dry_run: bool, as_json: bool, h
     if not as_json:
         _show_plan(plan, dry_run)
     if dry_run:
-        found = await members.list_members(kv)
+        found = await members.list_members(kv, members.excluded_by(change))
     else:
         found = await members.finish_change(kv, change, plan, progress.moving)
     if as_json or not dry_run:

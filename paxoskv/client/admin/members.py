@@ -1,8 +1,12 @@
-"""Changes a cluster's members and follows the resulting moves."""
+"""Changes a cluster's members and follows the resulting moves.
+
+A node that a change removes is asked last. It may be cut off from its peers, and so never learn of the move, and the
+new nodes of a cluster.toml do not connect to it before they are admitted.
+"""
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -10,7 +14,7 @@ from paxoskv.client.client import Client, connect
 from paxoskv.client.nodes.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.requests.rpc import call
 from paxoskv.core import features
-from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.errors import (
     AuthenticationFailed,
     BadRequest,
@@ -34,19 +38,29 @@ _OUTAGE_S_MAX: Final = 60.0
 _REPORT_S_MAX: Final = 5.0
 
 
-async def list_members(kv: Client) -> wire.MemberList:
+async def list_members(kv: Client, leaving: Container[int] = ()) -> wire.MemberList:
     """Return one node's view of the members."""
-    return await call(kv, wire.LIST, None, wire.MemberList)
+    return await call(kv, wire.LIST, None, wire.MemberList, ask_last=leaving)
 
 
-async def fetch_map(kv: Client) -> ClusterMap:
+async def fetch_map(kv: Client, leaving: Container[int] = ()) -> ClusterMap:
     """Return one node's cluster map."""
-    return ClusterMap.decode(await call(kv, "map", None, bytes))
+    return ClusterMap.decode(await call(kv, "map", None, bytes, ask_last=leaving))
+
+
+def excluded_by(change: wire.Change) -> Container[int]:
+    """Return the ids that a change rules out as members."""
+    if isinstance(change, wire.ApplyFile):
+        return set(range(1, NODE_ID_MAX + 1)) - {node.id for node in change.nodes}
+    if isinstance(change, wire.Replace):
+        return (change.node,)
+    return change.nodes if isinstance(change, wire.Remove) else ()
 
 
 async def request_join(kv: Client, request: wire.JoinRequest) -> wire.JoinReply:
     """Ask once for a waiting node to be admitted."""
-    return await call(kv, wire.JOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
+    leaving = (request.replaces,) if request.replaces else ()
+    return await call(kv, wire.JOIN, request, wire.JoinReply, ask_last=leaving, timeout=_CHANGE_TIMEOUT_S)
 
 
 async def resume_join(kv: Client, candidate: wire.Candidate) -> wire.JoinReply:
@@ -97,6 +111,12 @@ async def begin_change(
         await _require_upgrade(kv, wire.ROUTING_IS_OFF)
     elif isinstance(change, wire.ApplyFile):
         await _require_upgrade(kv, wire.APPLY_IS_OFF)
+    return await _request_change(kv, change, dry_run, on_busy, excluded_by(change))
+
+
+async def _request_change(
+    kv: Client, change: wire.Change, dry_run: bool, on_busy: Callable[[str], None], leaving: Container[int]
+) -> wire.ChangeReply:
     request = wire.ChangeRequest(change, dry_run)
     # Replacing a lost joiner first aborts its move. A repeat would find the joiner gone, and report success.
     repeats_unknown = not isinstance(change, wire.Replace)
@@ -106,7 +126,13 @@ async def begin_change(
     while True:
         try:
             reply = await call(
-                kv, wire.CHANGE, request, wire.ChangeReply, timeout=_CHANGE_TIMEOUT_S, repeats_unknown=repeats_unknown
+                kv,
+                wire.CHANGE,
+                request,
+                wire.ChangeReply,
+                ask_last=leaving,
+                timeout=_CHANGE_TIMEOUT_S,
+                repeats_unknown=repeats_unknown,
             )
         except PaxosKVError as error:
             if dry_run or not (error.retryable or is_in_doubt):
@@ -131,7 +157,10 @@ async def _require_upgrade(kv: Client, refusal: str) -> None:
 
 
 async def wait_for_move(
-    kv: Client, epoch: int, on_progress: Callable[[wire.MemberList], None] = lambda _: None
+    kv: Client,
+    epoch: int,
+    on_progress: Callable[[wire.MemberList], None] = lambda _: None,
+    leaving: Container[int] = (),
 ) -> wire.MemberList:
     """Return the members once the move of this map epoch, if it has one, has finished or was aborted."""
 
@@ -140,7 +169,7 @@ async def wait_for_move(
             on_progress(members)
         return members.epoch > epoch or (members.epoch == epoch and not members.moving)
 
-    return await _poll(lambda: list_members(kv), has_ended)
+    return await _poll(lambda: list_members(kv, leaving), has_ended)
 
 
 async def _poll(fetch: Callable[[], Awaitable[T]], is_done: Callable[[T], bool]) -> T:
@@ -170,7 +199,8 @@ async def finish_change(
 
     Raises Unavailable if the change was aborted or undone, and OutcomeUnknown if its move has left a replica behind.
     """
-    members = await wait_for_move(kv, plan.epoch, on_progress)
+    leaving = excluded_by(change)
+    members = await wait_for_move(kv, plan.epoch, on_progress, leaving)
     if not is_applied(change, plan, members):
         raise Unavailable("the move was aborted, or another change took its place; see `paxoskv member list`")
     if isinstance(change, wire.SetRouting):
@@ -188,7 +218,7 @@ async def finish_change(
         return found.epoch >= epoch and (not behind or now() > deadline)
 
     if _left_behind(plan, members):
-        members = await _poll(lambda: list_members(kv), is_settled)
+        members = await _poll(lambda: list_members(kv, leaving), is_settled)
     if behind := _left_behind(plan, members):
         nodes = [f"node {member.id} {'is still syncing' if member.up else 'is unreachable'}" for member in behind]
         raise OutcomeUnknown(
@@ -219,19 +249,19 @@ async def abort_move(
     joint = await fetch_map(kv)
     if joint.move is None and not dry_run:
         joint = await _map_since(kv, (await begin_change(kv, wire.Abort(joint.epoch), on_busy=on_busy)).epoch)
-    epoch = joint.epoch
+    epoch, leaving = joint.epoch, joint.move.joining if joint.move else ()
     if joint.move is not None:
-        reply = await begin_change(kv, wire.Abort(joint.epoch), dry_run, on_busy)
+        reply = await _request_change(kv, wire.Abort(joint.epoch), dry_run, on_busy, leaving)
         if not dry_run:
-            after = await _map_since(kv, max(reply.epoch, joint.epoch + 1))
+            after = await _map_since(kv, max(reply.epoch, joint.epoch + 1), leaving)
             if _old_replicas(after) != _old_replicas(joint):
                 raise Unavailable("the move finished before it could be aborted")
             epoch = after.epoch
-    return joint.move is not None, await _poll(lambda: list_members(kv), lambda found: found.epoch >= epoch)
+    return joint.move is not None, await _poll(lambda: list_members(kv, leaving), lambda found: found.epoch >= epoch)
 
 
-async def _map_since(kv: Client, epoch: int) -> ClusterMap:
-    return await _poll(lambda: fetch_map(kv), lambda found: found.epoch >= epoch)
+async def _map_since(kv: Client, epoch: int, leaving: Container[int] = ()) -> ClusterMap:
+    return await _poll(lambda: fetch_map(kv, leaving), lambda found: found.epoch >= epoch)
 
 
 def _old_replicas(cluster_map: ClusterMap) -> list[tuple[int, ...]]:

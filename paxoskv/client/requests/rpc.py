@@ -31,18 +31,20 @@ async def call(
     result_type: type[ResultT],
     *,
     node: int | None = None,
+    ask_last: Container[int] = (),
     timeout: float | None = None,
     is_write: bool = False,
     repeats_unknown: bool = True,
 ) -> ResultT:
     """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release.
 
+    The nodes in `ask_last` get the call only if no other responsive node takes it.
     With `is_write`, every failure after an attempt that may have taken effect raises OutcomeUnknown.
     Without `repeats_unknown`, a node that answers with OutcomeUnknown ends the call.
     """
     in_doubt: list[Link] = []
     try:
-        return await _repeat(kv, name, request, result_type, node, timeout, repeats_unknown, in_doubt)
+        return await _repeat(kv, name, request, result_type, node, ask_last, timeout, repeats_unknown, in_doubt)
     except PaxosKVError as error:
         if is_write and in_doubt and error.definite:
             raise OutcomeUnknown(f"the change sent to {in_doubt[0].address} may have taken effect ({error})") from None
@@ -55,6 +57,7 @@ async def _repeat(
     request: object,
     result_type: type[ResultT],
     node: int | None,
+    ask_last: Container[int],
     timeout: float | None,
     repeats_unknown: bool,
     in_doubt: list[Link],
@@ -66,6 +69,10 @@ async def _repeat(
     failure: PaxosKVError | None = None
 
     def pick(tried: Container[Link]) -> Link | None:
+        if ask_last and node is None:
+            passed_over = [each for each in router.links if each in tried or each.node in ask_last or not each.usable]
+            if (other := router.pick(b"", passed_over, True)) is not None:
+                return other
         link = router.pick(b"", tried, True) if node is None else router.link_to(node)
         return None if link is None or link in tried or link.state(True) is State.DOWN else link
 

@@ -187,7 +187,19 @@ class Members:
         for node in file.nodes:
             if node.id in disks and node.id not in self._context.cluster_map.ids:
                 await standby.probe(self._context, standby.parse_address(node.peer), node.id)
-        return lambda current: move_plan.from_file(current, file, disks, listed)
+
+        def plan(current: ClusterMap) -> Target | None:
+            try:
+                return move_plan.from_file(current, file, disks, listed)
+            except Busy:
+                if self._context.id in [node.id for node in file.nodes]:
+                    raise
+                raise Busy(
+                    f"the file omits node {self._context.id}, which therefore does not hear from the new nodes; at "
+                    "least one member must stay, and be reachable through --endpoints"
+                ) from None
+
+        return plan
 
     def lacks_quorum(self, planner: Planner) -> bool:
         """Whether a change needs a member that is unreachable. Raises BadRequest and Busy."""

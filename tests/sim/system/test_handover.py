@@ -431,3 +431,14 @@ MUTANTS = {
 def test_a_mutant_is_caught(mutant):
     with planted(mutant), pytest.raises(AssertionError, match=r"the move has finished|have no leader|OutcomeUnknown"):
         MUTANTS[mutant]()
+
+
+def test_an_abort_does_not_depend_on_a_joiner_that_only_clients_reach():
+    async def script(stage, kv):
+        successor = await begin_replacement(stage, kv, old=1)
+        with stage.cut_link(1, successor.host):
+            await asyncio.sleep(5)
+            was_moving, found = await asyncio.wait_for(members.abort_move(kv), 20)
+        assert (was_moving, [each.id for each in found.members]) == (True, [1])
+
+    run(script, nodes=1)

@@ -11,6 +11,7 @@ from paxoskv.client.admin import members
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.server import config
 from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.wire.members import Remove, Replace
 from sim.system.changes import KEPT, apply, edit_settings, read_kept, settled, write_kept
 from sim.system.scripted import run
 
@@ -48,7 +49,7 @@ async def three_zones(stage):
 
 @contextlib.asynccontextmanager
 async def counting(stage, kv):
-    """Increment counters in every row meanwhile. Yields the calls' durations."""
+    """Increment counters in every shard meanwhile. Yields the calls' durations."""
     counts, durations, done = Counter(), [], asyncio.Event()
 
     async def count(key):
@@ -147,3 +148,88 @@ def test_a_file_is_applied_without_a_restart_and_an_outdated_one_is_refused(mode
             assert await read_kept(kv) == KEPT
 
     run(script, mode)
+
+
+@pytest.mark.parametrize("state", ["running", "cut off", "lost", "reused"])
+@pytest.mark.parametrize("host", "abc")
+@pytest.mark.parametrize(("mode", "layout"), [("paxos", "abc"), ("raft", "abc"), ("paxos", "aabbcc")])
+def test_any_host_is_replaced(mode, layout, host, state):
+    """A host that is cut off from its peers still answers the command. A reused one keeps its addresses."""
+    founders = dict(enumerate(layout, 1))
+    old = [node for node in founders if founders[node] == host]
+    staying = {node: zone for node, zone in founders.items() if zone != host}
+    new = dict.fromkeys(range(len(layout) + 1, len(layout) + 1 + len(old)), host if state == "reused" else "d")
+
+    async def script(stage, _):
+        file_of(stage, founders, 1)
+        await stage.start(*founders)
+        await asyncio.sleep(2)
+        await stage.remote(write_kept)
+        for node in old:
+            if state in ("lost", "reused"):
+                stage.cluster.lose(stage.server(node), cuts_power=state == "lost")
+            stage.cluster.add_server(stage.host(node) if state == "reused" else None)
+        change = file_of(stage, staying | new, 2).as_change()
+        with isolated(stage, old if state == "cut off" else ()):
+            for node in new:
+                stage.server(node).start()
+            await asyncio.sleep(3)
+            found = await stage.remote(lambda kv: apply(kv, change))
+        assert (found.epoch, [each.id for each in found.members]) == (2, [*staying, *new])
+        await stage.until(lambda: not any(stage.server(node).is_running for node in old))
+        with stage.killed(*list(staying)[: len(old)]):
+            assert await stage.remote(read_kept) == KEPT
+
+    run(script, mode, nodes=len(layout), replicas=3 if len(layout) > 3 else 0, is_formed=False)
+
+
+@contextlib.contextmanager
+def isolated(stage, nodes):
+    """Cut these nodes off from all others, but not from the clients."""
+    with contextlib.ExitStack() as cuts:
+        for node in nodes:
+            for other in range(1, len(stage.cluster.servers) + 1):
+                if other not in nodes:
+                    cuts.enter_context(stage.cut_link(node, other))
+        yield
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_node_that_only_clients_reach_is_removed(mode, node):
+    async def script(stage, _):
+        with isolated(stage, [node]):
+            await asyncio.sleep(3)
+            found = await stage.remote(lambda kv: apply(kv, Remove((node,))))
+        assert {each.id for each in found.members} == {1, 2, 3} - {node}
+
+    run(script, mode)
+
+
+def test_a_leaving_node_suffices_as_the_endpoint_only_if_the_others_can_be_discovered():
+    async def script(stage, _):
+        stage.cluster.add_server()
+        change = file_of(stage, dict.fromkeys((2, 3, 4), ""), 2).as_change()
+        stage.server(4).start()
+        async with stage.through(1) as kv:
+            with pytest.raises(Unavailable, match=r"omits node 1.*--endpoints"):
+                await members.begin_change(kv, change, dry_run=True)
+        stage.cluster.first_endpoints = [stage.server(1).client_address]
+        assert (await stage.remote(lambda kv: apply(kv, change))).epoch == 2
+
+    run(script)
+
+
+@pytest.mark.parametrize("standby", [False, True])
+def test_a_node_that_only_clients_reach_is_replaced_by_a_joiner(standby):
+    async def script(stage, kv):
+        with isolated(stage, [1]):
+            await asyncio.sleep(3)
+            joiner = stage.cluster.add_joiner(standby=standby, replaces=0 if standby else 1)
+            await asyncio.sleep(1)
+            if standby:
+                await members.begin_change(kv, Replace(1, joiner.peer_address))
+            await stage.until(lambda: 4 in stage.cluster.map.ids)
+        await settled(kv, 2, 3, 4)
+
+    run(script)
