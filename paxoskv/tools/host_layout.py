@@ -6,6 +6,7 @@ Every ValueError raised here is a message for the operator.
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap, Member
+from paxoskv.core.slots import SLOTS
 from paxoskv.server.modes import MODES
 from paxoskv.wire.members import is_zone
 
@@ -158,6 +160,14 @@ def replace_host(tables: Sequence[Table], host: str, successor: str, zone: str, 
     return [*[table for table in tables if table not in old], *_with_new_ids(new, last_id)]
 
 
+def fullest_share(tables: Sequence[Table], cluster_map: ClusterMap) -> float:
+    """Return the largest fraction of the keys that one host stores, after the map's move if it has one."""
+    shares: dict[str, float] = defaultdict(float)
+    for table in tables:
+        shares[host_of(table)] += cluster_map.share(table["id"]) / SLOTS
+    return max(shares.values())
+
+
 def _nodes_on(tables: Sequence[Table], host: str) -> list[Table]:
     found = [table for table in tables if host_of(table) == host]
     if not found:
@@ -187,7 +197,7 @@ def _moved(table: Table, host: str, zone: str) -> Table:
         elif address and not (name.startswith("listen_") and address.host in _LOCAL_HOSTS):
             raise ValueError(
                 f"node {table['id']} has a second address, {address}, whose counterpart on {host} is unknown; edit the "
-                "file by hand, as described in docs/guides/scale.md"
+                "file by hand, as described in docs/reference/replacement.md"
             )
     return moved
 

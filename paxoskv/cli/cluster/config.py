@@ -25,6 +25,8 @@ from paxoskv.core.cluster.membership import named
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError, Unavailable
 from paxoskv.server.config import ClusterConfig, from_document, load
+from paxoskv.server.membership.move_plan import describe_id_shortage
+from paxoskv.server.monitoring.findings import name_nodes
 from paxoskv.storage.directory import datafile
 from paxoskv.tools import host_layout
 from paxoskv.tools.drop_in import BASE_PORT, STATE_DIRECTORY, drop_in_for, is_hidden_by_units
@@ -240,14 +242,46 @@ async def _fetch_stable_map(endpoints: str, timeout: float, file: ClusterConfig)
     return current
 
 
+async def _find_down(endpoints: str, timeout: float, leaving: set[int]) -> list[int]:
+    """Return the members that stay and are unreachable."""
+    async with connect(endpoints, timeout=timeout) as kv:
+        found = await members.list_members(kv, leaving)
+    return [each.id for each in found.members if not each.up and each.id not in leaving]
+
+
+def _warn_about_move(file: ClusterConfig, current: ClusterMap, down: list[int]) -> None:
+    """Warn of what would make applying the edited file risky or pointless."""
+    joint, tables = current.begin_move(file.as_change().nodes, current.replicas), file.document["nodes"]
+    if down:
+        hosts = ", ".join(sorted({file.node(node).peer.host for node in down}))
+        warn(
+            f"the cluster cannot reach {name_nodes(down)} on {hosts}, so stopping another host may make keys "
+            "unavailable; restore or replace what is down first"
+        )
+    if shortage := describe_id_shortage(joint):
+        warn(shortage)
+    before, after = (host_layout.fullest_share(tables, each) for each in (current, joint))
+    if len(tables) > len(current.members) and after >= before:
+        if current.replicas:
+            remedy = f"add hosts until the nodes are a multiple of {current.replicas}, spread evenly over the zones"
+        elif file.mode == "paxos":
+            remedy = "to shard the keys, run `paxoskv member set-replicas 3` after applying the file"
+        else:
+            remedy = "Raft mode does not shard the keys"
+        warn(f"this adds no capacity, because the fullest host would still store {after:.0%} of the keys; {remedy}")
+
+
 def _edit(
     path: Path, endpoints: str, timeout: float, as_json: bool, change: Callable[[Sequence[Table], int], list[Table]]
 ) -> None:
     file = load(path)
-    current = run_until_sigterm(_fetch_stable_map(endpoints_or_listed(endpoints, file), timeout, file))
+    endpoints = endpoints_or_listed(endpoints, file)
+    current = run_until_sigterm(_fetch_stable_map(endpoints, timeout, file))
     with _explained():
         before: list[Table] = sorted(file.document["nodes"], key=lambda table: table["id"])
         tables = change(host_layout.follow_members(before, current, file.epoch > current.config_epoch), current.last_id)
+        leaving = set(current.ids) - {table["id"] for table in tables}
+        down = run_until_sigterm(_find_down(endpoints, timeout, leaving))
         document = tomlkit.parse(path.read_text(encoding="utf-8-sig").rstrip() + "\n")
         # Repeating the command must not raise the epoch again, because the new nodes may already run with it.
         if tables != before or file.epoch <= current.config_epoch or file.replicas != current.replicas:
@@ -265,6 +299,7 @@ def _edit(
     for node in [written.node(number) for number in current.ids if number in written.nodes]:
         if node.tls_setting and (old := listed.get(node.peer)) and old.text != node.tls_setting.text:
             warn(f"node {node.id} now uses {node.tls_setting.text}; copy that to its host together with the file")
+    _warn_about_move(written, current, down)
     _report(written, [node for node in written.nodes if node > current.last_id], as_json)
     if not as_json:
         certificates = f"run `paxoskv certs --config {path}`, " if "tls_dir" in tables[-1] else ""

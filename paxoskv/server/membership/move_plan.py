@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.layout import Nodes
-from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap, Member
 from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, Unavailable
@@ -280,4 +280,17 @@ def warnings(cluster_map: ClusterMap) -> tuple[str, ...]:
         found.append(f"there are too few members for {replicas} replicas")
     if zones := cluster_map.shared_zones():
         found.append(f"some keys have several replicas in one zone ({', '.join(zones)})")
+    if shortage := describe_id_shortage(cluster_map):
+        found.append(shortage)
     return tuple(found)
+
+
+def describe_id_shortage(cluster_map: ClusterMap) -> str:
+    """Return a warning, or "" if enough node ids remain to replace every member after the current move."""
+    unused, members = NODE_ID_MAX - cluster_map.last_id, len(staying(cluster_map))
+    if unused >= members:
+        return ""
+    return (
+        f"this leaves {unused} of {NODE_ID_MAX} node ids, too few to replace all {members} members; ids are never "
+        "reused, so plan to restore a backup into a new cluster"
+    )

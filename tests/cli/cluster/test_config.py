@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import socket
+from unittest.mock import AsyncMock
 
 import click
 import pytest
@@ -11,6 +12,7 @@ from click.testing import CliRunner
 from harness.deployment import Hosts
 from harness.monitoring import fetch
 from harness.waiting import eventually
+from msgspec.structs import replace
 
 from paxoskv.cli import main
 from paxoskv.cli.cluster.selection import select_members
@@ -89,6 +91,35 @@ nodes = [
 ]"""
 
 
+def pretend_running(monkeypatch, file, **fields):
+    current = replace(ClusterMap.initial(file.as_change().nodes, file.replicas, config_epoch=1), **fields)
+    monkeypatch.setattr("paxoskv.cli.cluster.config._fetch_stable_map", AsyncMock(return_value=current))
+    monkeypatch.setattr("paxoskv.cli.cluster.config._find_down", AsyncMock(return_value=[]))
+
+
+@pytest.mark.parametrize(
+    ("options", "last_id", "edit", "warning"),
+    [
+        ("", 3, "add-host d", "100% of the keys.*set-replicas"),
+        ("--mode raft", 3, "add-host d", "100% of the keys.*Raft"),
+        ("--replicas 3", 3, "add-host d", "100% of the keys.*multiple of 3"),
+        ("--replicas 3", 3, "add-host d e f", None),
+        ("--nodes-per-host 3", 9, "add-host d", None),
+        ("--replicas 3", 247, "add-host d e f", "5 of 255 node ids"),
+        ("", 251, "replace-host a", None),
+        ("", 252, "replace-host a", "2 of 255 node ids"),
+    ],
+)
+def test_an_edit_warns_if_it_adds_no_capacity_or_leaves_few_ids(
+    create, tmp_path, monkeypatch, options, last_id, edit, warning
+):
+    create("a,b,c", *options.split())
+    pretend_running(monkeypatch, config.load(tmp_path / "cluster.toml"), last_id=last_id)
+    result = CliRunner().invoke(main, ["config", *edit.split(), "--config", "cluster.toml", "--json"])
+    assert json.loads(result.stdout)["epoch"] == 2
+    assert re.search(warning, result.stderr) if warning else not result.stderr
+
+
 @pytest.mark.parametrize("text", [TABLES, INLINE], ids=["tables", "inline"])
 @pytest.mark.parametrize(
     ("edit", "nodes"), [("replace-host a --with c", {3: "c", 2: "b"}), ("add-host c", {1: "a", 2: "b", 3: "c"})]
@@ -97,11 +128,7 @@ def test_an_edit_keeps_the_order_the_comments_and_other_settings(tmp_path, monke
     path = tmp_path / "cluster.toml"
     path.write_text(text)
     before = config.load(path)
-
-    async def fetch_map(*_):
-        return ClusterMap.initial(before.as_change().nodes, config_epoch=1)
-
-    monkeypatch.setattr("paxoskv.cli.cluster.config._fetch_stable_map", fetch_map)
+    pretend_running(monkeypatch, before)
     for _ in range(2):
         result = CliRunner().invoke(main, ["config", *edit.split(), "--config", str(path)])
         assert result.exit_code == 0, result.output
@@ -109,7 +136,7 @@ def test_an_edit_keeps_the_order_the_comments_and_other_settings(tmp_path, monke
         assert [(node.id, node.peer.host) for node in after.nodes.values()] == list(nodes.items())
         assert (after.epoch, after.limits) == (2, before.limits)
         assert re.findall("#.*", path.read_text()) == re.findall("#.*", text)
-        assert not result.stderr
+        assert all("adds no capacity" in line for line in result.stderr.splitlines())
     other = CliRunner().invoke(main, ["config", "replace-host", "b", "--config", str(path)])
     assert "dropped the nodes 3 of an earlier edit" in other.stderr
     assert "dropped the nodes 3" in CliRunner().invoke(main, ["config", *edit.split(), "--config", str(path)]).stderr
@@ -158,6 +185,10 @@ def test_a_host_of_a_secure_cluster_is_replaced(tmp_path):
         assert "not safe to stop nodes 3 and 4" in hosts.run(f"paxoskv health --without 127.0.0.2 {endpoint}", code=1)
         tables = hosts.run(f"paxoskv status {endpoint}").split("zone 127.0.0.")[1:4]
         assert [(each[0], each.count(" NO ")) for each in tables] == [("1", 0), ("2", 0), ("3", 2)]
+
+        trial = "cp cluster.toml trial.toml; paxoskv config replace-host --config trial.toml 2>&1"
+        assert "cannot reach nodes 5 and 6 on 127.0.0.3" in hosts.run(f"{trial} 127.0.0.1")
+        assert "cannot reach" not in hosts.run(f"{trial} 127.0.0.3")
 
         edit = "paxoskv config replace-host --config cluster.toml 127.0.0.3 --with 127.0.0.4 --json"
         assert hosts.run(edit) == hosts.run(edit)

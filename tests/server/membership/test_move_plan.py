@@ -141,3 +141,9 @@ def test_an_undecided_abort_names_the_nodes_that_it_needs():
     move_plan.check_abort_quorum(joint, (1, 2))
     assert "unreachable nodes (3, 4)" in move_plan.explain_late_abort(joint, (1, 2))
     assert not move_plan.explain_late_abort(joint, (1, 2, 3))
+
+
+@pytest.mark.parametrize(("successor", "warns"), [(252, False), (253, True)])
+def test_a_move_warns_if_it_leaves_fewer_ids_than_members(successor, warns):
+    joint = ClusterMap.of([1, 2, 3]).begin_move(map(Member, (1, 2, successor)), 0)
+    assert any("node ids" in each for each in move_plan.warnings(joint)) == warns
