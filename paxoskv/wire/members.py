@@ -19,8 +19,9 @@ ROUTING_IS_OFF: Final = (
     f"the routing cannot be set until the feature {features.TAKE_OVER} is on; upgrade all nodes, and start them all"
 )
 APPLY_IS_OFF: Final = (
-    f"a file cannot be applied until the feature {features.TAKE_OVER} is on; upgrade all nodes and start them all, or "
-    "restart one member with the file"
+    f"a file cannot be applied until the feature {features.TAKE_OVER} is on; upgrade all nodes and start them all. "
+    "If a node is lost, start its successor with `paxoskv serve --join ADDRESS --replace ID` instead "
+    "(docs/reference/replacement.md)"
 )
 
 _ZONE: Final = r"\A[\w.:/-]{0,64}\Z"
