@@ -134,8 +134,8 @@ def install(hosts, lines, *machines):
 @follows(
     configure=("deploy", r"^paxoskv config "),
     install=INSTALL,
-    put_aside=("scale", r"^(systemctl stop|mv) "),
-    replace=("scale", r"^printf .*REPLACE"),
+    put_aside=("replacement", r"^(systemctl stop|mv) "),
+    replace=("replacement", r"^(printf|systemctl restart) "),
     restart=("scale", r"^systemctl restart "),
     add=("scale", r"^printf .*ADVERTISE"),
     tidy=("scale", r"^sed "),
@@ -161,7 +161,7 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     # As on a new machine, the service first runs with an empty directory under the old id.
     on_machine(hosts, 2, steps.restart[:1])
     eventually(hosts.path(2, "/var/lib/paxoskv/data/node.json").exists)
-    on_machine(hosts, 2, steps.replace + steps.restart[:1])
+    on_machine(hosts, 2, steps.replace)
     settle(hosts, 1, 2, 4, 5)
 
     assert "--join is ignored" not in capfd.readouterr().err
@@ -189,8 +189,8 @@ def test_systemd_machines_are_added_replaced_and_removed(steps, hosts, capfd):
     join=("scale", r"^paxoskv serve --join .*--zone"),
     serve_again=("scale", r"^paxoskv serve --data "),
     set_id=("scale", r"^echo PAXOSKV_NODE="),
-    replace=("scale", r"^paxoskv serve --join .*--replace"),
-    admit=("scale", r"^paxoskv member replace "),
+    replace=("replacement", r"^paxoskv serve --join .*--replace"),
+    admit=("replacement", r"^paxoskv member replace "),
     restart=("scale", r"^systemctl restart "),
 )
 @pytest.mark.parametrize("standby", [False, True])
@@ -250,11 +250,14 @@ def test_pods_are_replaced_added_and_removed(steps, hosts):
     assert read_keys(hosts) == expected
 
 
-@follows(compose=("deploy", r"^docker compose "))
+@follows(compose=("deploy", r"^docker compose "), replace=("scale", r"^docker "))
 def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
     for line in steps.compose:
         run_compose(hosts, line)
     settle(hosts, 1, 2, 3)
+    for line in steps.replace:
+        run_compose(hosts, line)
+    settle(hosts, 1, 2, 4)
     wait_for_success(hosts, image_command("HEALTHCHECK"), IMAGE_VARIABLES)
     hosts.stop(1, 2)
     hosts.run(image_command("HEALTHCHECK"), variables=IMAGE_VARIABLES, code=1)
@@ -262,7 +265,7 @@ def test_compose_services_are_healthy_only_with_a_quorum(steps, hosts):
 
 @follows(
     serve=("monitor", r"^paxoskv serve "),
-    rejoin=("scale", r"^paxoskv serve --config "),
+    rejoin=("replacement", r"^paxoskv serve --config "),
     backup=("backup", r"^paxoskv (backup |compact|restore .*--dry-run)"),
     restore=("backup", r"^paxoskv restore [\w.]+$"),
     start_over=("backup", r"^paxoskv (restore --abandon|delete )"),

@@ -73,7 +73,7 @@ def test_every_example_is_run_or_exempt():
     claims = [claim for source in filter(imports_example, sources) for claim in find_claims(source)]
     single = {(page, example(page, excerpt)) for page, excerpt, *_ in claims + EXEMPT}
     in_full = {(page, language) for page, languages, _ in RUN_IN_FULL for language in languages.split()}
-    in_full |= {(f"docs/guides/{guide}.md", "sh") for guide in GUIDES}  # test_guides.py checks them line by line.
+    in_full |= {(page, "sh") for page in GUIDES.values()}  # test_guides.py checks them line by line.
     missing = [
         f"{page}:{block.line}"
         for page in PAGES

@@ -233,14 +233,22 @@ def run_compose(hosts, line):
     """Run a `docker compose` command."""
     services = COMPOSE["services"]
     match shlex.split(line.removeprefix("docker compose -f deploy/compose.yaml ")):
-        case ["up", "--build", "--wait"]:
+        case ["up", "--build", "--wait"] | ["up", "--wait"]:
             for host, service in enumerate(services.values()):
+                if host in hosts.processes:
+                    continue
                 [config] = service["configs"]
                 source = DEPLOY / COMPOSE["configs"][config["source"]]["file"]
                 hosts.write(host, config["target"], source.read_text())
                 command = f"{image_command('ENTRYPOINT')} {image_command('CMD')}"
                 hosts.start(host, command, IMAGE_VARIABLES | service["environment"])
             hosts.wait_ready()
+        case ["rm", "--stop", "--force", name]:
+            hosts.stop(list(services).index(name))
+        case ["docker", "volume", "rm", name]:
+            mounts = [f"{COMPOSE['name']}_{service['volumes'][0]}".split(":") for service in services.values()]
+            host = [volume for volume, _ in mounts].index(name)
+            shutil.rmtree(hosts.path(host, mounts[host][1]))
         case ["exec", name, *command]:
             hosts.run(shlex.join(command), list(services).index(name), IMAGE_VARIABLES | services[name]["environment"])
         case _:

@@ -6,7 +6,10 @@ from typing import NamedTuple
 from harness.examples import commands
 from harness.manual import parse_blocks, read_page
 
-GUIDES = ("deploy", "scale", "recover", "backup", "upgrade", "monitor", "secure")
+GUIDES = {
+    name: f"docs/guides/{name}.md" for name in ("deploy", "scale", "recover", "backup", "upgrade", "monitor", "secure")
+}
+GUIDES["replacement"] = "docs/reference/replacement.md"
 
 
 class Command(NamedTuple):
@@ -20,8 +23,8 @@ class Command(NamedTuple):
 
 COMMANDS = [
     Command(guide, text, block.language == "console")
-    for guide in GUIDES
-    for block in parse_blocks(read_page(f"docs/guides/{guide}.md"))
+    for guide, page in GUIDES.items()
+    for block in parse_blocks(read_page(page))
     if block.language in ("sh", "console")
     for text in commands(block.text)
 ]

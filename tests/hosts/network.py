@@ -12,6 +12,8 @@ import shutil
 import subprocess
 import sys
 
+from harness.manual import REPOSITORY
+
 _PACKAGES = {"ip": "iproute2", "tc": "iproute2", "ss": "iproute2", "nft": "nftables"}
 _PACKAGES |= dict.fromkeys(("unshare", "nsenter", "setpriv"), "util-linux")
 _DIES_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
@@ -41,9 +43,8 @@ class Host:
 
     def __init__(self, name, directory, cleanup):
         self.name, self.directory, self.address = name, directory, None
-        self.environment = {
-            key: value for key, value in os.environ.items() if not key.startswith(("PAXOSKV_", "PYTHONPATH"))
-        }
+        self.environment = {key: value for key, value in os.environ.items() if not key.startswith("PAXOSKV_")}
+        self.environment["PYTHONPATH"] = str(REPOSITORY)
         self._cleanup = cleanup
         directory.mkdir()
         holder = self._start(

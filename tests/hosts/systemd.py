@@ -1,10 +1,12 @@
-"""A stand-in for systemd on one host, which runs the instances of deploy/paxoskv@.service."""
+"""A stand-in for systemd on one host, which runs the units in deploy/."""
 
 import re
 import shutil
 
 from harness.deployment import BIN, DEPLOY
 from hosts.network import COMMAND_S_MAX
+
+_TARGET = "paxoskv.target"
 
 
 class Systemd:
@@ -23,38 +25,57 @@ class Systemd:
         """Run a line of the guide."""
         for command in self._localize(line).split(" && "):
             match command.split():
-                case ["systemctl", "enable", "--now", "paxoskv.target", *instances]:
-                    self._enabled |= {name.removeprefix("paxoskv@") for name in instances}
-                    self._start_target()
-                case ["systemctl", "start", "paxoskv.target"]:
-                    self._start_target()
-                case ["systemctl", "stop", "paxoskv.target"]:
-                    assert "\nPartOf=paxoskv.target\n" in self._template()
-                    for process in self.processes.values():
-                        process.terminate()
-                    assert set(self.exit_codes()) <= {0}
+                case ["systemctl", "enable", "--now", *units]:
+                    self._enabled.update(units)
+                    self._start(units)
+                case ["systemctl", "enable", *units]:
+                    self._enabled.update(units)
+                case ["systemctl", "start", *units]:
+                    self._start(units)
+                case ["systemctl", "disable", "--now", *units]:
+                    self._enabled.difference_update(units)
+                    self._stop(units)
+                case ["systemctl", "stop", *units]:
+                    self._stop(units)
                 case words:
                     assert words[0] != "systemctl", f"{command} has no stand-in"
                     self.host.check(*words)
 
     def exit_codes(self):
         """Wait for all nodes to exit."""
-        return [self.processes.pop(port).wait(COMMAND_S_MAX) for port in list(self.processes)]
+        return [self.processes.pop(name).wait(COMMAND_S_MAX) for name in list(self.processes)]
 
     def _localize(self, text):
         return text.replace("/etc/", f"{self.host.directory}/etc/").replace("/opt/paxoskv/bin", str(BIN))
 
-    def _template(self):
-        return self._localize((self.host.directory / "etc/systemd/system/paxoskv@.service").read_text())
+    def _read_unit(self, service):
+        name, at, port = service.partition("@")
+        text = (self.host.directory / f"etc/systemd/system/{name}{at}.service").read_text()
+        return self._localize(text).replace("%H", self.host.name).replace("%i", port)
 
-    def _start_target(self):
-        assert "\nWantedBy=paxoskv.target\n" in self._template()
-        for port in sorted(self._enabled - self.processes.keys()):
-            unit = self._template().replace("%H", self.host.name).replace("%i", port)
+    def _services(self, units, relation):
+        """Return the services among the units, and the enabled ones that have this relation to a target among them."""
+        services = set(units) - {_TARGET}
+        if _TARGET in units:
+            services |= {
+                each for each in self._enabled - {_TARGET} if f"\n{relation}={_TARGET}\n" in self._read_unit(each)
+            }
+        assert services
+        return services
+
+    def _stop(self, units):
+        processes = [self.processes.pop(each) for each in self._services(units, "PartOf") & self.processes.keys()]
+        for process in processes:
+            process.terminate()
+        assert {process.wait(COMMAND_S_MAX) for process in processes} <= {0}
+
+    def _start(self, units):
+        for service in sorted(self._services(units, "WantedBy") - self.processes.keys()):
+            unit = self._read_unit(service)
             settings = re.findall(r"^Environment=(.*)", unit, re.MULTILINE)
             command = re.search("ExecStart=(.*)", unit)[1]
             for name, value in (setting.split("=") for setting in settings):
                 command = command.replace(f"${{{name}}}", value)
             (self.host.directory / "var" / re.search("StateDirectory=(.*)", unit)[1]).mkdir(exist_ok=True)
-            with (self.host.directory / f"{port}.log").open("a") as log:
-                self.processes[port] = self.host.start("env", *settings, *command.split(), stdout=log, stderr=log)
+            with (self.host.directory / f"{service}.log").open("a") as log:
+                self.processes[service] = self.host.start("env", *settings, *command.split(), stdout=log, stderr=log)

@@ -1,7 +1,8 @@
-"""Follows docs/guides/hosts.md on three hosts with three nodes each, under load."""
+"""Follows docs/guides/hosts.md on three hosts with one or three nodes each, under load."""
 
 import contextlib
 import json
+import re
 import shlex
 import shutil
 import subprocess
@@ -9,7 +10,7 @@ import sys
 
 import pytest
 from harness.examples import commands, is_shown, transcript
-from harness.manual import example
+from harness.manual import example, read_page
 from harness.waiting import eventually
 from hosts import clients
 from hosts.cluster import PAXOSKV
@@ -20,7 +21,11 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import preferred_nodes
 
 GUIDE = "docs/guides/hosts.md"
+DEPLOY_GUIDE = "docs/guides/deploy.md"
 NAMES = ("host-a", "host-b", "host-c")
+START_ONE = example(DEPLOY_GUIDE, "systemctl enable --now")
+START_THREE = example(GUIDE, "systemctl enable --now")
+[APPLY] = commands(example(GUIDE, "member apply --config cluster.toml\n"))
 # The largest bound in tests/sim/system/test_no_stall.py for a single key.
 NO_STALL_S = 0.25
 
@@ -28,24 +33,28 @@ NO_STALL_S = 0.25
 class Site:
     """The hosts, and the operator's machine, which also runs the load."""
 
-    def __init__(self, network):
+    def __init__(self, network, has_one_node=False, mode="paxos"):
+        self.has_one_node = has_one_node
         self.network, self.app = network, network.add_host("app")
         self.machines = {}
-        self.expect(example(GUIDE, "config create"))
+        if has_one_node:
+            self.check(f"paxoskv config create {' '.join(NAMES)} --mode {mode}")
+        else:
+            self.expect(example(GUIDE, "config create"))
         for name in NAMES:
             self.add_machine(name)
             self.install(name)
         export, status = commands(example(GUIDE, "paxoskv status"))
         self.app.environment.update([export.removeprefix("export ").split("=")])
         self.wait_until_safe("host-a")
-        assert all(f"zone {name}" in self.check(status) for name in NAMES)
+        assert has_one_node or all(f"zone {name}" in self.check(status) for name in NAMES)
 
     def add_machine(self, name):
         self.machines[name] = Systemd(self.network.add_host(name))
 
     def install(self, name):
         shutil.copy(self.app.directory / "cluster.toml", self.machines[name].host.directory)
-        self.on(name, example(GUIDE, "systemctl enable"))
+        self.on(name, START_ONE if self.has_one_node else START_THREE)
 
     def on(self, name, block):
         for line in commands(block):
@@ -71,9 +80,26 @@ class Site:
         after = self.map()
         assert after.epoch == before.epoch + 2
         hosts = {member.id: member.peer.partition(":")[0] for member in after.members}
-        assert all(len({hosts[node] for node in row}) == 3 for row in after.replica_sets())
-        assert sorted(hosts[node] for node in preferred_nodes(after).values()) == sorted(set(hosts.values()))
+        assert all(len({hosts[node] for node in shard}) == 3 for shard in after.replica_sets())
+        if not self.has_one_node:
+            assert sorted(hosts[node] for node in preferred_nodes(after).values()) == sorted(set(hosts.values()))
         return list(hosts)
+
+    def lose(self, name):
+        self.network.unplug(self.machines[name].host)
+        for process in self.machines[name].processes.values():
+            process.kill()
+
+    def replace(self, name, successor):
+        """Replace a host with a new machine. Return the members' ids."""
+        [edit] = commands(example(GUIDE, "config replace-host"))
+        assert "warning" not in self.check(edit.replace("host-c", f"{name} --with {successor}"))
+        self.add_machine(successor)
+        self.install(successor)
+        ids = self.change(APPLY)
+        variables = self.app.environment
+        variables["PAXOSKV_ENDPOINTS"] = variables["PAXOSKV_ENDPOINTS"].replace(name, successor)
+        return ids
 
     def map(self):
         return ClusterMap.decode(bytes.fromhex(self.app.check(sys.executable, "-P", clients.__file__, "print_map")))
@@ -102,11 +128,8 @@ def site(network):
 
 
 def test_a_host_is_lost_without_a_stall_and_is_replaced(site):
-    lost = site.machines["host-c"]
     with site.load() as slowest_call_s:
-        site.network.unplug(lost.host)
-        for process in lost.processes.values():
-            process.kill()
+        site.lose("host-c")
         # Nine seconds cover the time until peers and clients give up their connections.
         during_fault_s = max(slowest_call_s() for _ in range(3))
         print(f"slowest call while the host failed: {during_fault_s * 1000:.0f} ms")
@@ -116,12 +139,7 @@ def test_a_host_is_lost_without_a_stall_and_is_replaced(site):
         site.expect(example(GUIDE, "config replace-host"))
         site.add_machine("host-c")
         site.install("host-c")
-        assert site.change(*commands(example(GUIDE, "member apply --config cluster.toml\n"))) == [
-            *range(1, 7),
-            10,
-            11,
-            12,
-        ]
+        assert site.change(APPLY) == [*range(1, 7), 10, 11, 12]
 
         # The counts must now come from the new host too.
         site.wait_until_safe("host-a")
@@ -130,26 +148,71 @@ def test_a_host_is_lost_without_a_stall_and_is_replaced(site):
 
 
 def test_hosts_are_restarted_added_reused_and_removed(site):
-    [apply] = commands(example(GUIDE, "member apply --config cluster.toml\n"))
     with site.load():
         eventually(lambda: site.expect(example(GUIDE, "health --without")) or True, interval_s=1)
         site.on("host-a", example(GUIDE, "systemctl stop paxoskv.target\n"))
         assert not site.is_safe_to_stop("host-b")
-        site.on("host-a", example(GUIDE, "systemctl start"))
+        site.on("host-a", example(GUIDE, "systemctl start paxoskv.target\n"))
         site.wait_until_safe("host-b")
 
         site.check(*commands(example(GUIDE, "config add-host")))
         site.add_machine("host-d")
         site.install("host-d")
-        assert site.change(apply) == [*range(1, 13)]
+        assert site.change(APPLY) == [*range(1, 13)]
 
         site.check(*commands(example(GUIDE, "config replace-host")))
         site.on("host-c", example(GUIDE, "paxoskv.old"))
         site.install("host-c")
-        assert site.change(apply) == [*range(1, 7), *range(10, 16)]
+        assert site.change(APPLY) == [*range(1, 7), *range(10, 16)]
 
         [remove] = commands(example(GUIDE, "member remove host-d"))
         assert site.change(remove) == [*range(1, 7), 13, 14, 15]
         assert site.machines["host-d"].exit_codes() == [0, 0, 0]
         refused = site.app.run(*PAXOSKV, "member", "remove", "host-c")
         assert (refused.returncode, "several replicas of a key" in refused.stdout) == (2, True), refused.stdout
+
+
+def test_hosts_with_one_node_are_replaced_while_running_lost_and_reused(network, mode):
+    site = Site(network, has_one_node=True, mode=mode)
+    with site.load():
+        assert site.replace("host-a", "host-d") == [2, 3, 4]
+        assert site.machines["host-a"].exit_codes() == [0]
+
+        site.wait_until_safe("host-b")
+        site.lose("host-b")
+        assert site.replace("host-b", "host-e") == [3, 4, 5]
+
+        site.check(*commands(example(GUIDE, "config replace-host")))
+        site.wait_until_safe("host-c")
+        site.on("host-c", example(GUIDE, "paxoskv.old").replace("paxoskv.target", "paxoskv"))
+        site.install("host-c")
+        assert site.change(APPLY) == [4, 5, 6]
+
+
+def test_hosts_grow_from_one_node_to_three_and_the_first_is_replaced(network):
+    site = Site(network, has_one_node=True)
+    with site.load() as slowest_call_s:
+        for name in NAMES:
+            site.wait_until_safe(name)
+            site.on(name, example(GUIDE, "systemctl disable"))
+        site.wait_until_safe("host-a")
+
+        file = site.app.directory / "cluster.toml"
+        text = file.read_text().replace("epoch = 1\n", example(GUIDE, "epoch = 2"))
+        for node, (name, digit) in enumerate([(name, digit) for name in NAMES for digit in "23"], 4):
+            entry = example(GUIDE, "[[nodes]]").replace("id = 4", f"id = {node}").replace("host-a", name)
+            text += "\n" + re.sub(r"(?<=7[456]0)2", digit, entry)
+        file.write_text(text)
+        site.has_one_node = False
+        for name in NAMES:
+            site.install(name)
+        assert f"`{APPLY}`" in read_page(GUIDE).partition("## Add nodes to each host")[2]
+        assert site.change(APPLY) == [*range(1, 10)]
+        listed = json.loads(site.check("paxoskv member list --json"))["members"]
+        assert {round(each["share"], 2) for each in listed} == {0.33}
+
+        assert site.replace("host-a", "host-d") == [2, 3, *range(6, 13)]
+        assert site.machines["host-a"].exit_codes() == [0, 0, 0]
+        site.wait_until_safe("host-b")
+        site.on("host-b", example(GUIDE, "systemctl stop paxoskv.target\n"))
+        slowest_call_s()

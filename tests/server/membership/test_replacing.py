@@ -1,4 +1,4 @@
-"""Replacing a node through cluster.toml, on real processes: docs/guides/scale.md.
+"""Replacing a node through cluster.toml, on real processes: docs/reference/replacement.md.
 
 tests/sim/system/test_edited_file.py has the other edits and orders, in both modes.
 """

@@ -1,4 +1,4 @@
-"""Replacing and adding nodes through cluster.toml: docs/guides/scale.md."""
+"""Replacing and adding nodes through cluster.toml: docs/reference/replacement.md."""
 
 import asyncio
 from collections import Counter
