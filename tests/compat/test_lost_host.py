@@ -19,6 +19,8 @@ def test_apply_names_a_command_that_replaces_the_lost_node(release, tmp_path, mo
         eventually(lambda: hosts.spawn(0, "paxoskv health").wait() == 0)
         hosts.run("paxoskv put key value")
         hosts.stop(2)
+        trial = "cp cluster.toml trial.toml; paxoskv config add-host --config trial.toml other 2>&1"
+        assert "warning: a file cannot be applied" in hosts.run(trial)
         file.write_text(file.read_text().replace("epoch = 1", "epoch = 2").replace("id = 3", "id = 4"))
         hosts.start(2, f"{serve} 4")
         eventually((tmp_path / "node-4/node.json").exists)

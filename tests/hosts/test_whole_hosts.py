@@ -184,7 +184,7 @@ def test_hosts_with_one_node_are_replaced_while_running_lost_and_reused(network,
 
         site.check(*commands(example(GUIDE, "config replace-host")))
         site.wait_until_safe("host-c")
-        site.on("host-c", example(GUIDE, "paxoskv.old").replace("paxoskv.target", "paxoskv"))
+        site.on("host-c", example(GUIDE, "data.old"))
         site.install("host-c")
         assert site.change(APPLY) == [4, 5, 6]
 

@@ -20,6 +20,7 @@ from paxoskv.cli.params import Keyword, Size, UserPath, config_option
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.admin import members
 from paxoskv.client.client import connect
+from paxoskv.core import features
 from paxoskv.core.cluster.map import NODE_ID_MAX, ClusterMap
 from paxoskv.core.cluster.membership import named
 from paxoskv.core.engine import MODE_NAMES
@@ -31,6 +32,7 @@ from paxoskv.storage.directory import datafile
 from paxoskv.tools import host_layout
 from paxoskv.tools.drop_in import BASE_PORT, STATE_DIRECTORY, drop_in_for, is_hidden_by_units
 from paxoskv.tools.host_layout import HostPlan, Table
+from paxoskv.wire.members import APPLY_IS_OFF
 
 _REPLICAS_DEFAULT: Final = 3
 
@@ -234,6 +236,8 @@ async def _fetch_stable_map(endpoints: str, timeout: float, file: ClusterConfig)
         raise ConfigurationError(f"{file.path} is for cluster {file.cluster!r}, but {min(others)!r} answers")
     if not answers:
         raise Unavailable("no member has answered; start the cluster, or check --endpoints")
+    if not any([features.TAKE_OVER in status.get("features", ()) for status in answers]):
+        warn(APPLY_IS_OFF)
     newest = max(answers, key=lambda status: status["membership"]["epoch"])
     async with connect(newest["address"], timeout=timeout, discover=False) as kv:
         current = await members.fetch_map(kv)
@@ -256,16 +260,16 @@ def _warn_about_move(file: ClusterConfig, current: ClusterMap, down: list[int]) 
         hosts = ", ".join(sorted({file.node(node).peer.host for node in down}))
         warn(
             f"the cluster cannot reach {name_nodes(down)} on {hosts}, so stopping another host may make keys "
-            "unavailable; restore or replace what is down first"
+            "unavailable; restore or replace the hosts that are down, one at a time, before you stop a running one"
         )
     if shortage := describe_id_shortage(joint):
         warn(shortage)
     before, after = (host_layout.fullest_share(tables, each) for each in (current, joint))
     if len(tables) > len(current.members) and after >= before:
         if current.replicas:
-            remedy = f"add hosts until the nodes are a multiple of {current.replicas}, spread evenly over the zones"
+            remedy = f"name enough hosts for a multiple of {current.replicas} nodes, spread evenly over the zones"
         elif file.mode == "paxos":
-            remedy = "to shard the keys, run `paxoskv member set-replicas 3` after applying the file"
+            remedy = "name enough hosts for six nodes or more, apply the file, and run `paxoskv member set-replicas 3`"
         else:
             remedy = "Raft mode does not shard the keys"
         warn(f"this adds no capacity, because the fullest host would still store {after:.0%} of the keys; {remedy}")

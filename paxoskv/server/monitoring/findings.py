@@ -172,7 +172,7 @@ KINDS: Final = {
         WARNING,
         "Fewer node ids remain than there are members. Each added or replaced node needs a new id",
         "Move to a new cluster while all nodes work: stop the writers, run `paxoskv backup`, and restore the file "
-        "there (docs/guides/backup.md).",
+        "there, with any users (docs/guides/backup.md).",
         is_notice=True,
     ),
     "preferred-node-saturated": Kind(
