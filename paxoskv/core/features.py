@@ -11,10 +11,11 @@ TRANSACTION_GROUPS: Final = "transaction-groups"
 TRANSACTIONS: Final = "transactions"
 USERS: Final = "users"
 WATCH: Final = "watch"
+WRITE_DIGESTS: Final = "write-digests"
 
 BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 """The features of the oldest release that can be a peer."""
-ALL: Final = (*BASELINE, GROUPED_RESENDS, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS)
+ALL: Final = (*BASELINE, GROUPED_RESENDS, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS, WRITE_DIGESTS)
 """The features that turn on by themselves."""
 ON_DEMAND: Final = (SCRIPT_RIGHTS,)
 """These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""

@@ -15,6 +15,7 @@ from paxoskv.core.message import Key
 Version = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 NodeId = Annotated[int, Meta(gt=0, lt=256)]
 _RETRY_HEADER_BYTES: Final = 17  # `core.retry` depends on this module, and so cannot be imported.
+_COPY_SIZES: Final = frozenset([_RETRY_HEADER_BYTES, _RETRY_HEADER_BYTES + 6])  # Without and with a digest.
 
 
 class Write(Struct, frozen=True, gc=False, array_like=True):
@@ -58,7 +59,7 @@ class Acquire(Struct, frozen=True, gc=False, array_like=True, tag=0):
     ids: tuple[bytes, ...] = ()
     """The operation ids of a group's members whose own anchor is this key (X24)."""
     reports_used_ids: bool = False
-    """Each id is followed by its `resent` byte, and is checked by itself. It needs `features.GROUPED_RESENDS`."""
+    """Each id has its `resent` byte and any digest, and is checked by itself. It needs `features.GROUPED_RESENDS`."""
 
 
 class Commit(Struct, frozen=True, gc=False, array_like=True, tag=1):
@@ -122,7 +123,7 @@ def try_decode(argument: object) -> GuardOperation | None:
         request = _DECODER.decode(argument) if type(argument) is bytes else None
         if type(request) is Commit:
             check_decision(request.decision)
-        elif type(request) is Acquire and request.reports_used_ids and {*map(len, request.ids)} - {_RETRY_HEADER_BYTES}:
+        elif type(request) is Acquire and request.reports_used_ids and {*map(len, request.ids)} - _COPY_SIZES:
             return None
     except (msgspec.DecodeError, RecursionError):
         return None

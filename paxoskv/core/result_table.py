@@ -3,7 +3,8 @@
 An engine calls `check` for each write with an id. If that returns None, it executes the write and calls `record` in the
 same step. The engine itself must keep any one copy from being evaluated twice (R2). Every method is deterministic.
 
-Encoding: `evicted` and `evicted_resent` as u48, then the msgpack array [{id: result}, [id of a resent entry]]. A table
+Encoding: `evicted` and `evicted_resent` as u48, then the msgpack array [{id: result}, [id of a resent entry]]. If any
+entry has a digest, a third item lists `ResultTable.digests` for the resent entries, or nil for those without. A table
 without entries or watermarks is empty bytes.
 """
 
@@ -16,10 +17,13 @@ from paxoskv.core.limits import Retention
 from paxoskv.core.operations import COMMITTED, UNCHANGED
 from paxoskv.core.results import Result
 from paxoskv.core.retry import (
+    DIGEST_BYTES,
     HEADER_BYTES,
     ID_BYTES,
+    ID_REUSED,
     TIMESTAMP_BYTES,
     TIMESTAMP_MAX,
+    digest_of,
     refusal,
     timestamp_of,
     without_value,
@@ -31,6 +35,8 @@ OUTCOME_BYTES_MAX: Final = 2048
 """The same limit for the outcome of a transaction."""
 FUTURE_MS: Final = 1000
 """How far a timestamp may be ahead of the node's clock (R13)."""
+THREE_ITEMS: Final = 0x93
+"""The first byte of a msgpack array of three items."""
 
 _WATERMARK_BYTES: Final = 2 * TIMESTAMP_BYTES
 _ZERO: Final = bytes(TIMESTAMP_BYTES)
@@ -41,6 +47,9 @@ _UNDECIDED: Final = (b"", 0)
 _NO_WATERMARKS: Final = bytes(_WATERMARK_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, Result], list[bytes]]).decode
+_decode_with_digests: Final = msgspec.msgpack.Decoder(
+    tuple[dict[bytes, Result], list[bytes], list[bytes | None]]
+).decode
 
 
 def starting_at(time_floor: int) -> bytes:
@@ -80,6 +89,8 @@ class FirstCopies:
             encoded[_WATERMARK_BYTES:_ID_END] == _ONE_ENTRY + acknowledged and encoded[-ID_BYTES:] != acknowledged
         ):
             return watermarks + _encode(({operation_id: result}, ())), 1
+        if encoded[_WATERMARK_BYTES] == THREE_ITEMS:
+            return _UNDECIDED
         results, resent = _decode(encoded[_WATERMARK_BYTES:])
         if resent or operation_id in results:
             return _UNDECIDED
@@ -99,7 +110,7 @@ class FirstCopies:
 class ResultTable:
     """The results of recent writes by operation id, and watermarks that cover the evicted ones."""
 
-    __slots__ = ("evicted", "evicted_resent", "resent", "results")
+    __slots__ = ("digests", "evicted", "evicted_resent", "resent", "results")
 
     def __init__(self, encoded: bytes = b"") -> None:
         """Decode a table. Raises msgspec.DecodeError if it is malformed."""
@@ -108,14 +119,22 @@ class ResultTable:
         """The highest timestamp of any evicted entry."""
         self.evicted_resent = encoded[TIMESTAMP_BYTES:_WATERMARK_BYTES] or _ZERO
         """The highest timestamp of an evicted entry that a resend created."""
-        results, resent = _decode(encoded[_WATERMARK_BYTES:]) if len(encoded) > _WATERMARK_BYTES else ({}, [])
+        self.digests: dict[bytes, bytes] = {}
+        """By id: the write's digest, if it had one (R18). `trim` appends the time of its execution, as u48."""
+        if (entries := encoded[_WATERMARK_BYTES:]) and entries[0] == THREE_ITEMS:
+            results, resent, digests = _decode_with_digests(entries)
+            self.digests = {each: digest for each, digest in zip(resent, digests, strict=False) if digest}
+        else:
+            results, resent = _decode(entries) if entries else ({}, [])
         self.results: dict[bytes, Result] = results
         """In order of execution."""
         self.resent: list[bytes] = resent
         """The ids of the entries that a resend created."""
 
     def lookup(self, retry: bytes) -> Result | None:
-        """Return the write's stored result, if any."""
+        """Return the write's stored result, if any, or ID_REUSED if its id has the result of another write (R18)."""
+        if self.digests and (stored := self.digests.get(retry[:ID_BYTES])) and not stored.startswith(digest_of(retry)):
+            return ID_REUSED
         return self.results.get(retry[:ID_BYTES])
 
     def is_new(self, retry: bytes) -> bool:
@@ -125,7 +144,7 @@ class ResultTable:
     def acknowledge(self, retry: bytes) -> None:
         """Apply a copy's acknowledgements (R8)."""
         end = len(retry)
-        while end > HEADER_BYTES:
+        while end >= HEADER_BYTES + ID_BYTES:
             acknowledged = retry[end - ID_BYTES : end]
             end -= ID_BYTES
             if acknowledged not in self.resent:
@@ -134,8 +153,7 @@ class ResultTable:
     def check(self, retry: bytes, now_ms: int) -> Result | None:
         """Apply the copy's acknowledgements. Return its stored result or a refusal, or None if it must execute."""
         self.acknowledge(retry)
-        results = self.results
-        stored = results.get(retry[:ID_BYTES])
+        stored = self.lookup(retry)
         if stored is not None:
             return stored
         timestamp = retry[:TIMESTAMP_BYTES]
@@ -156,6 +174,8 @@ class ResultTable:
         self.results[retry[:ID_BYTES]] = result
         if retry[ID_BYTES]:
             self.resent.append(retry[:ID_BYTES])
+            if digest := digest_of(retry):
+                self.digests[retry[:ID_BYTES]] = digest
 
     def record_first_copy(self, retry: bytes, result: Result, latest: bytes) -> bool:
         """Do `check` and `record` at once, for a write whose small result is known before it executes.
@@ -193,19 +213,35 @@ class ResultTable:
             self.evicted = timestamp
         if operation_id in self.resent:
             self.resent.remove(operation_id)
+            self.digests.pop(operation_id, None)
             self.evicted_resent = max(self.evicted_resent, timestamp)
 
     def trim(self, now_ms: int, retention: Retention) -> None:
         """Evict the earliest entries while they are too old or too many (R15)."""
-        results = self.results
+        results, digests = self.results, self.digests
+        for operation_id in reversed(list(digests)):
+            if len(digests[operation_id]) > DIGEST_BYTES:
+                break
+            digests[operation_id] += min(max(now_ms, 0), TIMESTAMP_MAX).to_bytes(TIMESTAMP_BYTES, "big")
         while results:
             earliest = next(iter(results))
-            if len(results) <= retention.entries and timestamp_of(earliest) > now_ms - retention.age_ms:
+            if len(results) <= retention.entries and self._aging_since(earliest) > now_ms - retention.age_ms:
                 return
             self.evict(earliest)
 
+    def _aging_since(self, operation_id: bytes) -> int:
+        """An application may send a write long after it got the id, so an entry with a digest ages from execution."""
+        return max(timestamp_of(operation_id), timestamp_of(self.digests.get(operation_id, b"")[DIGEST_BYTES:]))
+
+    def last_used_at(self) -> int:
+        """Return the time from which the whole table ages (R15)."""
+        return max([self.highest_timestamp(), *map(self._aging_since, self.digests)])
+
     def encode(self) -> bytes:
         """Encode the table as it is."""
+        if self.digests:
+            digests = list(map(self.digests.get, self.resent))
+            return self.evicted + self.evicted_resent + _encode((self.results, self.resent, digests))
         if self.results:
             return self.evicted + self.evicted_resent + _encode((self.results, self.resent))
         return b"" if self.evicted == _ZERO else self.evicted + self.evicted_resent

@@ -7,9 +7,11 @@
     resent     u8   0 in the first copy of a write, 1 in all others
     acknowledgements: the ids of earlier writes on this key, by any client, whose results are no longer needed
 
-The timestamp and serial together are the operation id.
+The timestamp and serial together are the operation id. A resend may have a digest of the write in place of
+acknowledgements (R18). The HTTP API adds one, because its ids come from applications, which may reuse them.
 """
 
+import hashlib
 from collections.abc import Iterable
 from enum import Enum
 from typing import Final
@@ -22,11 +24,13 @@ TIMESTAMP_BYTES: Final = 6
 TIMESTAMP_MAX: Final = 2**48 - 1
 ID_BYTES: Final = 16
 HEADER_BYTES: Final = ID_BYTES + 1
+DIGEST_BYTES: Final = 6
 SEED_BITS: Final = 79
 """One bit less than a serial, so that the counter never overflows."""
 ACKNOWLEDGEMENTS_MAX: Final = 512
 REFUSED: Final = errors.TimestampRefused.status
 VALUE_UNAVAILABLE: Final = errors.ValueUnavailable.status
+ID_REUSED: Final = Result(errors.BadRequest.status, b"the operation id belongs to a different request", 0)
 
 _SERIAL_BITS: Final = 80
 _CHAIN_BYTES: Final = 2
@@ -39,7 +43,24 @@ _KEY_BYTES: Final = 128
 
 def is_well_formed(retry: object) -> bool:
     """Whether this is a valid `Operation.retry`. Empty bytes are valid and mean no id."""
-    return type(retry) is bytes and (retry[ID_BYTES] <= 1 if len(retry) in _SIZES else not retry)
+    if type(retry) is not bytes:
+        return False
+    return retry[ID_BYTES] <= 1 if len(retry) in _SIZES else not retry or bool(digest_of(retry))
+
+
+def with_digest(retry: bytes, write: bytes) -> bytes:
+    """Return `Operation.retry` for a resend that gets no other write's result. All copies need the same `write`."""
+    return retry[:ID_BYTES] + b"\1" + hashlib.sha256(write).digest()[:DIGEST_BYTES]
+
+
+def digest_of(retry: bytes) -> bytes:
+    """Return the digest in an `Operation.retry`, or empty bytes."""
+    return retry[HEADER_BYTES:] if len(retry) == HEADER_BYTES + DIGEST_BYTES and retry[ID_BYTES] == 1 else b""
+
+
+def without_acknowledgements(retry: bytes) -> bytes:
+    """Return the part of an `Operation.retry` that concerns its own write."""
+    return retry[:HEADER_BYTES] + digest_of(retry)
 
 
 def timestamp_of(retry: bytes) -> int:
@@ -61,7 +82,7 @@ def next_id(retry: bytes) -> bytes:
         return retry
     end = TIMESTAMP_BYTES + _CHAIN_BYTES
     link = (int.from_bytes(retry[TIMESTAMP_BYTES:end], "big") + 1) % 256**_CHAIN_BYTES
-    return retry[:TIMESTAMP_BYTES] + link.to_bytes(_CHAIN_BYTES, "big") + retry[end:HEADER_BYTES]
+    return retry[:TIMESTAMP_BYTES] + link.to_bytes(_CHAIN_BYTES, "big") + without_acknowledgements(retry)[end:]
 
 
 def refusal(now_ms: int, evicted: int) -> Result:

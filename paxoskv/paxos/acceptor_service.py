@@ -36,7 +36,7 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.propose.batch import LARGE_BYTES
-from paxoskv.paxos.register import highest_timestamp
+from paxoskv.paxos.register import results_last_used_at
 
 _SPLITS_PROMISES: Final = RareBranch("promises split", "paxos")
 _SPLITS_REGISTERS: Final = RareBranch("registers split", "paxos")
@@ -195,7 +195,7 @@ class AcceptorService:
             [
                 index
                 for index, key in enumerate(keys)
-                if key in self._lookups or not is_past_retention(highest_timestamp(resident[key].register))
+                if key in self._lookups or not is_past_retention(results_last_used_at(resident[key].register))
             ]
         )
 

@@ -15,7 +15,7 @@ import msgspec
 
 from paxoskv.core import errors, receipts
 from paxoskv.core.guard_operations import GuardOperation, Release
-from paxoskv.core.result_table import ResultTable
+from paxoskv.core.result_table import THREE_ITEMS, ResultTable
 from paxoskv.core.results import Result
 from paxoskv.core.retry import ID_BYTES, TIMESTAMP_BYTES
 
@@ -30,6 +30,8 @@ _EMPTY: Final = ResultTable()
 # (number, evicted, evicted_resent, concatenated ids, positions of resent ids, results of the last ids)
 _SavedTable = tuple[int, bytes, bytes, bytes, list[int], list[Result]]
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[int, list[_SavedTable]])
+# If any entry has a digest, a third item lists those of each table's saved results.
+_DECODER_WITH_DIGESTS: Final = msgspec.msgpack.Decoder(tuple[int, list[_SavedTable], list[list[bytes | None]]])
 
 
 class Retries:
@@ -92,20 +94,24 @@ class Retries:
         """Return the state for a base. It is empty until the first retryable write."""
         if not self.version:
             return b""
-        return msgspec.msgpack.encode((self.version, [_save(number, table) for number, table in self._tables.items()]))
+        saved = [_save(number, table) for number, table in self._tables.items()]
+        tables, digests = [table for table, _ in saved], [each for _, each in saved]
+        return msgspec.msgpack.encode((self.version, tables, digests) if any(digests) else (self.version, tables))
 
     def restore(self, encoded: bytes) -> None:
         """Replace the state with that of a base."""
         self.version, self._tables = decode_retries(encoded)
 
 
-def _save(number: int, table: ResultTable) -> _SavedTable:
+def _save(number: int, table: ResultTable) -> tuple[_SavedTable, list[bytes | None]]:
     results = list(table.results.values())
-    while len(msgspec.msgpack.encode(results)) > _SAVED_RESULT_BYTES:
-        del results[: len(results) // 8 + 1]
+    digests = [table.digests.get(each) for each in table.results] if table.digests else []
+    while len(msgspec.msgpack.encode([*results, *digests])) > _SAVED_RESULT_BYTES:
+        dropped = len(results) // 8 + 1
+        results, digests = results[dropped:], digests[dropped:]
     resent = set(table.resent)
     positions = [position for position, each in enumerate(table.results) if each in resent] if resent else []
-    return number, table.evicted, table.evicted_resent, b"".join(table.results), positions, results
+    return (number, table.evicted, table.evicted_resent, b"".join(table.results), positions, results), digests
 
 
 def decode_retries(encoded: bytes) -> tuple[int, dict[int, ResultTable]]:
@@ -114,19 +120,24 @@ def decode_retries(encoded: bytes) -> tuple[int, dict[int, ResultTable]]:
     if not encoded:
         return 0, tables
     try:
-        version, saved = _DECODER.decode(encoded)
+        if encoded[0] == THREE_ITEMS:
+            version, saved, all_digests = _DECODER_WITH_DIGESTS.decode(encoded)
+        else:
+            version, saved = _DECODER.decode(encoded)
+            all_digests = [[] for _ in saved]
     except msgspec.DecodeError as error:
         raise ValueError(f"malformed result tables: {error}") from error
-    for number, evicted, evicted_resent, joined, positions, results in saved:
+    for (number, evicted, evicted_resent, joined, positions, results), digests in zip(saved, all_digests, strict=True):
         ids = [joined[start : start + ID_BYTES] for start in range(0, len(joined), ID_BYTES)]
         if not (
             len(evicted) == len(evicted_resent) == TIMESTAMP_BYTES
             and len(joined) % ID_BYTES == 0
-            and len(results) <= len(ids)
+            and len(digests) <= len(results) <= len(ids)
             and all([0 <= position < len(ids) for position in positions])
         ):
             raise ValueError(f"malformed result table {number}")
         table = tables[number] = ResultTable(evicted + evicted_resent)
         table.results = dict(zip(ids, [RESULT_LOST] * (len(ids) - len(results)) + results, strict=True))
         table.resent = [ids[position] for position in positions]
+        table.digests = {each: digest for each, digest in zip(ids[::-1], digests[::-1], strict=False) if digest}
     return version, tables

@@ -242,6 +242,7 @@ class Dispatcher:
             operations = [each for each in operations if each not in refusals]
         if not session.may_read(b""):
             self._blind_retries.update([each for each in operations if each.retry and not session.may_read(each.key)])
+        self.policy.drop_unsupported_digests(operations)
         for operation in operations:
             if operation.retry:
                 operation.retry = self.settled.attach(operation.key, operation.retry)
@@ -255,6 +256,7 @@ class Dispatcher:
         admitted = admit_transaction(self._context, self.policy, operation, session)
         if isinstance(admitted, Transaction):
             admitted.caller = caller
+            self.policy.drop_unsupported_digests([operation])
             operation.retry = self.settled.attach(operation.key, operation.retry)
             self._driver.begin(admitted)
         else:

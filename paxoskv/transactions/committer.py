@@ -13,9 +13,9 @@ from paxoskv.core.guard_operations import Change, Commit
 from paxoskv.core.operations import ABORTED, COMMITTED, CONDITION_FAILED, OK, UNCHANGED
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
-from paxoskv.core.retry import ID_BYTES, REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
+from paxoskv.core.retry import ID_BYTES, ID_REUSED, REFUSED, TIMESTAMP_MAX, VALUE_UNAVAILABLE, as_resend, next_id
 from paxoskv.transactions.attempt import TransactionAttempt
-from paxoskv.transactions.results import COMMIT_UNKNOWN, ID_REUSED, is_error, is_in_doubt
+from paxoskv.transactions.results import COMMIT_UNKNOWN, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import Routine
 from paxoskv.transactions.services import Services
 from paxoskv.transactions.transaction import Outcome, Transaction, too_large

@@ -13,7 +13,15 @@ from paxoskv.core.operations import COMMITTED, OK, TRANSACTION, UNCHANGED, Opera
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.result_table import latest_timestamp
 from paxoskv.core.results import Result
-from paxoskv.core.retry import HEADER_BYTES, ID_BYTES, REFUSED, TIMESTAMP_BYTES, VALUE_UNAVAILABLE, refusal
+from paxoskv.core.retry import (
+    ID_BYTES,
+    REFUSED,
+    TIMESTAMP_BYTES,
+    VALUE_UNAVAILABLE,
+    digest_of,
+    refusal,
+    without_acknowledgements,
+)
 from paxoskv.core.transaction import READ_BYTES_MAX
 from paxoskv.transactions.attempt import GroupNeeds, TransactionAttempt
 from paxoskv.transactions.committer import Committer, Verdict, result_of_other_copy
@@ -28,6 +36,8 @@ from paxoskv.transactions.transaction import FoundKey, Outcome, Transaction
 _RECEIPT_BYTES_MAX: Final = 8 * 1024
 # The second copy of a resent id in a result table, and the entry's encoding.
 _RESENT_ENTRY_BYTES: Final = 28
+# A digest and a time in a result table, and their encoding.
+_DIGEST_ENTRY_BYTES: Final = 14
 # More than a decision needs for one write or receipt, apart from its key and value.
 _ENTRY_BYTES: Final = 64
 # A member whose evaluation takes longer runs alone, so that it does not keep the others' keys locked.
@@ -95,7 +105,7 @@ class GroupCommit:
                     self._return(member, is_alone=True)
                     continue
                 anchor = transaction.keys[0]
-                ids[anchor] = (*ids.get(anchor, ()), retry[:HEADER_BYTES])
+                ids[anchor] = (*ids.get(anchor, ()), without_acknowledgements(retry))
             for key in transaction.writes:
                 writers[key] = writers.get(key, 0) + 1
         spare_versions = {key: count - 1 for key, count in writers.items() if count > 1}
@@ -131,7 +141,7 @@ class GroupCommit:
         """Keep only the members whose ids are unused, and one copy of each (X24)."""
         kept: set[tuple[bytes, bytes]] = set()
         for member in [each for each in self._members if _id_of(each.transaction)]:
-            anchor, copy = member.transaction.keys[0], _id_of(member.transaction)[:HEADER_BYTES]
+            anchor, copy = member.transaction.keys[0], without_acknowledgements(_id_of(member.transaction))
             if copy in (used := attempt.used_ids.get(anchor, {})):
                 _MEETS_COPY.hit()
                 self._finish_duplicate(member, used[copy])
@@ -229,7 +239,7 @@ def _table_bytes(receipt: Receipt) -> int:
     The receipt of a resend counts twice. That leaves room in the table for a repeated Release (X25), and for the groups
     of two other nodes. If those filled the table, the resends that wait for them would be refused (R4).
     """
-    size = ID_BYTES + len(receipt.outcome)
+    size = ID_BYTES + len(receipt.outcome) + (_DIGEST_ENTRY_BYTES if digest_of(receipt.retry) else 0)
     return 2 * (size + _RESENT_ENTRY_BYTES) if receipt.retry[ID_BYTES] else size
 
 

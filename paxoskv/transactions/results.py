@@ -34,7 +34,6 @@ NO_ROOM: Final = Outcome(
     errors.Overloaded.status, b"the node has no memory for the transaction's results; nothing was changed, retry later"
 )
 """Unlike other outcomes, this one is never committed, so that a resend can still succeed."""
-ID_REUSED: Final = error(errors.BadRequest, "the operation id belongs to a different request")
 
 
 def result_of(outcome: Outcome | None) -> Result:

@@ -18,11 +18,11 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, GUARD, LOCKED, Operation, value_bytes
 from paxoskv.core.rare_branches import RareBranch
 from paxoskv.core.results import Result
-from paxoskv.core.retry import next_id
+from paxoskv.core.retry import ID_REUSED, next_id
 from paxoskv.transactions.blockers import Blockers
 from paxoskv.transactions.claims import Claims
 from paxoskv.transactions.probes import PLACE, LockProbes
-from paxoskv.transactions.results import ID_REUSED, KEY_BUSY, OVERLOADED, error, is_error, is_in_doubt
+from paxoskv.transactions.results import KEY_BUSY, OVERLOADED, error, is_error, is_in_doubt
 from paxoskv.transactions.scheduler import NEVER, Routine, Scheduler, Task
 
 IsSameStream = Callable[[Operation, Operation], bool]

@@ -72,7 +72,8 @@ def test_transactions_turn_on_with_the_last_upgrade_and_without_a_restart(releas
             assert [entry.value for entry in kv.snapshot(["a", "b"])] == [b"1", b"2"]
         assert (
             "features: cluster-map grouped-resends retryable-writes take-over "
-            "transaction-groups transactions users watch " in " ".join(run(cluster, "status").stdout.split())
+            "transaction-groups transactions users watch write-digests "
+            in " ".join(run(cluster, "status").stdout.split())
         )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import urlencode
 
+import msgspec
 from aiohttp import web
 
 from paxoskv.core import errors, operations, retry, transaction
@@ -137,6 +138,7 @@ class Routes:
         carried, writes = transaction.Request(actions), any([action.writes for action in actions])
         operation = Operation(TRANSACTION, carried.keys()[0], transaction.encode_request(carried))
         operation.retry = write_id if writes else b""
+        _bind_id(operation)
         begin = self._dispatcher.submit_transaction
         result = await self._submit(request, operation, lambda: begin(operation, request.session))
         _raise_if_error(result, operation, writes)
@@ -178,6 +180,7 @@ class Routes:
     async def _run(self, request: Request, operation: Operation, lifetime_ms: int | None = None) -> Result:
         """Return the result of an operation on one key, if it has succeeded."""
         dispatcher = self._dispatcher
+        _bind_id(operation, lifetime_ms)
         if lifetime_ms is not None:
             if not dispatcher.knows_time():
                 await self._refuse(request, operation, _TIME_UNKNOWN)
@@ -191,8 +194,17 @@ class Routes:
         return result
 
 
+def _bind_id(operation: Operation, lifetime_ms: int | None = None) -> None:
+    """Add a digest to the id, so that no other write gets its result. Nodes of all releases must compute the same."""
+    if operation.retry:
+        write = (operation.kind, operation.key, operation.argument, operation.condition, operation.expiry, lifetime_ms)
+        operation.retry = retry.with_digest(operation.retry, msgspec.msgpack.encode(write))
+
+
 def _raise_if_error(result: Result, operation: Operation, writes: bool) -> None:
     status = result.status
+    if result == retry.ID_REUSED:
+        raise HttpError(errors.BadRequest(_REUSED_ID), 400 if operation.kind == TRANSACTION else 422)
     if status == retry.VALUE_UNAVAILABLE and isinstance(result.value, bytes):
         if result.value[0] == OK:
             raise errors.ValueUnavailable("the write took effect once, but its results were too large to be kept")

@@ -6,7 +6,7 @@ from typing import Final
 from paxoskv.core import errors, features, operations
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.retry import is_well_formed
+from paxoskv.core.retry import digest_of, is_well_formed
 from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.clients.calls import Access
@@ -49,7 +49,7 @@ class RequestPolicy:
         self._access = access
         self._key_bytes_max = context.config.limits.key_bytes_max
         self._value_bytes_max = context.config.limits.value_bytes_max
-        self._has_retries = self._has_transactions = False
+        self._has_retries = self._has_transactions = self._has_digests = False
 
     def check_session(self, session: Session, needed: Access) -> Result | None:
         """Check what applies to all operations, scans and calls of a connection."""
@@ -113,6 +113,14 @@ class RequestPolicy:
         if not self._has_transactions:
             self._has_transactions = features.TRANSACTIONS in self._cluster.features
         return None if self._has_transactions else _NO_TRANSACTIONS
+
+    def drop_unsupported_digests(self, batch: Sequence[Operation]) -> None:
+        """Remove the writes' digests until all members can store them (R18). Their ids stay the same."""
+        if not self._has_digests:
+            self._has_digests = features.WRITE_DIGESTS in self._cluster.features
+        if not self._has_digests:
+            for operation in batch:
+                operation.retry = operation.retry.removesuffix(digest_of(operation.retry))
 
     def _enables_retries(self) -> bool:
         """Whether the cluster has enabled retryable writes. That is permanent, so the answer is remembered."""

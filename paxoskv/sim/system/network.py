@@ -194,6 +194,8 @@ class _Listener:
 class _Socket:
     """Records socket options, and reports the progress of its connection."""
 
+    family = socket.AF_INET
+
     def __init__(self, end: "Transport") -> None:
         self.options: dict[tuple[int, int], Any] = dict(_DEFAULT_OPTIONS)
         self._end = end
