@@ -29,7 +29,7 @@ async def settle():
 
 
 def connect(routes):
-    node = Mock(clients=Mock(http={}, count=1, free_connections=1))
+    node = Mock(clients=Mock(http={}, excess={}, is_over_limit=False))
     node.context.loop = asyncio.get_running_loop()
     node.dispatcher = Mock(key_bytes_max=10, clients_max=10, output_budget=OutputBudget(1000), stopping=False)
     node.dispatcher.partial_requests = PartialRequests(print)
