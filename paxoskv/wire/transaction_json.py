@@ -13,7 +13,7 @@ from paxoskv.core.transaction import ACTIONS_MAX, CHECK, KEYS_MAX, Action
 from paxoskv.wire import json_input
 
 # By op: its kind, and its required and optional fields besides the op and the key.
-_OPS: Final[dict[str, tuple[int, tuple[str, ...], tuple[str, ...]]]] = {
+OPS: Final[dict[str, tuple[int, tuple[str, ...], tuple[str, ...]]]] = {
     "check": (CHECK, (), ("version", "value", "exists")),
     "get": (GET, (), ()),
     "put": (PUT, ("value",), ("ttl", "keep_ttl", "if_version")),
@@ -55,9 +55,9 @@ def read_actions(data: bytes) -> list[Action]:
 
 
 def _read_action(fields: object) -> Action:
-    if not isinstance(fields, dict) or type(op := fields.pop("op", None)) is not str or op not in _OPS:
-        raise BadRequest(f'an action is an object whose "op" is one of {", ".join(_OPS)}')
-    kind, required, optional = _OPS[op]
+    if not isinstance(fields, dict) or type(op := fields.pop("op", None)) is not str or op not in OPS:
+        raise BadRequest(f'an action is an object whose "op" is one of {", ".join(OPS)}')
+    kind, required, optional = OPS[op]
     json_input.check_fields(fields, op, ("key", *required), optional)
     key = json_input.read_bytes(fields, "key")
     if kind == CHECK:

@@ -227,10 +227,14 @@ class Connection(web.RequestHandler):
     async def _handle(self, http: web.BaseRequest) -> web.Response:
         self._check_sender(http)
         request = Request(http, self._session, partial(self._read_body, http))
-        await self._log_in(http.headers.get("Authorization"))
+        if request.route.needs_login:
+            await self._log_in(http.headers.get("Authorization"))
         self._check_open()
         if not request.route.takes and http.body_exists:
-            raise errors.BadRequest("this request takes no body; give its parameters in the URL")
+            try:
+                await self._read_body(http, 0)  # Only its end shows that a chunked body is empty.
+            except (errors.OutOfLimits, HttpError):
+                raise errors.BadRequest("this request takes no body; give its parameters in the URL") from None
         handler = getattr(self._routes, request.route.name)
         if "changed_from" not in request.query:
             return cast(web.Response, await handler(request))
@@ -252,8 +256,9 @@ class Connection(web.RequestHandler):
         # embeds a value instead is stopped by the response's headers. "none" stands for the address bar.
         if "Origin" in http.headers or http.headers.get("Sec-Fetch-Site", "none") != "none":
             raise errors.PermissionDenied("web pages may not use this API; call it from your server")
-        if not _is_own_host(http.headers.get("Host", "localhost"), self._hosts):
-            raise HttpError(errors.BadRequest("this node has another host name; to allow one, give it --api-host"), 421)
+        if not _is_own_host(host := http.headers.get("Host", "localhost"), self._hosts):
+            reason = f"this node does not serve the host {host[:260]!r}; allow the name, without a port, by --api-host"
+            raise HttpError(errors.BadRequest(reason), 421)
 
     async def _log_in(self, authorization: str | None) -> None:
         """A proxy may send several users' requests over one connection, so a login lasts only for the same header."""

@@ -11,9 +11,9 @@ from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
 
-from paxoskv.core import operations
 from paxoskv.core.errors import BadRequest
 from paxoskv.core.units import DURATION_EXAMPLES, TTL_S_MAX, parse_duration
+from paxoskv.server.api.preconditions import Preconditions, parse_version
 from paxoskv.server.api.responses import HttpError
 from paxoskv.server.api.schema import ID, KEY, ROUTES, Route
 from paxoskv.server.auth.session import Session
@@ -61,9 +61,9 @@ class Request:
 
     def flag(self, name: str) -> bool:
         """Read a parameter that is false by default."""
-        if (text := self._text(name)) not in (None, "true", "false"):
+        if (text := self.query.get(name, b"false").lower()) not in (b"true", b"false"):
             raise BadRequest(f"{name} must be true or false")
-        return text == "true"
+        return text == b"true"
 
     def integer(self, name: str, low: int, high: int, default: int) -> int:
         """Read an integer."""
@@ -89,20 +89,20 @@ class Request:
         return max(1, round(1000 * self.seconds("ttl", 0, TTL_S_MAX))) if "ttl" in self.query else None
 
     def version(self, name: str) -> int | None:
-        """Read a version, with or without the quotes of an entity tag. A * is `EXISTS`."""
-        if (text := self._text(name)) is None or (text == "*" and name in _CONDITIONS):
-            return None if text is None else operations.EXISTS
-        digits = text[1:-1] if text.startswith('"') and text.endswith('"') else text
-        if not (_INTEGER.fullmatch(digits) and 0 <= int(digits) <= operations.CONDITION_MAX):
-            raise BadRequest(f'{name} must be one version, such as "42", and not a list or a weak tag')
-        return int(digits)
+        """Read a version, which may be written as an entity tag."""
+        if (text := self._text(name)) is None:
+            return None
+        if (version := parse_version(text)) is None:
+            raise BadRequest(f"{name} must be one version, such as 42")
+        return version
+
+    def preconditions(self) -> Preconditions:
+        """Read If-Match and If-None-Match."""
+        return Preconditions.parse(*map(self._text, _CONDITIONS))
 
     def condition(self) -> int | None:
-        """Read the precondition of a write."""
-        match, none_match = map(self.version, _CONDITIONS)
-        if none_match is not None and (none_match != operations.EXISTS or match is not None):
-            raise BadRequest("a write takes either If-Match, or If-None-Match: *")
-        return match if none_match is None else 0
+        """Read the condition of a write's first attempt."""
+        return self.preconditions().first_condition()
 
     def retry(self) -> bytes:
         """Read the operation id. A UUIDv7 has its layout: 48 bits of Unix milliseconds, and 80 others.

@@ -14,19 +14,22 @@ from paxoskv.core import errors, operations, retry, transaction
 from paxoskv.core.context import TIME_UNKNOWN
 from paxoskv.core.errors import FAILURES
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
-from paxoskv.core.operations import ABSENT, CONDITION_FAILED, DELETE, EXISTS, GET, INCR, OK, PUT, TRANSACTION, Operation
+from paxoskv.core.operations import ABSENT, CONDITION_FAILED, DELETE, GET, INCR, OK, PUT, TRANSACTION, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation, after, next_limit, prefix_end
 from paxoskv.core.text import value_fields
 from paxoskv.server.api import schema
+from paxoskv.server.api.preconditions import next_attempt_id
 from paxoskv.server.api.request import Request
 from paxoskv.server.api.responses import TTL, Absent, HttpError, respond, respond_json, version_headers
 from paxoskv.server.clients.request_policy import error_of, refusal
 from paxoskv.server.future_target import FutureTarget, raise_if_error
+from paxoskv.server.monitoring import probes
+from paxoskv.server.monitoring.health import judge
+from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.node import Node
 from paxoskv.wire import transaction_json
 
-_WAIT_S_DEFAULT: Final = 60.0
 _FUTURES: Final = FutureTarget()
 _TIME_UNKNOWN: Final = refusal(errors.Unavailable, TIME_UNKNOWN)
 _REUSED_ID: Final = f"this {schema.ID} was used for another write; give each write its own"
@@ -45,11 +48,12 @@ class Routes:
 
     def __init__(self, node: Node) -> None:
         self._context, self._dispatcher, self._watches = node.context, node.dispatcher, node.watches
+        self._peers, self._driver = node.peers, node.driver
 
     async def get(self, request: Request) -> web.Response:
         """Read a key. After a wait it is read again, so every answer is an ordinary linearizable read."""
-        match, none_match, seen = map(request.version, ("If-Match", "If-None-Match", "changed_from"))
-        wait_s = request.seconds("wait", _WAIT_S_DEFAULT)
+        preconditions, seen = request.preconditions(), request.version("changed_from")
+        wait_s = request.seconds("wait", schema.WAIT_S_DEFAULT)
         if seen is None and "wait" in request.query:
             raise errors.BadRequest("wait needs changed_from, the version that you have")
         result = await self._run(request, Operation(GET, request.key))
@@ -62,11 +66,11 @@ class Routes:
         version, headers = result.version, version_headers(result.version)
         if not isinstance(result.value, bytes):
             raise _failure(Result(ABSENT, None, 0))
-        if match not in (None, EXISTS, version):
+        if not preconditions.matches(version):
             raise _failure(Result(CONDITION_FAILED, None, version))
         if result.expires_at:
             headers[TTL] = f"{self._seconds_until(result.expires_at):.3f}"
-        if none_match in (EXISTS, version):
+        if not preconditions.allows(version):
             return respond(304, headers)
         return self._admit(respond(200, headers, result.value))
 
@@ -159,6 +163,12 @@ class Routes:
         bits = bits & ~(0xF << 76 | 0x3 << 62) | 7 << 76 | 0x2 << 62  # The version and the variant.
         return respond(200, {}, str(uuid.UUID(int=bits)).encode(), "text/plain")
 
+    async def health(self, request: Request) -> web.Response:
+        """Answer a load balancer. It has no login, so it is told nothing about the cluster."""
+        if await probes.check_node(self._dispatcher, judge(own_view(self._context, self._peers, self._driver))):
+            raise errors.Unavailable("this node cannot serve requests; `paxoskv health` shows why")
+        return respond(200, {}, b"ok\n", "text/plain")
+
     async def openapi(self, request: Request) -> web.Response:
         """Describe the API."""
         return respond_json(schema.openapi_document())
@@ -185,13 +195,36 @@ class Routes:
             if not dispatcher.knows_time():
                 await self._refuse(request, operation, _TIME_UNKNOWN)
             operation.expiry = dispatcher.wall_ms() + lifetime_ms
-        result = await self._submit(request, operation, lambda: dispatcher.submit([operation], request.session))
+        result = await self._make_attempts(request, operation)
         _raise_if_error(result, operation, operation.kind != GET)
         if result.status != OK:
             raise _failure(result)
         if not operations.is_answer(operation.kind, result):
             raise HttpError(errors.BadRequest(_REUSED_ID), 422)
         return result
+
+    async def _make_attempts(self, request: Request, operation: Operation) -> Result:
+        """Return the last attempt's result, and leave its condition in `operation`. See `preconditions`."""
+        dispatcher, write_id = self._dispatcher, operation.retry
+        deadline = dispatcher.now() + request.timeout_s()
+        while True:
+            future: asyncio.Future[Result] = self._context.loop.create_future()
+            # An engine keeps its state in an operation, so each attempt needs a new one.
+            attempt = Operation(operation.kind, operation.key, operation.argument, operation.condition, deadline)
+            attempt.expiry, attempt.reply, attempt.retry = operation.expiry, (_FUTURES, future), write_id
+            dispatcher.submit([attempt], request.session)
+            result = await future
+            if not (_has_failed_condition(result) and request.preconditions().allows(result.version)):
+                return result
+            if dispatcher.now() >= deadline:
+                raise errors.Unavailable("the key kept changing while its entity tags were compared; try again")
+            operation.condition = request.preconditions().condition_after(result.version)
+            write_id = next_attempt_id(write_id)
+
+
+def _has_failed_condition(result: Result) -> bool:
+    is_without_value = result.status == retry.VALUE_UNAVAILABLE
+    return result.value == bytes([CONDITION_FAILED]) if is_without_value else result.status == CONDITION_FAILED
 
 
 def _bind_id(operation: Operation, lifetime_ms: int | None = None) -> None:

@@ -5,10 +5,13 @@ from typing import Any, Final, NamedTuple
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
 from paxoskv.core.scan import PAGE_KEYS_MAX
 from paxoskv.server.api.responses import BYTES, JSON, TTL, VERSION
+from paxoskv.wire.transaction_json import OPS
 
 KEY: Final = "{key}"
 ID: Final = "Idempotency-Key"
 LIMIT_DEFAULT: Final = 100
+WAIT_S_DEFAULT: Final = 25
+"""With the reads before and after it, a wait must end before HAProxy's usual 50 s and nginx's 60 s."""
 
 _Json = dict[str, Any]
 _TEXT: Final = {"type": "string"}
@@ -16,7 +19,8 @@ _FLAG: Final = {"type": "boolean"}
 _BINARY: Final = {"type": "string", "format": "binary"}
 _DURATION: Final = {"type": "string", "pattern": r"^[0-9]{1,9}(\.[0-9]+)?(ms|s|m|h|d)?$"}
 _VERSION: Final = {"type": "string", "pattern": "^[0-9]{1,20}$"}
-_TAG: Final = {"type": "string", "pattern": r'^(\*|"[0-9]{1,20}"|[0-9]{1,20})$'}
+_TAG: Final = {"type": "string", "pattern": '^"[0-9]{1,20}"$'}
+_TAGS: Final = {"type": "string", "examples": ['"42"', "*", '"41", W/"42"']}
 _UUID7: Final = {"type": "string", "pattern": "^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}$"}
 # A name with a capital letter is a header.
 _PARAMETERS: Final[dict[str, tuple[_Json, str]]] = {
@@ -25,13 +29,13 @@ _PARAMETERS: Final[dict[str, tuple[_Json, str]]] = {
     "keep_ttl": (_FLAG, "Keep the key's time to live, which a put otherwise removes."),
     "by": ({"type": "integer", "minimum": INTEGER_MIN, "maximum": INTEGER_MAX}, "The amount to add. The default is 1."),
     "changed_from": (_VERSION, "Wait until the key has another version than this. An absent key has version 0."),
-    "wait": (_DURATION, "With changed_from: answer after this time in any case. The default is 60 s."),
+    "wait": (_DURATION, f"With changed_from: answer after this time in any case. The default is {WAIT_S_DEFAULT} s."),
     "prefix": (_TEXT, "List only the keys that begin with these bytes."),
     "start": (_TEXT, "Skip the keys before this one."),
     "limit": ({"type": "integer", "minimum": 1, "maximum": PAGE_KEYS_MAX}, f"The default is {LIMIT_DEFAULT} keys."),
     "keys_only": (_FLAG, "Leave the values out."),
-    "If-Match": (_TAG, "Require this version, or with * that the key exists."),
-    "If-None-Match": (_TAG, "With *, require that the key is absent. A read also takes a version."),
+    "If-Match": (_TAGS, "Require one of these versions, or with * that the key exists."),
+    "If-None-Match": (_TAGS, "Require none of these versions, or with * that the key is absent."),
     ID: (_UUID7, "A UUIDv7, as from /v1/id. Repeats of a write with the same id take effect at most once."),
 }
 
@@ -40,31 +44,79 @@ def _object(required: str, **properties: _Json) -> _Json:
     return {"type": "object", "required": required.split(), "properties": properties}
 
 
+def _reference(name: str) -> _Json:
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
+def _list_of(name: str) -> _Json:
+    return {"type": "array", "items": _reference(name)}
+
+
+def _any_of(*types: str) -> _Json:
+    return {"type": list(types)}
+
+
 # Keys and values that are not UTF-8 are in the fields that end in _base64.
 _ITEM: Final = {"key": _TEXT, "key_base64": _TEXT, "value": _TEXT, "value_base64": _TEXT, "version": _VERSION}
 _PAGE: Final = _object(
     "items next",
-    items={"type": "array", "items": _object("version", **_ITEM, ttl={"type": "number"})},
+    items=_list_of("Item"),
     next={"type": ["string", "null"], "description": "The path and query of the next page."},
 )
-_OP: Final = {"enum": ["check", "get", "put", "delete", "cas", "incr", "append", "swap", "expire", "persist"]}
-_ACTIONS: Final = {
-    "type": "array",
+_ACTION_FIELDS: Final[dict[str, _Json]] = {
+    **dict.fromkeys(["key", "suffix", "ttl"], _any_of("string", "number")),
+    **dict.fromkeys(["key_base64", "suffix_base64"], _TEXT),
+    **dict.fromkeys(["value", "expected"], _any_of("string", "number", "null")),
+    **dict.fromkeys(["value_base64", "expected_base64"], _any_of("string", "null")),
+    **dict.fromkeys(["version", "if_version", "by"], _any_of("string", "integer")),
+    **dict.fromkeys(["exists", "keep_ttl"], _FLAG),
+}
+
+
+def _describe_action() -> _Json:
+    """Describe the fields that the parser takes. One object for all ops suits more code generators than a union."""
+    uses: dict[str, list[str]] = {"key": ["every op (required)"]}
+    for op, (_, required, optional) in OPS.items():
+        for name in required + optional:
+            uses.setdefault(name, []).append(f"{op} (required)" if name in required else op)
+    fields: _Json = {}
+    for name, ops in uses.items():
+        fields[name] = _ACTION_FIELDS[name] | {"description": f"For {', '.join(ops)}."}
+        if (encoded := f"{name}_base64") in _ACTION_FIELDS:
+            fields[encoded] = _ACTION_FIELDS[encoded] | {"description": f"Instead of {name}, for any bytes."}
+    return _object("op", op=_reference("Op"), **fields)
+
+
+_ACTIONS: Final = _list_of("Action") | {
     "description": "The actions, as described by `paxoskv txn --help`.",
-    "items": _object("op", op=_OP, key=_TEXT),
     "examples": [[{"op": "check", "key": "a", "exists": False}, {"op": "put", "key": "a", "value": "1", "ttl": 60}]],
 }
-_RESULTS: Final = _object(
-    "results", results={"type": "array", "items": _object("op version", op=_OP, version=_VERSION)}
+_RESULT: Final = _object(
+    "op version",
+    op=_reference("Op"),
+    **_ITEM | {"value": _any_of("string", "integer", "null") | {"description": "For get, swap and incr."}},
+    found=_FLAG | {"description": "For get, swap, delete, expire and persist: whether the key existed."},
+    length={"type": "integer", "description": "For append: the value's new length."},
 )
+_RESULTS: Final = _object("results", results=_list_of("ActionResult"))
 _ERROR: Final = _object(
     "error message definite",
     error=_TEXT | {"description": "The native error code."},
     message=_TEXT,
     definite=_FLAG | {"description": "Whether this request is known to have changed nothing."},
     version=_VERSION,
-    action={"type": "integer"},
+    action={"type": "integer", "description": "The position of the action that has failed."},
+    key=_TEXT,
+    key_base64=_TEXT,
 )
+# A generated client names its classes after these.
+_SCHEMAS: Final = {
+    "Action": _describe_action(),
+    "ActionResult": _RESULT,
+    "Error": _ERROR,
+    "Item": _object("version", **_ITEM, ttl={"type": "number"}),
+    "Op": {"type": "string", "enum": list(OPS)},
+}
 
 
 class Route(NamedTuple):
@@ -76,6 +128,7 @@ class Route(NamedTuple):
     statuses: tuple[int, ...]
     returns: tuple[str, _Json] | None = None
     takes: tuple[str, _Json] | None = None
+    needs_login: bool = True
 
 
 _WRITE: Final = ["If-Match", "If-None-Match", ID, "timeout"]
@@ -93,6 +146,9 @@ ROUTES: Final[dict[str, dict[str, Route]]] = {
         "POST": Route("txn", "Apply all actions or none", [ID, "timeout"], (200,), (JSON, _RESULTS), (JSON, _ACTIONS))
     },
     "/v1/id": {"GET": Route("id", f"Get a new value for {ID}", [], (200,), ("text/plain", _UUID7))},
+    "/v1/health": {
+        "GET": Route("health", "Check that this node can serve", [], (200,), ("text/plain", _TEXT), needs_login=False)
+    },
     "/v1/openapi.json": {"GET": Route("openapi", "Get this document", [], (200,), (JSON, {"type": "object"}))},
 }
 
@@ -107,7 +163,7 @@ def openapi_document() -> _Json:
             for path, routes in ROUTES.items()
         },
         "security": [{}, {"user": []}],
-        "components": {"securitySchemes": {"user": {"type": "http", "scheme": "basic"}}, "schemas": {"Error": _ERROR}},
+        "components": {"securitySchemes": {"user": {"type": "http", "scheme": "basic"}}, "schemas": _SCHEMAS},
     }
 
 
@@ -125,14 +181,15 @@ def _describe(path: str, route: Route) -> _Json:
         parameters.append({"name": "key", "in": "path", "required": True, "schema": _TEXT | {"minLength": 1}})
         success["headers"] = {"ETag": {"schema": _TAG}, VERSION: {"schema": _VERSION}, TTL: {"schema": _DURATION}}
     responses = {str(status): success | content(route.returns if status == 200 else None) for status in route.statuses}
-    error = content((JSON, {"$ref": "#/components/schemas/Error"}))
+    error = content((JSON, _reference("Error")))
     responses["4XX"] = {"description": "The request was refused, its key is absent, or its condition failed"} | error
     responses["500"] = {"description": "The write may have taken effect"} | error
     responses["503"] = {"description": "The request changed nothing, and may succeed later or elsewhere"} | error
-    body = {"requestBody": content(route.takes)} if route.takes else {}
+    body = {"requestBody": content(route.takes) | {"required": route.takes[0] == JSON}} if route.takes else {}
     return {
         "operationId": route.name,
         "summary": route.summary,
         "parameters": parameters,
         "responses": responses,
+        **({} if route.needs_login else {"security": []}),
     } | body

@@ -34,6 +34,7 @@ PUT = b"PUT /v1/kv/refused HTTP/1.1\r\nHost: localhost\r\n"
         ("OPTIONS kv/refused", {"Origin": "https://example.com"}, 403, "web pages"),
         ("PUT kv/refused", {"Host": "rebound.example:7701"}, 421, "--api-host"),
         ("PUT kv/refused", {"Host": "127.0.0.1.rebound.example"}, 421, "--api-host"),
+        ("GET health", {"Host": "upstream"}, 421, "'upstream'"),
         ("PUT kv/refused?tll=5", {}, 400, "'tll' is unknown"),
         ("PUT kv/refused?ttl=5&ttl=6", {}, 400, "given twice"),
         ("PUT kv/refused?ttl=0", {}, 400, "must be a duration"),
@@ -42,8 +43,10 @@ PUT = b"PUT /v1/kv/refused HTTP/1.1\r\nHost: localhost\r\n"
         ("PUT kv/refused%", {}, 400, "%25"),
         ("PUT kv/", {}, 400, "a key has 1 to"),
         ("PUT kv/refused", {"If_Match": ""}, 400, "one version"),
-        ("PUT kv/refused", {"If_Match": '"1", "2"'}, 400, "one version"),
-        ("PUT kv/refused", {"If_None_Match": '"1"'}, 400, "If-None-Match: *"),
+        ("PUT kv/refused", {"If_Match": '"1" "2"'}, 400, "one version"),
+        ("PUT kv/refused", {"If_None_Match": '*, "1"'}, 400, "entity tags"),
+        ("PUT kv/refused", {"If_None_Match": ","}, 400, "entity tags"),
+        ("PUT kv/refused?keep_ttl=", {}, 400, "true or false"),
         ("PUT kv/refused", {"Content_Encoding": "gzip"}, 415, "stored as it is"),
         ("PUT kv/refused", {"Content_Range": "bytes 0-0/2"}, 400, "as a whole"),
         (f"PUT kv/{quote(MAP_KEY)}", {}, 403, "reserved"),
@@ -105,6 +108,18 @@ def test_an_upgrade_is_ignored_and_an_absolute_target_is_served(api):
         assert receive().body == b"hello"
 
 
+def test_an_empty_body_may_be_framed_in_any_way_and_a_boolean_has_any_case(api):
+    for line, status in [("POST incr/e", 200), ("GET kv/e", 200), ("PUT kv/e", 204), ("DELETE kv/e", 204)]:
+        assert api(line, iter([])).status == status  # An iterator is sent in chunks.
+    assert api("POST incr/e", iter([b"5"])).error == (400, "bad-request", True)
+    api.close()
+    assert api("POST incr/e", b"", Content_Type="application/json").body == b"1"
+    with api.raw(b"POST /v1/incr/e HTTP/1.0\r\n\r\n") as (_, receive):
+        assert receive().body == b"2"
+    pages = [api(f"GET keys?prefix=e&keys_only={flag}").json for flag in ("True", "FALSE")]
+    assert ["value" in page["items"][0] for page in pages] == [False, True]
+
+
 def test_slow_requests_are_refused_and_a_waiting_read_is_not(api):
     api.send("GET kv/awaited?changed_from=0&wait=1h")
     with (
@@ -126,8 +141,10 @@ def test_only_a_write_that_changed_nothing_looks_retryable(tmp_path, connect):
             cluster.signal(node, signal.SIGSTOP)
         unknown = api("POST incr/count?timeout=200ms")
         refused = eventually(lambda: (reply := api("POST incr/other?timeout=200ms")).status == 503 and reply)
+        health = api("GET health")
         for node in (2, 3):
             cluster.signal(node, signal.SIGCONT)
+        assert health.error == (503, "unavailable", True)
         assert (unknown.error, unknown.headers["Retry-After"]) == ((500, "outcome-unknown", False), None)
         assert (refused.error, refused.headers["Retry-After"]) == ((503, "unavailable", True), "1")
 
@@ -184,6 +201,7 @@ def test_a_secure_cluster_needs_tls_a_login_and_rights(tmp_path, connect):
         anonymous = api("GET kv/ada/key")  # On the same connection, as behind a proxy.
         assert (anonymous.status, anonymous.headers["WWW-Authenticate"][:5]) == (401, "Basic")
         assert api("GET kv/ada/key", Authorization="Bearer x").status == 401
+        assert api("GET health")[::2] == (200, b"ok\n")
 
         for path in (
             "bob/secret",

@@ -1,5 +1,6 @@
 """The OpenAPI document is valid, and a real node answers generated requests as it says."""
 
+import json
 import os
 import subprocess
 import sys
@@ -7,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from paxoskv.server.api.schema import ROUTES
+from paxoskv.server.api.schema import ROUTES, openapi_document
 from paxoskv.tools.local.launcher import LocalCluster, api_address
+from paxoskv.wire.transaction_json import OPS
 
 pytestmark = pytest.mark.cluster(private=True, nodes=1, api=True)
 
@@ -36,6 +38,38 @@ def before_call(context, case, kwargs):
         digits = f"{time.time_ns() // 10**6:012x}7{uuid.uuid4().hex[13:]}"
         headers["Idempotency-Key"] = str(uuid.UUID(digits))
 """
+CLIENT = """
+import io, sys
+from generated import Client
+from generated.api.default import get, id, put, txn
+from generated.models import Action, Op
+from generated.types import File
+
+client = Client(sys.argv[1], raise_on_unexpected_status=True, httpx_args={"trust_env": False})
+key = "generated/a b"
+version = put.sync_detailed(key, client=client, body=File(io.BytesIO(b"1")), keep_ttl=True).headers["Paxoskv-Version"]
+actions = [
+    Action(Op.CHECK, key=key, version=version),
+    Action(Op.INCR, key=key, by=2),
+    Action(Op.APPEND, key=key, suffix="0"),
+    Action(Op.CAS, key=key, expected="30", value_base64="/w==", keep_ttl=True),
+    Action(Op.SWAP, key=key, value="text"),
+    Action(Op.EXPIRE, key=key, ttl="1h"),
+    Action(Op.PERSIST, key=key),
+    Action(Op.GET, key=key),
+    Action(Op.DELETE, key=key),
+    Action(Op.GET, key=key),
+    Action(Op.PUT, key=key, value="last", ttl=600),
+]
+results = txn.sync(client=client, body=actions, idempotency_key=id.sync(client=client)).results
+assert [results[1].value, results[2].length, results[4].value_base64] == [3, 2, "/w=="]
+assert [(results[each].value, results[each].found) for each in (7, 9)] == [("text", True), (None, False)]
+assert get.sync(key, client=client).payload.read() == b"last"
+error = txn.sync(client=client, body=actions)
+assert (error.error, error.action, error.key) == ("condition-failed", 0, key)
+assert not any(each.additional_properties for each in [*results, error]), "a field is not in the document"
+print(*[each.op for each in results])
+"""
 
 
 @pytest.fixture
@@ -52,6 +86,19 @@ def test_the_document_is_valid_and_has_every_route(url: str) -> None:
     assert {each.ok().label for each in schema.get_all_operations()} | {"GET /v1/openapi.json"} == {
         f"{method} {path}" for path, routes in ROUTES.items() for method in routes
     }
+
+
+def test_a_generated_client_runs_every_action_and_reads_its_result(url: str, tmp_path: Path) -> None:
+    def run(*arguments: str) -> str:
+        done = subprocess.run([sys.executable, *arguments], cwd=tmp_path, capture_output=True, text=True, timeout=200)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    (tmp_path / "openapi.json").write_text(json.dumps(openapi_document()))
+    (tmp_path / "config.json").write_text('{"post_hooks": []}')  # They only format the code.
+    options = ["--path=openapi.json", "--config=config.json", "--meta=none", "--output-path=generated"]
+    run("-m", "openapi_python_client", "generate", "--fail-on-warning", *options)
+    assert set(run("-c", CLIENT, url.removesuffix("/v1/openapi.json")).split()) == set(OPS)
 
 
 def test_generated_requests_are_answered_as_documented(url: str, tmp_path: Path, pytestconfig: pytest.Config) -> None:

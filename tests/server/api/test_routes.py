@@ -70,6 +70,38 @@ def test_preconditions_guard_writes_and_reads(api, other):
     assert api("PUT kv/cas", b"3", If_Match="0").status == 201
 
 
+def test_entity_tags_are_compared_as_rfc_9110_says(api):
+    for headers, read, write in [
+        ({"If_Match": f'"a,b", ,"V","{2**63}"'}, 200, 204),
+        ({"If_Match": '"1", "other"'}, 412, 412),
+        ({"If_Match": 'W/"V"'}, 412, 412),
+        ({"If_None_Match": '"1", W/"V"'}, 304, 412),
+        ({"If_None_Match": '"other"'}, 200, 204),
+        ({"If_Match": "*", "If_None_Match": '"1"'}, 200, 204),
+        ({"If_Match": '"V"', "If_None_Match": "*"}, 304, 412),
+    ]:
+        version = api("PUT kv/tags", b"old").headers["Paxoskv-Version"]
+        sent = {name: text.replace("V", version) for name, text in headers.items()}
+        assert (api("GET kv/tags", **sent).status, api("PUT kv/tags", b"new", **sent).status) == (read, write), sent
+        assert api("GET kv/tags").body == (b"new" if write == 204 else b"old")
+
+
+def test_a_repeat_with_a_list_of_tags_gets_the_first_answer_after_the_key_has_changed(api, other):
+    for name, tags, status in [
+        ("If_Match", f'"V", "{2**63}"', 204),
+        ("If_None_Match", '"1", "2"', 204),
+        ("If_None_Match", '"1", "V"', 412),
+    ]:
+        for old in (b"short", bytes(100)):  # A failed attempt's result is kept without a long value.
+            version = api("PUT kv/listed", old).headers["Paxoskv-Version"]
+            headers = {name: tags.replace("V", version)} | new_id(api)
+            first = api("PUT kv/listed", b"mine", **headers)
+            api("PUT kv/listed", b"later")
+            second = other("PUT kv/listed", b"mine", **headers)
+            assert (first.status, second.status, second.headers["ETag"]) == (status, status, first.headers["ETag"])
+            assert api("GET kv/listed").body == b"later"
+
+
 def test_ttls_and_counters(api, kv):
     eventually(lambda: api("PUT kv/timed?ttl=1h", b"1").status == 204)  # A new cluster may not know the time yet.
     api("PUT kv/timed?keep_ttl=true", b"2")

@@ -114,6 +114,8 @@ class Workload:
     async def put(self, client: int, rng: random.Random, key: str, if_version: int | None = None) -> None:
         value = rng.randbytes(8).hex().encode()
         kind, headers = ("put", {}) if if_version is None else ("put-if", {"If_Match": f'"{if_version}"'})
+        if headers and rng.random() < 0.5:
+            headers["If_Match"] += f', "{2**63}"'  # The node tries this version first, and then the right one.
         with self.history.call(client=client, kind="put", key=key, value=value, if_version=if_version) as call:
             if not (answer := await self.send(rng, kind, [call], "PUT", f"kv/{self.prefix}{key}", value, **headers)):
                 return
