@@ -147,7 +147,7 @@ test-newest: has-newest-python
 	PIP_ONLY_BINARY=:all: $(MAKE) --no-print-directory test PYTHON=$(NEWEST_PYTHON) VENV=.build/python$(NEWEST_VERSION)
 
 # These programs are checked first, because a test that needs one may come an hour into the run.
-RELEASE_PROGRAMS := curl haproxy jq node prometheus promtool redis-cli redis-server systemd-analyze
+RELEASE_PROGRAMS := curl haproxy jq nginx node prometheus promtool redis-cli redis-server systemd-analyze
 test-release: $(INSTALLED) $(if $(STAGES),,has-release-tools)
 	@$(BIN)/python tests/release_stages.py $(STAGES)
 

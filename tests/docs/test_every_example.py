@@ -26,6 +26,7 @@ RUN_IN_FULL = [
     ("docs/tutorial.md", "console python", "tests/docs/test_tutorial.py"),
     ("docs/guides/from-etcd.md", "console python", "tests/docs/test_from_etcd.py"),
     ("docs/guides/http.md", "console", "tests/docs/test_http_guide.py"),
+    ("docs/guides/http-recipes.md", "console", "tests/docs/test_http_recipes.py"),
     ("docs/how-it-works.md", "python", "tests/docs/test_how_it_works.py"),
     ("docs/reference/python-api.md", "generated", "tests/docs/test_api_reference.py"),
     ("docs/reference/errors.md", "generated", "tests/docs/test_api_reference.py"),

@@ -61,6 +61,8 @@ RELEASE_ONLY = (
     # Running beside releases before 0.2.0.
     r"compat/.*\b(2b23b98|e889a799)\b",
     r"server/membership/test_replacing_after_upgrade",
+    # It waits for 25 s.
+    r"docs/test_http_recipes.*idle_watches",
 )
 # Both modes share this code, so CI runs only one Raft variant in each of these files.
 FRONT_ENDS = (
