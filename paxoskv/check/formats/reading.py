@@ -115,7 +115,7 @@ def read_transactions(
             are those of `read()`.
         order: What orders the entries of a Jepsen history, as in `read()`.
         ignore_fields: Names of unknown fields that are not misspellings of known ones.
-        real_time: Whether the history will be checked for strict serializability. If not, a Jepsen history whose
+        real_time: Whether the history will be checked at a level with real time. If not, a Jepsen history whose
             `:time` steps back is read in the order of the file instead of being refused.
 
     Returns:

@@ -63,8 +63,9 @@ def check_transactions(
 
     Args:
         history: The transactions to check. To check a recorder's, pass its `history()`.
-        consistency: "strict-serializable", "serializable", "snapshot-isolation", "read-committed" or
-            "read-uncommitted", or one of the last four after "strong-session-". Elle's other names are accepted.
+        consistency: "strict-serializable", "strong-snapshot-isolation", "serializable", "snapshot-isolation",
+            "read-committed" or "read-uncommitted", or one of the last four after "strong-session-". Elle's other names
+            are accepted.
         overdrafts: Whether a bank may have negative balances. With None, a read of one makes the verdict unknown.
         budget: The number of states that the search may visit. If it needs more, the verdict is ok but not confirmed.
         timeout: Seconds after which the check stops, or None for no limit. The verdict is then unknown, unless an
@@ -120,7 +121,10 @@ def _find_weaker_level(
 
 
 class _Check:
-    def __init__(self, history: TransactionHistory, level: Level, budget: int, progress: Progress) -> None:
+    def __init__(
+        self, history: TransactionHistory, level: Level, budget: int, progress: Progress, *, tries_stronger: bool = True
+    ) -> None:
+        self._tries_stronger = tries_stronger
         self._level = level
         self._history = history
         self._budget = budget
@@ -150,7 +154,7 @@ class _Check:
             result.verdict, result.reason = Verdict.ILLEGAL, ""
             if result.timed_out:
                 result.warnings.append("timed out, so there may be other anomalies and shorter cycles")
-        elif result.verdict is Verdict.OK and (doubt := doubt_about_pass(history)):
+        elif result.verdict is Verdict.OK and (doubt := doubt_about_pass(history, self._level)):
             result.warnings.append(f"{doubt}, so the pass proves little")
         return result
 
@@ -170,7 +174,26 @@ class _Check:
             add_session_edges(inference, sessions)
             find_cycles(inference.graph, history.transactions, level, progress, self._cycles)
         if not self._cycles and not self._findings.anomalies():
-            self._confirm(lambda: decide_open_orders(inference, self._budget), "explains all reads")
+            self._confirm(
+                lambda: decide_open_orders(inference, self._budget, self._holds_at_stronger_level), "explains all reads"
+            )
+
+    def _holds_at_stronger_level(self, budget: int) -> bool:
+        """Whether a level that implies this one is confirmed. It leaves fewer orders open, so its search is shorter."""
+        history = self._history
+        # Real time does not imply sessions, because it takes a client's transactions at equal times as concurrent.
+        is_useful = {
+            Ordering.NONE: True,
+            Ordering.SESSION: self._level.ordering is Ordering.SESSION or self._result.clients < len(history),
+            Ordering.REAL_TIME: history.has_real_time and self._level.ordering is not Ordering.SESSION,
+        }
+        for level in reversed(LEVELS) if self._tries_stronger else ():
+            if self._level.is_weaker_than(level) and is_useful[level.ordering]:
+                with contextlib.suppress(InvalidTransaction, MemoryError):
+                    if _Check(history, level, budget, self._progress, tries_stronger=False).run(None).confirmed:
+                        return True
+                self._progress.report(0)  # That check hides a timeout.
+        return False
 
     def _check_bank(self, overdrafts: bool | None) -> None:
         result = self._result
@@ -189,7 +212,7 @@ class _Check:
     def _search_bank(self, bank: Bank, goal: str) -> Anomaly | None:
         # Most stores respect real time even where they do not promise it, and that leaves far fewer choices.
         is_strict = self._level.ordering is Ordering.REAL_TIME
-        dead_end = bank.search(self._budget if is_strict else self._budget // 2, respects_real_time=True)
+        dead_end = bank.search(self._budget, respects_real_time=True)
         if dead_end is not None and not is_strict:
             dead_end = bank.search(self._budget // 2, respects_real_time=False)
         if dead_end is None:
@@ -215,4 +238,5 @@ class _Check:
             result.anomalies += [] if anomaly is None else [anomaly]
         result.verdict = Verdict.OK
         if result.confirmed and self._level.ordering is Ordering.REAL_TIME and not self._history.has_real_time:
-            result.confirmed, result.reason = False, "the history is serializable, but says nothing about real time"
+            holds = "is serializable" if self._level.isolation is Isolation.SERIAL else "satisfies snapshot isolation"
+            result.confirmed, result.reason = False, f"the history {holds}, but says nothing about real time"

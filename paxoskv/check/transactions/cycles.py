@@ -5,7 +5,7 @@ search look for short ones, once per `_Shape`.
 
 Real time adds no edges to the graph. If A finished before B began, and C before D, then A finished before D began or C
 before B. A shortest cycle therefore has at most one real-time edge, and is a path from a transaction to one that had
-finished before the first began.
+finished before the first began. Under snapshot isolation, that path has no two rw edges in a row.
 """
 
 import math
@@ -38,6 +38,7 @@ _G_NONADJACENT: Final = _Shape("G-nonadjacent", ({RW: 1}, {WW: 2, WR: 2}, {WW: 2
 _G2_ITEM: Final = _Shape("G2-item", ({RW: 1}, {WW: 2, WR: 2, RW: 1}, {WW: 2, WR: 2, RW: 1}), (1,))
 # The shapes of the paths that a real-time edge closes. Each also accepts the stronger anomalies.
 _ANY_REAL_TIME: Final = _Shape("G2-item-realtime", ({WW: 0, WR: 0, RW: 0},), (0,))
+_G_NONADJACENT_REAL_TIME: Final = _Shape("G-nonadjacent-realtime", ({WW: 0, WR: 0, RW: 1}, {WW: 0, WR: 0}), (0, 1))
 _G_SINGLE_REAL_TIME: Final = _Shape("G-single-realtime", ({WW: 0, WR: 0, RW: 1}, {WW: 1, WR: 1}), (0, 1))
 _G1C_REAL_TIME: Final = _Shape("G1c-realtime", ({WW: 0, WR: 0},), (0,))
 _G0_REAL_TIME: Final = _Shape("G0-realtime", ({WW: 0},), (0,))
@@ -47,9 +48,9 @@ def find_cycles(
     graph: Graph, transactions: Sequence[Transaction], level: Level, progress: Progress, found: dict[str, Anomaly]
 ) -> None:
     """Add an example of each forbidden kind of cycle to `found`, which keeps them if the time runs out."""
-    search = _CycleSearch(graph, transactions, progress, found)
+    search = _CycleSearch(graph, transactions, level.isolation, progress, found)
     everything = list(components(range(graph.size), graph.successors.__getitem__, progress))
-    search.find_dependency_cycles(_regions(everything), level.isolation)
+    search.find_dependency_cycles(_regions(everything))
     if level.ordering is Ordering.REAL_TIME:
         search.find_real_time_cycles(everything)
 
@@ -61,17 +62,23 @@ def _regions(found: Iterable[Sequence[int]]) -> dict[int, int]:
 
 class _CycleSearch:
     def __init__(
-        self, graph: Graph, transactions: Sequence[Transaction], progress: Progress, found: dict[str, Anomaly]
+        self,
+        graph: Graph,
+        transactions: Sequence[Transaction],
+        isolation: Isolation,
+        progress: Progress,
+        found: dict[str, Anomaly],
     ) -> None:
         self._graph = graph
         self._transactions = transactions
+        self._isolation = isolation
         self._progress = progress
         self._found = found
         self._work = 0
 
-    def find_dependency_cycles(self, regions: dict[int, int], isolation: Isolation) -> None:
+    def find_dependency_cycles(self, regions: dict[int, int]) -> None:
         """Search the cycles without a real-time edge. `regions` holds the nodes that are on any cycle."""
-        graph = self._graph
+        graph, isolation = self._graph, self._isolation
         for shape, weakest in ((_G0, PROCESS), (_G1C, WR)):
             strong = _regions(components(regions, self._successors_up_to(weakest, regions), self._progress))
             self._search_regions(shape, strong, strong)
@@ -93,10 +100,13 @@ class _CycleSearch:
 
     def find_real_time_cycles(self, everything: list[Sequence[int]]) -> None:
         """Search the cycles with one real-time edge. `everything` lists the graph's components, targets first."""
-        earliest = self._earliest_finishes(everything, self._graph.successors.__getitem__)
+        if self._isolation is Isolation.SERIAL:
+            widest, earliest = _ANY_REAL_TIME, self._earliest_finishes(everything, self._graph.successors.__getitem__)
+        else:
+            widest, earliest = _G_NONADJACENT_REAL_TIME, self._earliest_finishes_after_snapshots()
         if not self._late_starters(earliest):
             return
-        self._search_back_in_time(_ANY_REAL_TIME, earliest)
+        self._search_back_in_time(widest, earliest)
         self._search_back_in_time(_G_SINGLE_REAL_TIME, earliest)
         for shape, weakest in ((_G1C_REAL_TIME, WR), (_G0_REAL_TIME, WW)):
             successors = self._successors_up_to(weakest, earliest)
@@ -108,15 +118,27 @@ class _CycleSearch:
         return lambda node: [target for target, each in edges[node].items() if each.kind <= weakest and target in among]
 
     def _earliest_finishes(
-        self, ordered: Iterable[Sequence[int]], successors: Callable[[int], Iterable[int]]
+        self, ordered: Iterable[Sequence[int]], successors: Callable[[int], Iterable[int]], width: int = 1
     ) -> dict[int, float]:
-        """For each node, the earliest finish among the transactions that it reaches, itself included."""
+        """For each node, the earliest finish among the transactions that it reaches, itself included.
+
+        Each transaction has `width` consecutive nodes.
+        """
         earliest: dict[int, float] = {}
         for component in self._progress.over(ordered):
-            times = [self._transactions[node].deadline for node in component if node < self._graph.size]
+            times = [
+                self._transactions[node // width].deadline for node in component if node // width < self._graph.size
+            ]
             times += [earliest.get(target, math.inf) for node in component for target in successors(node)]
             earliest.update(dict.fromkeys(component, min(times, default=math.inf)))
         return earliest
+
+    def _earliest_finishes_after_snapshots(self) -> dict[int, float]:
+        """Like `_earliest_finishes`, but only along paths without two rw edges in a row."""
+        successors, nodes = self._graph.event_successors, range(len(self._graph.successors))
+        ordered = components((2 * node for node in nodes), successors, self._progress)
+        by_event = self._earliest_finishes(ordered, successors, width=2)
+        return {node: by_event[2 * node] for node in nodes}
 
     def _late_starters(self, earliest: dict[int, float]) -> list[int]:
         return [node for node, transaction in enumerate(self._transactions) if earliest[node] < transaction.start]
@@ -145,9 +167,15 @@ class _CycleSearch:
         path = self._shortest_path(
             shape, source, lambda node: earliest[node] < start, lambda node: transactions[node].deadline < start, 1
         )
-        # With a dependency in place of the real-time edge, this is a cycle that needs no real time.
-        if path and source not in self._graph.successors[path[-1].target]:
-            self._record([*path, Link(path[-1].target, source, None)])
+        if path and self._needs_real_time(path):
+            self._record(_first_loop([*path, Link(path[-1].target, source, None)]))
+
+    def _needs_real_time(self, path: list[Link]) -> bool:
+        """False if a dependency also closes the path to a forbidden cycle."""
+        closing = self._graph.successors[path[-1].target].get(path[0].source)
+        if closing is None:
+            return True
+        return self._isolation is Isolation.SNAPSHOT and closing.kind == RW and RW in (path[0].kind, path[-1].kind)
 
     def _best(self, shape: _Shape) -> Anomaly | None:
         return self._found.get(shape.name) or self._found.get(f"{shape.name}-process")

@@ -4,11 +4,14 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from paxoskv.check.transactions.history import BANK, TransactionHistory
+from paxoskv.check.transactions.history import BANK, RW_REGISTER, TransactionHistory
+from paxoskv.check.transactions.levels import Isolation, Level
 
 
-def doubt_about_pass(history: TransactionHistory) -> str | None:
+def doubt_about_pass(history: TransactionHistory, level: Level) -> str | None:
     """Why a store that does nothing would pass too, if it would."""
+    if history.model == RW_REGISTER and level.isolation is Isolation.READ_UNCOMMITTED:
+        return f"at {level.name}, registers are checked only for values that nobody wrote"
     steps = [step for each in history if each.outcome == "ok" for step in each.steps]
     reads = [(key, result) for action, key, result in steps if action == "r"]
     if not reads:

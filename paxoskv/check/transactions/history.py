@@ -99,8 +99,8 @@ class TransactionHistory:
         faults: The injected faults.
         initial: The initial state of each key that has one.
         time_unit: The unit of the transactions' times, as in `History`.
-        has_real_time: False if the input did not say when transactions began. Strict serializability is then never
-            confirmed.
+        has_real_time: False if the input did not say when transactions began. A level that respects real time is
+            then never confirmed.
         warnings: Possible problems with the file that the history was read from.
         ignored: The number of that file's entries that were skipped, by reason.
         keying: Set if that file's transactions are under keys of their own, as with `jepsen.independent`.

@@ -67,6 +67,7 @@ LEVELS: Final = (
     *_with_and_without_sessions(
         "serializable", Isolation.SERIAL, "pl-3", "conflict-serializable", "repeatable-read", "pl-2.99"
     ),
+    Level("strong-snapshot-isolation", Isolation.SNAPSHOT, Ordering.REAL_TIME, "satisfies strong snapshot isolation"),
     *_with_and_without_sessions("snapshot-isolation", Isolation.SNAPSHOT, "pl-si"),
     *_with_and_without_sessions("read-committed", Isolation.READ_COMMITTED, "pl-2"),
     *_with_and_without_sessions("read-uncommitted", Isolation.READ_UNCOMMITTED, "pl-1"),

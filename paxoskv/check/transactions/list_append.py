@@ -7,6 +7,7 @@ that no read shows come after it, in an unknown order.
 from collections import defaultdict
 from typing import Final, NamedTuple
 
+from paxoskv.check.transactions.dirty_appends import DirtyAppends, find_dirty_appends
 from paxoskv.check.transactions.graph import RW, WR, WW, Dependency
 from paxoskv.check.transactions.history import Atom, Transaction, TransactionHistory
 from paxoskv.check.transactions.inference import Inference, OpenOrder
@@ -36,7 +37,7 @@ class ListAppend(Inference):
         super().__init__(history, level, progress)
         self._reads: defaultdict[Atom, list[_Read]] = defaultdict(list)
         self._open_orders: list[OpenOrder] = []
-        self._dirty: set[tuple[Atom, Atom]] = set()
+        self._dirty: dict[Atom, DirtyAppends] = {}
 
     def run(self) -> None:
         if self.allows_dirty_reads:
@@ -46,6 +47,8 @@ class ListAppend(Inference):
                 self._collect_reads(index, transaction)
         # All keys first, because a read of any key can show that an unanswered transaction committed.
         orders = {key: self._find_order(key) for key in dict.fromkeys([*self._reads, *self.writes])}
+        for key, dirty in self._dirty.items():
+            dirty.check(orders[key], self.findings, self.progress)
         for key, order in orders.items():
             self.progress.advance(1 + len(self._reads[key]) + len(self.writes.get(key, ())))
             if order is not None:
@@ -60,12 +63,10 @@ class ListAppend(Inference):
 
     def _forget_uncommitted_appends(self) -> None:
         """An element that may have been rolled back says nothing about the order of the committed ones."""
-        for transaction in self.progress.over(self.transactions):
-            if transaction.outcome != "ok":
-                self._dirty.update((key, value) for action, key, value in transaction.steps if action != "r")
-        self._dirty -= {(key, element) for key, state in self.history.initial.items() for element in state or ()}
-        for key, element in self._dirty:
-            del self.writes[key][element]
+        self._dirty = find_dirty_appends(self.history, self.progress)
+        for key, dirty in self._dirty.items():
+            for element in dirty.elements:
+                del self.writes[key][element]
 
     def _collect_reads(self, index: int, transaction: Transaction) -> None:
         appended: dict[Atom, list[Atom]] = {}
@@ -78,9 +79,8 @@ class ListAppend(Inference):
             elements, own = value or (), appended.get(key, ())
             if self.allows_dirty_reads:
                 # The read shows the order of appends, but need not follow any of them.
-                self._reads[key].append(
-                    _Read(index, tuple([each for each in elements if (key, each) not in self._dirty]), 0)
-                )
+                committed = self._dirty[key].remove_from(elements) if key in self._dirty else elements
+                self._reads[key].append(_Read(index, committed, 0))
                 continue
             read = _Read(index, elements, len(elements) - len(own))
             if own and list(elements[-len(own) :]) != own:

@@ -1,5 +1,7 @@
 """Decides the orders of writes that a dependency graph without forbidden cycles leaves open."""
 
+import contextlib
+from collections.abc import Callable
 from typing import Final
 
 from paxoskv.check.key_value.normal import OutOfBudget
@@ -13,10 +15,16 @@ from paxoskv.check.transactions.result import Anomaly
 
 _QUICK_STATES_PER_NODE: Final = 4
 _STATES_PER_TURN: Final = 20_000
+_TRIAL_BUDGET_SHARE: Final = 10
 
 
-def decide_open_orders(inference: Inference, budget: int) -> Anomaly | None:
-    """None if an execution explains the history. Raises OutOfBudget if that stays unknown for some group."""
+def decide_open_orders(
+    inference: Inference, budget: int, holds_at_stronger_level: Callable[[int], bool]
+) -> Anomaly | None:
+    """None if an execution explains the history. Raises OutOfBudget if that stays unknown for some group.
+
+    `holds_at_stronger_level` takes a budget, and is asked only if the search turns out to be long.
+    """
     undecided = []
     is_strict = inference.level.ordering is Ordering.REAL_TIME
     for group in find_groups(inference):
@@ -31,9 +39,11 @@ def decide_open_orders(inference: Inference, budget: int) -> Anomaly | None:
         if not (forcing := Forcing(events)).run():
             return explain_contradiction(forcing)
         undecided.append(events)
-    return _search_in_turns(
-        [[OrderSearch(each, guesses=True), OrderSearch(each, guesses=False)] for each in undecided], budget
-    )
+    searches = [[OrderSearch(each, guesses=True), OrderSearch(each, guesses=False)] for each in undecided]
+    trial = budget // _TRIAL_BUDGET_SHARE
+    with contextlib.suppress(OutOfBudget):
+        return _search_in_turns(searches, trial)
+    return None if holds_at_stronger_level(trial) else _search_in_turns(searches, budget - trial)
 
 
 def _finds_order(search: OrderSearch, budget: int) -> bool:

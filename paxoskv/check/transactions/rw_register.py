@@ -4,7 +4,7 @@ A register hides the order of its writes. Three rules recover part of it:
 
 - The initial value precedes every other.
 - A value that a transaction read precedes the value that it then wrote.
-- Under strict serializability only: one value precedes another if a transaction that wrote or read the first finished
+- Only at a level with real time: one value precedes another if a transaction that wrote or read the first finished
   before one that wrote or read the second began.
 """
 

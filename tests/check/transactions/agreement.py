@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from check.transactions.evidence import FORBIDDEN, Evidence
-from check.transactions.oracle import ALL_LEVELS, COMMITTED, LEVELS, SESSION, find_execution
+from check.transactions.oracle import ALL_LEVELS, LEVELS, SESSION, STRONG_SNAPSHOT, find_execution
 from paxoskv.check import TransactionHistory, Verdict, check_transactions
 
 
@@ -11,7 +11,7 @@ def checks(model):
     """The levels and options with which a model is checked."""
     if model != "bank":
         return [(level, {}) for level in ALL_LEVELS]
-    return [(level, {"overdrafts": legal}) for level in LEVELS if level != COMMITTED for legal in (True, False)]
+    return [(level, {"overdrafts": legal}) for level in (*LEVELS[:-1], STRONG_SNAPSHOT) for legal in (True, False)]
 
 
 def _with_sessions(history):
@@ -53,7 +53,7 @@ def disagreement(history, level, options, tally):
         if error := evidence.error(anomaly):
             return f"{anomaly.name} {error}"
     # After an impossible read, the order of versions is a matter of choice, and so is the shortest cycle.
-    if level in LEVELS and result.anomalies and all(anomaly.cycle for anomaly in result.anomalies):
+    if level in (*LEVELS, STRONG_SNAPSHOT) and result.anomalies and all(anomaly.cycle for anomaly in result.anomalies):
         lengths = {anomaly.name: len(anomaly.cycle) for anomaly in result.anomalies}
         for name, length in evidence.cycles(shorter_than=max(lengths.values())):
             # The checker follows one path back in time from each transaction, so it may pass over a real-time cycle

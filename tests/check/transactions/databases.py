@@ -94,6 +94,10 @@ class SnapshotIsolation(Serializable):
         return written_keys(session.writes)
 
 
+class StrongSnapshotIsolation(SnapshotIsolation):
+    choose_snapshot = StrictSerializable.choose_snapshot
+
+
 class LaggingReplica(StrictSerializable):
     """Serializable: transactions that only read go to a replica that is up to 100 commits behind."""
 

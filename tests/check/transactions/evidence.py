@@ -6,11 +6,14 @@ import re
 
 from check.transactions.oracle import (
     COMMITTED,
+    REAL_TIME,
     SERIALIZABLE,
     SESSION,
     SNAPSHOT,
     STRICT,
+    STRONG_SNAPSHOT,
     UNCOMMITTED,
+    dirty_anomaly,
     precedes_in_session,
     without_dirty_elements,
 )
@@ -27,6 +30,7 @@ FORBIDDEN |= {
     for level, names in FORBIDDEN.items()
 }
 FORBIDDEN[STRICT] = FORBIDDEN[SERIALIZABLE] | {f"{name}-realtime" for name in _CYCLES}
+FORBIDDEN[STRONG_SNAPSHOT] = FORBIDDEN[STRICT] - {"G2-item", "G2-item-realtime"}
 
 
 def name_cycle(kinds):
@@ -166,7 +170,7 @@ class Evidence:
     def _has_stronger_edge(self, source, target, kind):
         kinds = ("ww", "wr", "rw", "realtime")
         return any(
-            self.justifies(self.by_number[source], self.by_number[target], stronger, key, self.level == STRICT)
+            self.justifies(self.by_number[source], self.by_number[target], stronger, key, self.level in REAL_TIME)
             for stronger in kinds[: kinds.index(kind)]
             for key in self.reads
         )
@@ -270,6 +274,8 @@ class Evidence:
                 written = _writes(writer.steps, key)
                 if [value for value in seen if value in written][-1] != written[-1]:
                     yield "G1b"
+        if self.lists and self.level.endswith(UNCOMMITTED):
+            yield dirty_anomaly(self.history, key)
         if self.lists:
             others = [other for *_, other in self.reads[key]]
             if seen[: len(initial)] != initial or any(seen[: len(other)] != other[: len(seen)] for other in others):

@@ -1,6 +1,15 @@
 """The smallest example of each anomaly, with the weakest level that forbids it."""
 
-from check.transactions.oracle import COMMITTED, SERIALIZABLE, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
+from check.transactions.oracle import (
+    COMMITTED,
+    REAL_TIME,
+    SERIALIZABLE,
+    SESSION,
+    SNAPSHOT,
+    STRICT,
+    STRONG_SNAPSHOT,
+    UNCOMMITTED,
+)
 from paxoskv.check import Transaction, TransactionHistory
 
 
@@ -42,6 +51,9 @@ LISTS = [
     ("duplicate-elements", UNCOMMITTED, "x+1 | x?1,1"),
     ("incompatible-order", UNCOMMITTED, "x+1 | x+2 | x?1,2 | x?2,1"),
     ("incompatible-order", UNCOMMITTED, "x+1 x+2 | x?2"),
+    ("duplicate-elements", UNCOMMITTED, "x+1 !unknown | x?1,1"),
+    ("incompatible-order", UNCOMMITTED, "x+1 !unknown | x+2 | x?1,2 | x?2,1"),
+    ("incompatible-order", UNCOMMITTED, "x+1 x+2 !unknown | x?2,1"),
     ("internal", SNAPSHOT, "x+1 | x? x?1"),
     ("G-single", SNAPSHOT, "x+1 y+1 | x?1 y?"),
     ("G-single", SNAPSHOT, "x+1 y+1 !unknown | x?1 y?"),
@@ -54,10 +66,10 @@ LISTS = [
     ("G-nonadjacent-process", SESSION + SNAPSHOT, "#1 @1 x+1 | #1 @2 y? | #2 @1 y+1 | #2 @2 x?"),
     ("G2-item-process", SESSION + SERIALIZABLE, "#1 @1 y+1 | #1 @2 x? | x+1 y?"),
     ("no-valid-order", SNAPSHOT, "x+1 y+1 z? | x+2 z+1 y?"),
-    ("G0-realtime", STRICT, "@1 x+1 | @2 x+2 | x?2,1"),
-    ("G1c-realtime", STRICT, "@1 x?1 | @2 x+1"),
-    ("G-single-realtime", STRICT, "@1 x+1 | @2 x?"),
-    ("G-nonadjacent-realtime", STRICT, "@1 y+1 | @2 x? | x+1 | x?1 y?"),
+    ("G0-realtime", STRONG_SNAPSHOT, "@1 x+1 | @2 x+2 | x?2,1"),
+    ("G1c-realtime", STRONG_SNAPSHOT, "@1 x?1 | @2 x+1"),
+    ("G-single-realtime", STRONG_SNAPSHOT, "@1 x+1 | @2 x?"),
+    ("G-nonadjacent-realtime", STRONG_SNAPSHOT, "@1 y+1 | @2 x? | x+1 | x?1 y?"),
     ("G2-item-realtime", STRICT, "@1 y+1 | @2 x? | x+1 y?"),
 ]
 REGISTERS = [
@@ -77,8 +89,8 @@ REGISTERS = [
     ("G1c-process", SESSION + COMMITTED, "#1 @1 x?1 | #1 @2 x=1"),
     ("no-valid-order", SESSION + SNAPSHOT, "#1 @1 x=1 | #1 @2 x=2 | #1 @3 x?1"),
     ("G2-item", SERIALIZABLE, "x? y=1 | y? x=1"),
-    ("G-single-realtime", STRICT, "@1 x=1 | @2 x=2 | @3 x?1"),
-    ("G-single-realtime", STRICT, "x=1 | x=2 | @1 x?1 | @2 x?2 | @3 x?1"),
+    ("G-single-realtime", STRONG_SNAPSHOT, "@1 x=1 | @2 x=2 | @3 x?1"),
+    ("G-single-realtime", STRONG_SNAPSHOT, "x=1 | x=2 | @1 x?1 | @2 x?2 | @3 x?1"),
 ]
 EXAMPLES = [*(("list-append", *case) for case in LISTS), *(("rw-register", *case) for case in REGISTERS)]
 NEEDS_SEARCH = "x=1 a=1 | x=2 b=1 | y=1 c=1 | y=2 d=1 | x?1 c?1 d?1 | x?2 c?1 d?1 | y?1 a?1 b?1 | y?2 a?1 b?1"
@@ -90,9 +102,9 @@ def forbids(level, weakest):
     """Whether `level` is at least as strong as `weakest`."""
 
     def ranks(name):
-        isolation = SERIALIZABLE if name == STRICT else name.removeprefix(SESSION)
+        isolation = {STRICT: SERIALIZABLE, STRONG_SNAPSHOT: SNAPSHOT}.get(name, name.removeprefix(SESSION))
         return (UNCOMMITTED, COMMITTED, SNAPSHOT, SERIALIZABLE).index(
             isolation
-        ), 2 if name == STRICT else name != isolation
+        ), 2 if name in REAL_TIME else name != isolation
 
     return all(one >= other for one, other in zip(ranks(level), ranks(weakest), strict=True))

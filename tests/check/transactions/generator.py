@@ -6,6 +6,7 @@ from dataclasses import replace
 from check.transactions import databases
 from check.transactions.oracle import apply
 from check.transactions.workload import Workload, run
+from paxoskv.check import Transaction, TransactionHistory
 
 MODELS = ("list-append", "rw-register", "list-append", "rw-register", "bank")
 _CORRECT = (
@@ -57,6 +58,24 @@ def generate(seed):
         history.transactions.append(replace(rng.choice(history.transactions), number=99, outcome="failed"))
     rng.shuffle(history.transactions)
     return history
+
+
+def generate_dirty(seed):
+    """Appends to one list, of which most may be rolled back. `generate` seldom has several reads of such appends."""
+    rng = random.Random(seed)
+    initial, rows = rng.choice(((), (), (0,))), []
+    for first in (1, 3, 5):
+        steps = tuple(("append", "x", first + at) for at in range(rng.randint(1, 2)))
+        rows += [(rng.choice(("ok", "failed", "unknown")), steps)] + [("failed", steps)] * (rng.random() < 0.1)
+    applied = [(outcome, value) for outcome, steps in rows for *_, value in steps]
+    for _ in range(rng.randint(1, 3)):
+        prefix = applied[: rng.randint(1, len(applied))]
+        seen = [*initial, *(value for outcome, value in prefix if outcome == "ok" or rng.random() < 0.6)]
+        if rng.random() < 0.4:
+            seen.insert(rng.randint(0, len(seen)), rng.choice(applied)[1])
+        rows.append(("ok", (("r", "x", tuple(seen) or None),)))
+    transactions = [Transaction(at, at, at, at + 1, *row) for at, row in enumerate(rows, 1)]
+    return TransactionHistory("list-append", transactions, initial={"x": initial or None})
 
 
 def _redraw_reads(history, rng):

@@ -7,10 +7,14 @@ transaction's writes to the latest state. The levels differ in what a transactio
     serializable          the latest state
     snapshot-isolation    one state, after which nobody else wrote a key that it writes
     read-committed        any state, chosen anew for each read; the latest one for a key that it has written
-    read-uncommitted      any value that was written; a list shows committed appends in the commit order
+    read-uncommitted      any value that was written; a list shows committed appends in the commit order, and
+                          any of the others where they were applied
 
 At a strong session level, a transaction also commits after its client's earlier ones, and its snapshot includes them.
+Under strong snapshot isolation, the same holds for all transactions that finished before it began.
 """
+
+import functools
 
 STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = LEVELS = (
     "strict-serializable",
@@ -20,7 +24,10 @@ STRICT, SERIALIZABLE, SNAPSHOT, COMMITTED = LEVELS = (
 )
 UNCOMMITTED = "read-uncommitted"
 SESSION = "strong-session-"
-ALL_LEVELS = (STRICT, *(prefix + level for level in (*LEVELS[1:], UNCOMMITTED) for prefix in (SESSION, "")))
+STRONG_SNAPSHOT = "strong-snapshot-isolation"
+REAL_TIME = (STRICT, STRONG_SNAPSHOT)
+ALL_LEVELS = (STRICT, SESSION + SERIALIZABLE, SERIALIZABLE, STRONG_SNAPSHOT)
+ALL_LEVELS += tuple(prefix + level for level in (SNAPSHOT, COMMITTED, UNCOMMITTED) for prefix in (SESSION, ""))
 
 
 def precedes_in_session(first, second):
@@ -30,11 +37,46 @@ def precedes_in_session(first, second):
     return first.outcome == "ok" and first.client == second.client and rank(first) < rank(second)
 
 
+def _must_precede(first, second, level):
+    if level in REAL_TIME:
+        return first.outcome == "ok" and first.finish < second.start
+    return level.startswith(SESSION) and precedes_in_session(first, second)
+
+
 def without_dirty_elements(history, key, elements):
     """A list without what failed or unanswered transactions appended."""
     dirty = [step for each in history if each.outcome != "ok" for step in each.steps]
     kept = history.initial.get(key) or ()
     return tuple(each for each in elements or () if each in kept or ("append", key, each) not in dirty)
+
+
+def dirty_anomaly(history, key):
+    """None if the appends to a list can be applied one at a time, so that each read shows all up to some point, except
+    for any that may have been rolled back. Otherwise the anomaly's name."""
+    initial = history.initial.get(key) or ()
+    appends = [[value for *step, value in each.steps if step == ["append", key]] for each in history]
+    attempts = [value for own in appends for value in own]
+    dirty = set(attempts) - set(without_dirty_elements(history, key, attempts))
+    steps = [step for each in history if each.outcome == "ok" for step in each.steps]
+    reads = [result or () for *step, result in steps if step == ["r", key]]
+    if any(read.count(value) > attempts.count(value) for read in reads for value in dirty):
+        return "duplicate-elements"
+    shown = {value for read in reads for value in read if value not in dirty or attempts.count(value) == 1}
+
+    def can_apply(value, applied):
+        def before(lists):
+            return [shown.intersection(each[: each.index(value)]) for each in lists if value in each]
+
+        if value in dirty and not all(each <= applied for each in [shown & set(initial), *before(appends)]):
+            return False
+        return all(applied - dirty <= each <= applied for each in before(reads))
+
+    @functools.cache
+    def can_finish(applied):
+        rest = shown - applied
+        return not rest or any(can_apply(value, applied) and can_finish(applied | {value}) for value in rest)
+
+    return None if can_finish(frozenset()) else "incompatible-order"
 
 
 def written_keys(steps):
@@ -92,17 +134,16 @@ def _dirty_reads_are_possible(history, state):
 def _can_commit(transaction, level, order, states):
     """`states[i]` is the state after the first `i` transactions of `order`."""
     steps = transaction.steps
-    has_sessions, level = level.startswith(SESSION), level.removeprefix(SESSION)
-    if transaction.outcome != "ok" or level == UNCOMMITTED:
+    if transaction.outcome != "ok" or level.endswith(UNCOMMITTED):
         return True
-    if level == COMMITTED:
+    if level.endswith(COMMITTED):
         return _reads_are_committed(steps, states)
-    if level != SNAPSHOT:
+    if not level.endswith(SNAPSHOT):
         return _reads_match(steps, states[-1])
     return any(
         _reads_match(steps, state) and not any(written_keys(steps) & written_keys(other.steps) for other in order[at:])
         for at, state in enumerate(states)
-        if not (has_sessions and any(precedes_in_session(other, transaction) for other in order[at:]))
+        if not any(_must_precede(other, transaction, level) for other in order[at:])
     )
 
 
@@ -116,9 +157,7 @@ def find_execution(history, level, overdrafts=True):
                 return None
             return [each.number for each in order]
         for transaction in remaining:
-            if level == STRICT and any(other.finish < transaction.start for other in required):
-                continue
-            if level.startswith(SESSION) and any(precedes_in_session(other, transaction) for other in required):
+            if any(_must_precede(other, transaction, level) for other in required):
                 continue
             if not _can_commit(transaction, level, order, states):
                 continue
@@ -132,6 +171,10 @@ def find_execution(history, level, overdrafts=True):
                 return found
         return None
 
+    has_dirty_lists = level.endswith(UNCOMMITTED) and history.model == "list-append"
+    keys = written_keys(step for each in history if each.outcome != "ok" for step in each.steps)
+    if has_dirty_lists and any(dirty_anomaly(history, key) for key in keys):
+        return None
     candidates = [
         each for each in history if each.outcome == "ok" or (each.outcome == "unknown" and written_keys(each.steps))
     ]

@@ -11,9 +11,9 @@ import pytest
 
 from check.transactions.agreement import checks, disagreement
 from check.transactions.evidence import FORBIDDEN
-from check.transactions.generator import MODELS, generate
-from check.transactions.oracle import LEVELS, SNAPSHOT, STRICT
-from paxoskv.check.transactions import forcing, open_orders
+from check.transactions.generator import MODELS, generate, generate_dirty
+from check.transactions.oracle import LEVELS, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
+from paxoskv.check.transactions import checker, forcing, open_orders
 from paxoskv.check.transactions.history import TransactionHistory
 
 
@@ -38,10 +38,11 @@ def _describe(history, level, options):
 
 
 def compare_seed(seed, tally):
-    """Return the first disagreement on a seed's history, or None."""
-    history = generate(seed)
-    for level, options in checks(history.model):
-        if disagreement(history, level, options, tally):
+    """Return the first disagreement on a seed's histories, or None."""
+    general = generate(seed)
+    cases = [(general, *check) for check in checks(general.model)]
+    for history, level, options in [*cases, (generate_dirty(seed), SESSION * (seed % 2) + UNCOMMITTED, {})]:
+        if disagreement(history, level, options, tally if history is general else collections.Counter()):
             return f"seed {seed}, {_describe(history, level, options)}"
     return None
 
@@ -76,6 +77,19 @@ def test_forcing_and_the_search_each_agree_on_their_own(monkeypatch, forces):
         assert not found, found
     assert tally["no-valid-order"] > 20
     assert bool(tally["proof"]) == forces
+
+
+def test_a_stronger_level_confirms_only_what_exhaustive_search_does(monkeypatch):
+    def decide(inference, budget, holds_at_stronger_level):
+        tally["implied"] += (holds := holds_at_stronger_level(budget))
+        return None if holds else open_orders.decide_open_orders(inference, budget, lambda budget: False)
+
+    monkeypatch.setattr(checker, "decide_open_orders", decide)
+    tally = collections.Counter()
+    for seed in range(1, 300, len(MODELS)):
+        found = compare_seed(seed, tally)
+        assert not found, found
+    assert tally["implied"] > 20
 
 
 def main():

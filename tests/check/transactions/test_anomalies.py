@@ -1,16 +1,30 @@
 """The verdicts on small histories."""
 
+import random
+
 import pytest
+from harness.rules import Rules
 
 from check.transactions.evidence import Evidence
 from check.transactions.examples import EXAMPLES, LISTS, NEEDS_SEARCH, forbids, parse
-from check.transactions.oracle import ALL_LEVELS, COMMITTED, SERIALIZABLE, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
+from check.transactions.oracle import (
+    ALL_LEVELS,
+    COMMITTED,
+    SERIALIZABLE,
+    SESSION,
+    SNAPSHOT,
+    STRICT,
+    STRONG_SNAPSHOT,
+    UNCOMMITTED,
+)
 from paxoskv.check import Transaction, TransactionHistory, Verdict, check_transactions
-from paxoskv.check.transactions import cycles, forcing, open_orders
+from paxoskv.check.transactions import checker, cycles, forcing, open_orders
 from paxoskv.check.transactions.levels import find_level
 from paxoskv.check.transactions.order_search import OrderSearch
 from paxoskv.check.transactions.progress import Progress, TimedOut
 from paxoskv.check.transactions.rw_register import RwRegister
+
+rules = Rules()
 
 
 def names(history, consistency=STRICT, **options):
@@ -60,6 +74,11 @@ def test_an_unanswered_transaction_keeps_its_place_in_a_session_at_equal_times()
     assert not names(parse("rw-register", "#1 @5 x=1 !unknown | #1 @5 x?1"), SESSION + SERIALIZABLE)
 
 
+@pytest.mark.parametrize("level", [SESSION + COMMITTED, SESSION + UNCOMMITTED])
+def test_a_session_may_miss_its_earlier_write_below_snapshot_isolation(level):
+    assert not names(parse("list-append", "#1 @1 x+1 | #1 @2 x?"), level)
+
+
 def test_a_session_level_warns_if_there_is_no_session():
     [warning] = check_transactions(parse("list-append", "x+1 | x?1"), consistency=SESSION + SERIALIZABLE).warnings
     assert "no session was checked" in warning
@@ -73,8 +92,107 @@ def test_the_work_for_a_wide_transaction_is_linear():
     assert sum(steps) < 100 * len(keys)
 
 
+@rules.catches(
+    "levels", "a retry keeps its place", "check.transactions.dirty_appends:DirtyAppends._find_cycle", "> 1}", "> 9}"
+)
 def test_a_dirty_read_of_a_failed_attempt_does_not_order_its_retry():
     assert not names(parse("list-append", "x+1 !failed | x?1 | x+2 | x+1 | x?2,1"), UNCOMMITTED)
+
+
+@pytest.mark.parametrize(
+    ("text", "found"),
+    [
+        ("x+1 !unknown | x+2 | x?1 | x?2 | x?1,2", []),
+        ("x+1 !failed | x+1 | x?1,1", []),
+        ("x+1 !failed | x+1 | x?1,1,1", ["duplicate-elements"]),
+        ("x+1 !failed | x+2 | x?1 | x?2,1", ["incompatible-order"]),
+        ("x+1 !failed | x+2 !failed | x+3 !failed | x?1,2 | x?2,3 | x?3,1", ["incompatible-order"]),
+    ],
+)
+@rules.catches(
+    "levels",
+    "dirty elements may repeat",
+    "check.transactions.dirty_appends:DirtyAppends.check",
+    "count > self._attempts[element]",
+    "False",
+    "x+1 !unknown | x?1,1",
+    ["duplicate-elements"],
+)
+@rules.catches(
+    "levels",
+    "dirty elements may move",
+    "check.transactions.dirty_appends:DirtyAppends._sequences",
+    "committed + 1",
+    "committed",
+    "x+1 !failed | x+2 | x?1 | x?2,1",
+    ["incompatible-order"],
+)
+def test_an_uncommitted_append_may_vanish_but_not_repeat_or_move(text, found):
+    assert names(parse("list-append", text), UNCOMMITTED) == found
+
+
+@pytest.mark.parametrize("level", ALL_LEVELS)
+def test_a_pass_of_registers_has_a_warning_only_at_read_uncommitted(level):
+    result = check_transactions(parse("rw-register", "#1 @1 x=1 | #1 @2 x?1"), consistency=level)
+    assert ["nobody wrote" in each for each in result.warnings] == [True] * level.endswith(UNCOMMITTED)
+    assert not check_transactions(parse("list-append", "#1 @1 x+1 | #1 @2 x?1"), consistency=level).warnings
+
+
+@rules.catches(
+    "levels",
+    "write skew hides a stale read",
+    "check.transactions.cycles:_CycleSearch._needs_real_time",
+    "closing.kind == RW",
+    "False",
+)
+@rules.catches(
+    "levels",
+    "real time forbids write skew",
+    "check.transactions.cycles:_CycleSearch.find_real_time_cycles",
+    "self._isolation is Isolation.SERIAL",
+    "True",
+)
+def test_write_skew_violates_strong_snapshot_isolation_only_if_it_is_not_concurrent():
+    assert names(parse("list-append", "@1 x? y+1 | @1 y? x+1"), STRONG_SNAPSHOT) == []
+    assert names(parse("list-append", "@1 y+1 | @2 x? | x+1 y?"), STRONG_SNAPSHOT) == []
+    assert names(parse("list-append", "@1 x? y+1 | @2 y? x+1"), STRONG_SNAPSHOT) == ["G-single-realtime"]
+
+
+@pytest.mark.parametrize("level", [SNAPSHOT, SERIALIZABLE])
+def test_a_history_that_is_confirmed_with_sessions_is_confirmed_without(level):
+    """A serial run is saved client by client and without times, so only its sessions hint at the order."""
+    rng, state, rows = random.Random(3), {}, []
+    for value in range(40):
+        keys = rng.sample(range(40), 6)
+        state |= dict.fromkeys(keys[:3], value)
+        rows.append((rng.randrange(2), tuple(zip("wwwrrr", keys, map(state.get, keys), strict=True))))
+    rows.sort(key=lambda row: row[0])
+    transactions = [Transaction(at, client, 0, at, "ok", steps) for at, (client, steps) in enumerate(rows)]
+    history = TransactionHistory("rw-register", transactions)
+    assert not check_transactions(history, consistency=level, budget=1).confirmed, "they overlap, so form no session"
+    history.has_real_time = False
+    assert check_transactions(history, consistency=level, budget=1).confirmed
+
+
+@rules.catches(
+    "levels",
+    "real time implies sessions",
+    "check.transactions.checker:_Check._holds_at_stronger_level",
+    " and is_useful[level.ordering]",
+    "",
+)
+def test_real_time_does_not_confirm_sessions_at_equal_times():
+    history = parse("rw-register", "#1 @1 x=1 | #1 @1 x=2 | #1 @1 x?1")
+    assert check_transactions(history).confirmed
+    assert names(history, SESSION + SERIALIZABLE) == ["no-valid-order"]
+    check = checker._Check(history, find_level(SESSION + SERIALIZABLE), 100, Progress())
+    assert not check._holds_at_stronger_level(100)
+
+
+def test_a_bank_needs_no_more_budget_at_a_weaker_level():
+    history = parse("bank", "a>b1 | a>b2 | a>b4 | a>b8 | a?10 b?30", {"a": 20, "b": 20})
+    budget = next(each for each in range(1, 100) if check_transactions(history, budget=each).confirmed)
+    assert check_transactions(history, consistency=SNAPSHOT, budget=budget).confirmed
 
 
 def test_a_contradiction_names_the_key_the_writers_and_both_cycles():
@@ -207,7 +325,7 @@ def test_a_bank_keeps_its_total():
     assert names(parse("bank", "a?5 b?5 | a>b2 | a?3 b?7")) == []
     assert names(parse("bank", "a?5 b?5 | a>b2 | a?3 b?5"), SNAPSHOT) == ["wrong-total"]
     assert names(parse("bank", "a?5 b?4", {"a": 5, "b": 5})) == ["wrong-total"]
-    with pytest.raises(ValueError, match="only at strict-serializable, serializable, snapshot-isolation"):
+    with pytest.raises(ValueError, match="only at strict-serializable, serializable, strong-snapshot-isolation, snap"):
         names(parse("bank", "a?5"), COMMITTED)
 
 
@@ -259,3 +377,6 @@ def test_without_overdrafts_no_order_may_pass_through_a_negative_balance():
 def test_an_overdraft_before_the_first_read_is_found_without_initial_balances(amount, found):
     assert names(parse("bank", f"@1 a>b{amount} | @2 a?3 b?7"), overdrafts=False) == found
     assert names(parse("bank", f"@1 a>b{amount} | @2 a?3 b?7"), overdrafts=True) == []
+
+
+test_mutant = rules.mutant_test()

@@ -13,7 +13,16 @@ import pytest
 
 from check.transactions import databases
 from check.transactions.examples import EXAMPLES, forbids, parse
-from check.transactions.oracle import ALL_LEVELS, COMMITTED, SERIALIZABLE, SESSION, SNAPSHOT, STRICT, UNCOMMITTED
+from check.transactions.oracle import (
+    ALL_LEVELS,
+    COMMITTED,
+    SERIALIZABLE,
+    SESSION,
+    SNAPSHOT,
+    STRICT,
+    STRONG_SNAPSHOT,
+    UNCOMMITTED,
+)
 from check.transactions.workload import Workload, run
 from paxoskv.check import TransactionHistory, Verdict, check_transactions
 
@@ -21,6 +30,7 @@ DATABASES = {
     STRICT: databases.StrictSerializable,
     SESSION + SERIALIZABLE: databases.SessionSerializable,
     SERIALIZABLE: databases.Serializable,
+    STRONG_SNAPSHOT: databases.StrongSnapshotIsolation,
     SESSION + SNAPSHOT: databases.SessionSnapshotIsolation,
     SNAPSHOT: databases.SnapshotIsolation,
     SESSION + COMMITTED: databases.ReadCommitted,
