@@ -23,6 +23,7 @@ from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
 from paxoskv.cli.check.run import Options, check_file
 from paxoskv.cli.params import FilePath
+from paxoskv.cli.streams import IO_ERROR
 
 _MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN, *TRANSACTION_MODELS]) + ", file.py:Class or module:Class"
 _OUTPUT_FILE: Final = FilePath(dir_okay=False)
@@ -157,6 +158,7 @@ def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
 
     \b
     Exit codes (for several files, the first that applies):
+       74  an I/O error
         1  not linearizable, or a transaction anomaly
         2  unreadable history, faulty model, or --html cannot be written
         3  undecided: out of time, budget or memory, or no call was answered
@@ -227,6 +229,6 @@ def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:
         good += f" ({unconfirmed:,} unconfirmed)" if unconfirmed else ""
         click.echo(
             f"{len(files):,} files: {counts[LINEARIZABLE]:,} {good}, {counts[ILLEGAL]:,} {bad}, "
-            f"{counts[UNDECIDED]:,} undecided, {counts[ERROR]:,} with errors"
+            f"{counts[UNDECIDED]:,} undecided, {counts[ERROR] + counts[IO_ERROR]:,} with errors"
         )
-    return next((code for code in (ILLEGAL, ERROR, UNDECIDED) if counts[code]), LINEARIZABLE)
+    return next((code for code in (IO_ERROR, ILLEGAL, ERROR, UNDECIDED) if counts[code]), LINEARIZABLE)

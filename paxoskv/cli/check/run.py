@@ -7,7 +7,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -26,10 +26,12 @@ from paxoskv.check.models import load_model
 from paxoskv.check.running.schedule import TIMED_OUT, describe_timeout
 from paxoskv.check.running.stopping import Stopped, interruptible, interrupts_after
 from paxoskv.check.transactions.history import BANK, TRANSACTION_MODELS
-from paxoskv.check.transactions.levels import BANK_LEVELS, STRICT_SERIALIZABLE, find_level
+from paxoskv.check.transactions.levels import BANK_LEVELS, STRICT_SERIALIZABLE, Ordering, find_level
+from paxoskv.check.transactions.validation import InvalidTransaction
 from paxoskv.cli import make_console
 from paxoskv.cli.check.outcome import ERROR, Outcome
 from paxoskv.cli.check.transactions import to_outcome
+from paxoskv.cli.streams import IO_ERROR
 
 _SUGGESTION_S: Final = 5.0
 """How much longer than the check itself the verification of a suggested flag may take."""
@@ -91,7 +93,7 @@ def check_file(file: str, options: Options) -> Outcome:
             interrupts_after(options.timeout or math.inf),
         ):
             return _FileCheck(file, options, show).run()
-    except Unreadable as error:
+    except (Unreadable, InvalidTransaction) as error:
         return Outcome.error(file, "unreadable", str(error))
     except ModelError as error:
         return Outcome.error(file, "model-error", str(error))
@@ -113,7 +115,10 @@ class _FileCheck:
         self._orders_error: str | None = None
 
     def run(self) -> Outcome:
-        history = interruptible(self._read)
+        try:
+            history = interruptible(self._read)
+        except OSError as error:
+            return replace(Outcome.error(self._file, "io", error.strerror or str(error)), exit_code=IO_ERROR)
         read_s = time.perf_counter() - self._began
         if isinstance(history, TransactionHistory):
             return self._run_transactions(history, read_s)
@@ -217,7 +222,7 @@ class _FileCheck:
             initial = None if options.initial is None else os.fsencode(options.initial)
             if options.model in TRANSACTION_MODELS or options.consistency != STRICT_SERIALIZABLE:
                 del common["nil_reads"]
-                real_time = options.consistency == STRICT_SERIALIZABLE
+                real_time = find_level(options.consistency).ordering is Ordering.REAL_TIME
                 return read_transactions(source, model=options.model, initial=initial, real_time=real_time, **common)
             if options.model == "auto":
                 return read_detected(source, options.format, initial, options.reading, on_bytes)

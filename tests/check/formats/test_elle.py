@@ -97,6 +97,7 @@ def timed(*times):
 def test_a_bad_clock_matters_only_to_the_level_that_uses_time(times):
     (strict, refusal), (weak, found) = run(timed(*times)), run(timed(*times), "--consistency", "serializable")
     assert (strict, "--order file" in refusal["message"]) == (2, True)
+    assert run(timed(*times), "--consistency", "strong-snapshot-isolation") == (strict, refusal)
     assert (weak, "order of the file" in found["warnings"][0]) == (0, True)
     first, second = load(timed(*times), real_time=False)
     assert first.start < first.finish < second.start < second.finish

@@ -97,6 +97,34 @@ def test_a_failure_names_the_weaker_level_that_holds():
     assert "confirmed is serializable." in done.stdout
 
 
+def test_overlapping_transactions_of_a_session_are_an_error_of_that_file_only(tmp_path):
+    (good := tmp_path / "good.jsonl").write_text(line([["w", "x", 1]]))
+    done = run(
+        line([["w", "x", 1]]) + line([["r", "x", 1]]), str(good), "--json", "--consistency", "strong-session-pl-3"
+    )
+    first, second = map(json.loads, done.stdout.splitlines())
+    assert (done.exit_code, first["error"], second["verdict"]) == (2, "unreadable", "ok")
+    assert first["message"].startswith("standard input: transaction 2: it overlaps T1")
+
+
+def test_a_file_that_vanishes_before_its_turn_is_an_error_of_that_file_only(tmp_path):
+    class Input(io.BytesIO):
+        def read(self, size=-1):
+            if size:
+                gone.unlink(missing_ok=True)
+            return super().read(size)
+
+        read1 = read
+
+    (gone := tmp_path / "gone.edn").write_text(TRANSFER)
+    (good := tmp_path / "good.edn").write_text(STALE)
+    done = run(Input(STALE.encode()), str(gone), str(good), "--consistency", "serializable")
+    assert (done.exit_code, done.stdout.splitlines()[-1]) == (
+        74,
+        "3 files: 2 passed, 0 failed, 0 undecided, 1 with errors",
+    )
+
+
 def test_a_history_without_invocations_has_no_real_time():
     text = "{:type :ok, :value [[:append :x 1]]}\n{:type :ok, :value [[:r :x []]]}\n"
     done = run(text)
@@ -105,6 +133,7 @@ def test_a_history_without_invocations_has_no_real_time():
         "unconfirmed: no anomaly found at level strict-serializable",
     )
     assert run(text, "--consistency", "serializable").stdout.endswith("\nserializable\n")
+    assert "satisfies snapshot isolation, but" in run(text, "--consistency", "strong-snapshot-isolation").stdout
     assert names(text.replace("[]", "[2]")) == ["garbage-read"]
 
 
