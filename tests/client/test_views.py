@@ -1,10 +1,13 @@
 """Views, integers, timedeltas and pages, on a real cluster. Each test runs with both clients."""
 
 import inspect
+import pickle
 import re
 import textwrap
+import warnings
 from dataclasses import dataclass
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 from harness.manual import example
@@ -232,3 +235,52 @@ async def test_connect_reads_the_endpoints_from_the_environment(endpoints, monke
 def test_a_blocking_client_can_be_created_while_the_cluster_is_down():
     with paxoskv.sync.connect("127.0.0.1:1", timeout=0.05, wait=False) as kv, pytest.raises(paxoskv.NotReached):
         kv.put("key", "value")
+
+
+class WithoutEquality:
+    pass
+
+
+PICKLE = SimpleNamespace(encode=pickle.dumps, decode=pickle.loads)
+
+
+@in_both_clients
+async def test_an_update_that_changes_its_argument_and_returns_none_deletes_with_a_warning(kv):
+    for codec, value, function in [
+        (JsonCodec(list[str]), ["tea"], lambda cart: cart.append("milk")),
+        (JsonCodec(list[str]), [], lambda cart: cart.append(object())),
+        (MsgpackCodec(), {"items": []}, lambda cart: cart["items"].append(1)),
+        (JsonCodec(Point), Point(1), lambda point: setattr(point, "x", 2)),
+        (PICKLE, WithoutEquality(), lambda value: setattr(value, "x", 2)),
+    ]:
+        view = kv.view("v/", codec)
+        await view.put("k", value)
+        with warnings.catch_warnings(action="error", category=RuntimeWarning), pytest.raises(RuntimeWarning):
+            await view.update("k", function)
+        assert await view.get("k")
+        with pytest.warns(RuntimeWarning, match="deletes the key") as warned:
+            await view.update("k", function)
+        assert warned.pop(RuntimeWarning).filename == function.__code__.co_filename
+        assert not await view.get("k")
+
+
+@in_both_clients
+async def test_an_update_that_deletes_on_purpose_does_not_warn(kv):
+    for codec, stored, function in [
+        (JsonCodec(), b'["tea"]', lambda cart: cart.remove("tea")),
+        (JsonCodec(Point), b'{ "x": 1 }', lambda _: None),
+        (PICKLE, pickle.dumps(WithoutEquality()), lambda _: None),
+        (PICKLE, pickle.dumps([float("nan")]), lambda _: None),
+    ]:
+        await kv.put("v/k", stored)
+        with warnings.catch_warnings(action="error", category=RuntimeWarning):
+            assert not await kv.view("v/", codec).update("k", function)
+
+
+@in_both_clients
+async def test_the_guides_update_creates_and_extends_a_value(kv):
+    program, names, carts = example(GUIDE, "def add_to_cart"), {}, kv.view("carts/", JsonCodec(list[str]))
+    exec(without_await(program) if isinstance(kv, paxoskv.sync.BlockingClient) else program, names)
+    for item in ("tea", "milk"):
+        await names["add_to_cart"](carts, "ann", item)
+    assert (await carts.get("ann")).value == ["tea", "milk"]

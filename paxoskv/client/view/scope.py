@@ -1,6 +1,8 @@
 """A view's prefix and codec, and the translation of keys, values and results that every part of it shares."""
 
-from collections.abc import Callable, Iterable, Mapping
+import contextlib
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sized
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from paxoskv.client import bulk
@@ -135,8 +137,30 @@ class Updater(Generic[V]):
         self._value: V | None = None
 
     def __call__(self, data: bytes | None) -> bytes | None:
-        self._value = self._function(self._scope.decode(self._scope.key(self._key), data))
-        return None if self._value is None else self._scope.encode(self._key, self._value)
+        argument = self._scope.decode(self._scope.key(self._key), data)
+        self._value = self._function(argument)
+        if self._value is not None:
+            return self._scope.encode(self._key, self._value)
+        if data is not None and argument is not None and self._has_unsaved_change(argument, data):
+            # The text names no key, because Python remembers every distinct warning.
+            warnings.warn(
+                "the function given to update() changed its argument but returned None, which deletes the key; "
+                "return the changed value to store it, or leave the argument unchanged to delete the key",
+                RuntimeWarning,
+                stacklevel=4,  # Above the client's update() and the view's.
+            )
+        return None
+
+    def _has_unsaved_change(self, argument: V, data: bytes) -> bool:
+        """Whether `argument`, which was decoded from `data`, is changed and not empty. This never fails a delete."""
+        codec = self._scope.codec
+        # Neither comparison is enough alone: a class may lack `==`, and a codec that encrypts never repeats its bytes.
+        with contextlib.suppress(Exception):
+            if (isinstance(argument, Sized) and len(argument) == 0) or argument == codec.decode(data):
+                return False
+        with contextlib.suppress(Exception):
+            return codec.encode(argument) != codec.encode(codec.decode(data))
+        return True
 
     def entry(self, written: Entry) -> ViewEntry[V]:
         """Return the result of the update."""
