@@ -1,5 +1,8 @@
 """The input of `paxoskv import`: validated whole, and kept in a temporary database instead of memory."""
 
+import codecs
+import itertools
+import json
 import sqlite3
 from collections.abc import Iterator
 from typing import BinaryIO, Final, NamedTuple
@@ -13,6 +16,7 @@ from paxoskv.wire import json_input
 
 # JSON takes up to six characters for a byte.
 _LINE_BYTES_MAX: Final = 7 * VALUE_BYTES_CEILING
+_BLOCK_BYTES: Final = 1 << 16
 _BATCH_KEYS: Final = 4096
 _BATCH_BYTES: Final = 4 << 20
 _SHOWN_BYTES_MAX: Final = 60
@@ -44,7 +48,7 @@ class ImportInput:
     def read(self, stream: BinaryIO, prefix: bytes) -> None:
         """Read the whole stream, and put `prefix` before each key. Raises BadRequest for the first bad line."""
         with ProgressLine() as progress:
-            for number, line in enumerate(iter(lambda: stream.readline(_LINE_BYTES_MAX + 1), b""), 1):
+            for number, line in enumerate(_split_lines(self._read_as_utf8(stream)), 1):
                 try:
                     if record := _parse(number, line, prefix):
                         self._add(record)
@@ -52,6 +56,21 @@ class ImportInput:
                     reason = error.reason if isinstance(error, json_input.InvalidJson) else error
                     raise BadRequest(f"{self._name}, line {number}: {reason}") from None
                 progress.show(f"read {count_keys(self.keys)}")
+
+    def _read_as_utf8(self, stream: BinaryIO) -> Iterator[bytes]:
+        """Yield the input in blocks. It may also be UTF-16, which Windows PowerShell writes, or UTF-32."""
+        head = stream.read(4)
+        encoding = json.detect_encoding(head)
+        blocks = itertools.chain([head], iter(lambda: stream.readline(_BLOCK_BYTES), b""))
+        if encoding.startswith("utf-8"):
+            yield from blocks
+            return
+        try:
+            for text in codecs.iterdecode(blocks, encoding):
+                yield text.encode()
+        except UnicodeDecodeError as error:
+            problem = f"starts as {encoding.upper()}, but is damaged or has another encoding ({error.reason})"
+            raise BadRequest(f"{self._name} {problem}; save it as UTF-8") from None
 
     def _add(self, record: Record) -> None:
         try:
@@ -86,6 +105,20 @@ class ImportInput:
                 yield batch
                 batch, size = [], 0
         yield batch
+
+
+def _split_lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the lines without their line feeds. A line that is too long is the last, and may be incomplete."""
+    line = bytearray()
+    for block in blocks:
+        *ends, rest = block.split(b"\n")
+        for end in ends:
+            yield bytes(line) + end
+            line.clear()
+        line += rest
+        if len(line) > _LINE_BYTES_MAX:
+            break
+    yield bytes(line)
 
 
 def _parse(number: int, line: bytes, prefix: bytes) -> Record | None:

@@ -201,3 +201,18 @@ def test_a_terminal_shows_progress_and_an_interrupt_reports_the_count(cluster, e
         os.close(terminal)
         os.close(screen)
     assert (process.returncode, printed["definite"], printed["written"], stored(kv)) == (130, True, 0, {})
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+def test_a_file_with_a_byte_order_mark_is_imported(paxoskv, kv, monkeypatch, encoding):
+    monkeypatch.setattr(import_input, "_BLOCK_BYTES", 3)
+    value = "é\u010a\u2028😀"  # In UTF-16, U+010A contains the byte of a line feed.
+    text = f'\ufeff{{"key": "a", "value": "{value}"}}\r\n\r\n{{"key": "b", "value": "2"}}\r\n'
+    assert "line 4" in paxoskv("import", stdin=f"{text}{{".encode(encoding)).stderr
+    assert paxoskv("import", stdin=text.encode(encoding)).exit_code == 0
+    assert stored(kv) == {b"a": value.encode(), b"b": b"2"}
+
+
+def test_truncated_utf_16_is_refused(paxoskv, kv):
+    done = paxoskv("import", stdin=LINES.decode().encode("utf-16")[:-1])
+    assert (done.exit_code, "UTF-16" in done.stderr, stored(kv)) == (2, True, {})
