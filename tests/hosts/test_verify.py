@@ -42,5 +42,6 @@ def test_verify_isolates_hosts_with_the_commands_of_the_guide(network, mode):
     assert {(fault["started"], fault["healed"]) for fault in summary["faults"]} == {(True, True)}
     assert summary["availability"]["isolate"]["calls_succeeded"]
     assert any('event="peer silent"' in cluster.log(node) for node in cluster.hosts), "the fault had an effect"
+    assert summary["warnings"] == []
     assert [host.check("nft", "list", "ruleset") for host in cluster.hosts.values()] == [""] * 3
     assert "no keys" in cluster.run("scan", "--tls-ca", ca).stdout

@@ -306,6 +306,8 @@ def verify(
         click.echo(json.dumps(report.to_json()))
     else:
         show(report)
+    for warning in recording.warnings:
+        streams.warn(warning)
     raise SystemExit(_EXIT_CODES[report.verdict.value])
 
 

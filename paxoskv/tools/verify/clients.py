@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -38,6 +38,13 @@ class ClientLog:
         finally:
             if pace.is_limited:
                 self.resumed.setdefault(self.successes[-1] if self.successes else 0.0, now())
+
+
+def describe_unserved(logs: Sequence[ClientLog]) -> list[str]:
+    """Return a warning if all calls of some clients failed."""
+    count = sum(1 for log in logs if log.failures and not log.successes)
+    advice = "if the nodes cannot serve that many, give fewer --clients"
+    return [f"{count:,} of {len(logs):,} clients had no successful call; {advice}"] if count else []
 
 
 def connect_to_one(endpoint: str) -> paxoskv.Client:
@@ -86,9 +93,9 @@ class Clients:
         rng = random.Random(f"{self._seed} client {index}")
         client = self.recorder.new_client()
         addresses = list(self._endpoints.values())
+        # The first call connects, so that a failure to connect is a failed call.
         kv = paxoskv.connect(addresses, prefer=self._endpoints[log.node], timeout=FINAL_TIMEOUT_S)
         try:
-            await kv
             while await log.wait_for_turn(pace, until, self.recorder.now):
                 request = self.workload.draw()
                 done = await self.recorder.execute(kv, client, request, rng.uniform(*TIMEOUTS_S))

@@ -20,10 +20,12 @@ def write_history(path: Path, history: check.History | check.TransactionHistory)
     unfinished.replace(path)
 
 
-def add_doubts(page: Path, doubts: Collection[str]) -> None:
-    """Add the reasons why the run is not a pass to the header of an HTML report."""
-    items = "".join(f"<li>{html.escape(doubt)}</li>" for doubt in doubts)
-    notice = f'<div role="alert"><b>This run of verify is not a pass:</b><ul>{items}</ul></div></header>'
+def add_notice(page: Path, title: str, sentences: Collection[str]) -> None:
+    """Add a list to the header of an HTML report, unless it is empty."""
+    if not sentences:
+        return
+    items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in sentences)
+    notice = f'<div role="alert"><b>{title}:</b><ul>{items}</ul></div></header>'
     page.write_bytes(page.read_bytes().replace(b"</header>", notice.encode(errors="replace"), 1))
 
 

@@ -22,9 +22,9 @@ from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
-from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, INITIAL_TIMEOUT_S
+from paxoskv.tools.verify.clients import FINAL_TIMEOUT_S, INITIAL_TIMEOUT_S, describe_unserved
 from paxoskv.tools.verify.fault_commands import LOG_NAME, Shell
-from paxoskv.tools.verify.histories import add_doubts, worst
+from paxoskv.tools.verify.histories import add_notice, worst
 from paxoskv.tools.verify.key_history import HISTORY_NAME, KeyReport
 from paxoskv.tools.verify.leftovers import Leftovers
 from paxoskv.tools.verify.loads import KeyLoad, Load, TransactionLoad
@@ -33,6 +33,7 @@ from paxoskv.tools.verify.lockers import Lockers
 from paxoskv.tools.verify.nemesis import Incident, Nemesis
 from paxoskv.tools.verify.pace import Pace
 from paxoskv.tools.verify.plan import Plan
+from paxoskv.tools.verify.probes import Probe, describe_ineffective, probe_node
 from paxoskv.tools.verify.transaction_history import HISTORY_NAMES, TransactionReport
 from paxoskv.wire.net import collector
 from paxoskv.wire.trace import merging, reading
@@ -77,6 +78,8 @@ class Recording:
     """None unless the cluster is external."""
     down: dict[str, str] = field(default_factory=dict)
     """The error of each endpoint that did not answer at the start."""
+    warnings: list[str] = field(default_factory=list)
+    """Why the run tested less than was asked for. These do not change the verdict."""
 
     @property
     def doubts(self) -> list[str]:
@@ -150,6 +153,7 @@ class Report:
             "unmended": recording.unmended,
             "heal_commands": recording.heal_commands,
             "doubts": self.doubts,
+            "warnings": recording.warnings,
             "interrupted": recording.interrupted,
             "prefix": plan.prefix.decode(),
             "keys_deleted": recording.keys_deleted,
@@ -203,6 +207,7 @@ async def record(
     lockers = Lockers(list(endpoints.values()), plan.seed, plan.prefix, recorder.now, locks)
     interrupted = False
     unread: dict[str, int] = {}
+    probes: dict[int, list[Probe]] = {number: [] for number in endpoints if plan.fault_commands}
     pace = Pace(plan.rate)
     shell_of = functools.partial(Shell, log_path=plan.out / LOG_NAME, timeout_s=plan.fault_timeout_s)
     loaded_at, ran_s = time.monotonic(), time.process_time()
@@ -241,6 +246,8 @@ async def record(
                     )
                     group.create_task(apply_load())
                     group.create_task(lockers.run(until, nemesis.PARTITION in plan.faults, pace))
+                    for number, log in probes.items():
+                        group.create_task(probe_node(endpoints[number], plan.prefix + b"probe-%d" % number, until, log))
             say(f"the load has ended; starting the final reads, which wait up to {FINAL_TIMEOUT_S:g} s for a node")
             await asyncio.sleep(_CALM_S)
             unread = dict(zip(endpoints.values(), await clients.read_everything(), strict=True))
@@ -256,6 +263,7 @@ async def record(
         except asyncio.CancelledError:
             await ending  # A signal here skips the check but keeps the history.
             raise
+    commanded = [each for each in adversary.incidents if each.kind not in plan.faults]
     return Recording(
         plan,
         mode,
@@ -273,6 +281,7 @@ async def record(
         adversary.heal_commands,
         keys_deleted,
         down,
+        describe_unserved(clients.logs) + describe_ineffective(commanded, probes.values(), until),
     )
 
 
@@ -376,7 +385,7 @@ def judge(recording: Recording, say: Callable[[str], None]) -> Report:
 
 
 def _mark_pages(report: Report) -> None:
-    """Tell on each HTML report why the run is not a pass. A page's own verdict covers only one history."""
+    """Add the run's doubts and warnings to each HTML report. A page's own verdict covers only one history."""
     findings, locks = report.findings, report.locks
     parts = findings.parts if isinstance(findings, TransactionReport) else []
     doubts = report.doubts + [f"{part.workload.model}: {doubt}" for part in parts for doubt in part.doubts]
@@ -388,8 +397,9 @@ def _mark_pages(report: Report) -> None:
         doubts += [f"locks: {doubt}" for doubt in locks.doubts]
         doubts += [f"locks: a violation, shown in {LOCKS_REPORT_NAME}"] if locks.violations else []
         pages += [locks.out / LOCKS_REPORT_NAME] if locks.keys else []
-    for page in pages if doubts else ():
-        add_doubts(page, doubts)
+    for page in pages:
+        add_notice(page, "This run of verify is not a pass", doubts)
+        add_notice(page, "Warnings", report.recording.warnings)
 
 
 def _write_trace(out: Path, incidents: Sequence[Incident]) -> None:

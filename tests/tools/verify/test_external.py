@@ -20,7 +20,7 @@ from harness.waiting import eventually, eventually_async, lengthening
 import paxoskv
 from paxoskv.cli import main
 from paxoskv.cli.lab import verify_output
-from paxoskv.tools.verify import clients, pace, run
+from paxoskv.tools.verify import clients, pace, probes, run
 from paxoskv.tools.verify.fault_commands import Shell
 from paxoskv.tools.verify.lock_history import LockHistory, LockReport
 from paxoskv.wire.net import collector
@@ -160,6 +160,30 @@ def test_faults_take_turns_and_are_healed_on_the_node_that_they_struck(verify):
     assert read_calls() == [f"{step} {node}" for node in nodes for step in ("start", "heal")]
     assert f"faults: {len(nodes)} caused, {len(nodes)} healed\n" in done.stdout
     assert summary["availability"]["one"]["calls_succeeded"] > 0
+
+
+def test_an_ineffective_fault_and_a_client_that_cannot_connect_are_warnings(verify, cluster, closed_port, monkeypatch):
+    def connect(addresses, **options):
+        if options.get("prefer") == cluster.endpoints[0]:
+            return real(f"127.0.0.1:{closed_port}", timeout=0.1)
+        return real(addresses, **options)
+
+    real = paxoskv.connect
+    monkeypatch.setattr(paxoskv, "connect", connect)
+    # A stall of a busy machine must not look like an effect.
+    monkeypatch.setattr(probes, "_NOISE_S", 60)
+    monkeypatch.setattr(probes, "_TIMEOUT_S", 60)
+    for seconds in lengthening(2, Path("verify")):
+        fault = ("--fault-command", "cut", "true", "true", "--fault-duration", str(seconds / 4))
+        done, summary = verify(*fault, "--duration", str(seconds))
+        assert done.exit_code in (0, 3)
+        if summary["writes_acknowledged"] and "1 of 3 clients" in done.stderr and len(summary["warnings"]) > 1:
+            break
+    assert done.exit_code == 0
+    assert any("failed" in counts for counts in summary["outcomes"].values())
+    for text in (done.stderr, str(summary["warnings"]), Path(summary["report"]).read_text()):
+        assert "1 of 3 clients" in text
+        assert "no visible effect" in text
 
 
 def test_a_fault_that_never_ran_is_not_a_pass(verify):
