@@ -24,7 +24,7 @@ def test_a_read_that_orders_overlapping_writes_is_shown_with_its_value():
         (5, 6, "get", {"result": "new"}),
         (7, 8, "get", {"result": "old"}),
     ) == (
-        'Get returned "old", but before it began put "new" succeeded, which is newer: '
+        'Get returned "old", but before it began put "new" succeeded. The latter is newer: '
         'put "old" succeeded before get began, and that call saw "new".'
     )
 
@@ -32,7 +32,7 @@ def test_a_read_that_orders_overlapping_writes_is_shown_with_its_value():
 def test_writes_that_do_not_overlap_need_no_read():
     assert explain(
         (1, 2, "put", {"value": "old"}), (3, 4, "put", {"value": "new"}), (5, 6, "get", {"result": "old"})
-    ).endswith('which is newer: put "old" succeeded before put "new" began.')
+    ).endswith('The latter is newer: put "old" succeeded before it began.')
 
 
 def test_a_read_that_shows_a_replacement_is_followed_by_its_writer():

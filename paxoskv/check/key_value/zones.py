@@ -382,7 +382,8 @@ class Zones:
             older = min(members[0], key=finishes.__getitem__)
             then = max(members[1], key=starts.__getitem__)
             witness += [older, then]
-            text += f", which is newer: {fmt.describe(older)} before {fmt.identify(then)} began"
+            successor = "it" if then == newer else fmt.identify(then)
+            text += f". The latter is newer: {fmt.describe(older)} before {successor} began"
             if then in self._readers:
                 # A read stands for the write of its value, which may overlap `older`.
                 seen = self._value_of(then)

@@ -15,6 +15,7 @@ from paxoskv.check.history import KINDS, OUTCOMES, Fault, History
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.report import document, model_page, transaction_page
 from paxoskv.check.report.chunks import Chunks, KeyLocation, text_of
+from paxoskv.check.report.key_prefix import common_prefix
 from paxoskv.check.sentences import describe, quote
 from paxoskv.check.transactions.history import TransactionHistory
 from paxoskv.check.transactions.result import TransactionResult
@@ -165,6 +166,7 @@ def _data(
         "operations": result.operations,
         "operations_shown": chunks.rows,
         "clients": result.clients,
+        "key_prefix": common_prefix(each.key for each in result.keys),
         "keys_all": len(result.keys),
         "keys_wrong": len(result.violations),
         "keys_unknown": sum(each.verdict is Verdict.UNKNOWN for each in result.keys),

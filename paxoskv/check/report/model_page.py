@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from paxoskv.check.model.counterexample import Counterexample, Step
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.report import document
+from paxoskv.check.report.key_prefix import common_prefix
 from paxoskv.check.sentences import name, printable, quote, when
 from paxoskv.check.verdict import KeyVerdict, Result
 
@@ -34,9 +35,13 @@ class _Row(NamedTuple):
 
 def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], headline: str, source: str) -> str:
     """The whole page. `ranked` lists the keys in display order."""
-    sections = ["\n".join(_key_section(history, verdict)) for verdict in ranked[:_SECTIONS_MAX]]
+    prefix = common_prefix(each.key for each in ranked).encode()
+    sections = ["\n".join(_key_section(history, verdict, prefix)) for verdict in ranked[:_SECTIONS_MAX]]
     if len(ranked) > 1:
-        keys = [(quote(each.key), each.verdict.value, f"{each.operations:,}", each.sentence) for each in ranked]
+        keys = [
+            (quote(each.key.removeprefix(prefix)), each.verdict.value, f"{each.operations:,}", each.sentence)
+            for each in ranked
+        ]
         sections.append(_listing("All keys", ("Key", "Verdict", "Operations", "Explanation"), keys))
     if history.faults:
         faults = [
@@ -49,6 +54,7 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
         f"model: {type(history.model).__name__}",
         f"operations: {result.operations:,} ({result.answered:,} answered)",
         f"clients: {result.clients:,}",
+        f"keys under {prefix.decode()}" if prefix else "",
     )
     substitutions = document.parts(__package__, "model.css", ()) | {
         "title": _text(f"{headline}: {source}" if source else headline),
@@ -60,9 +66,9 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
     return document.filled(document.resource(__package__, "model.html"), substitutions)
 
 
-def _key_section(history: ModelHistory, verdict: KeyVerdict) -> Iterator[str]:
+def _key_section(history: ModelHistory, verdict: KeyVerdict, prefix: bytes) -> Iterator[str]:
     if verdict.key:
-        yield f'<h2 class="{verdict.verdict.value}">Key {_text(quote(verdict.key))}</h2>'
+        yield f'<h2 class="{verdict.verdict.value}">Key {_text(quote(verdict.key.removeprefix(prefix)))}</h2>'
     yield f"<p>{_text(verdict.sentence or 'These operations are linearizable.')}</p>"
     if verdict.counterexample is not None:
         yield from _counterexample(history, verdict.key, verdict.counterexample)

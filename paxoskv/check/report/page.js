@@ -49,7 +49,10 @@ function showHead() {
 // The list of keys. Only those in sight are elements.
 
 const VERDICT_ORDER = ["illegal", "unknown", "ok"];
-for (const key of report.keys) key.text = nameOfKey(key.name, 80);
+for (const key of report.keys) {
+  key.text = nameOfKey(typeof key.name === "string" ? key.name.slice(report.key_prefix.length) : key.name, 80);
+}
+byId("keys-prefix").textContent = report.key_prefix && `Keys under ${report.key_prefix}`;
 report.keys.sort(
   (left, right) =>
     VERDICT_ORDER.indexOf(left.verdict) - VERDICT_ORDER.indexOf(right.verdict) || naturally(left.text, right.text),

@@ -5,14 +5,16 @@ the last one returns up the left margin. SVG does not wrap text, so lines are br
 """
 
 import unicodedata
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from html import escape
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from paxoskv.check.report.key_prefix import common_prefix
 from paxoskv.check.sentences import name, printable
-from paxoskv.check.transactions.history import Transaction
+from paxoskv.check.transactions.history import Step, Transaction
 from paxoskv.check.transactions.result import Edge
-from paxoskv.check.transactions.text import describe_step, label
+from paxoskv.check.transactions.text import describe_step, edge_steps, label, select_steps, show
 
 _MEANINGS: Final = {
     "ww": "the target overwrote the source's write",
@@ -21,7 +23,6 @@ _MEANINGS: Final = {
     "realtime": "the source finished before the target began",
     "process": "one client ran the source and then the target",
 }
-_STEPS_MAX: Final = 20
 
 # Lengths in pixels, for the 13 px font of transaction.css.
 _NARROW_CHARACTER: Final = 8
@@ -53,15 +54,22 @@ class _Shape(NamedTuple):
 def draw(transactions: Sequence[Transaction], cycle: Sequence[Edge], anchor: str) -> str:
     """One box per transaction, and one arrow per edge. The label of edge N links to the element `anchor`-N."""
     left = _CYCLE_LEFT if cycle else _MARGIN
+    keys = {key for each in transactions for step in each.steps for key in _keys_of(step)}
+    prefix = common_prefix(keys)
     shapes = []
     top = _MARGIN
     for index, transaction in enumerate(transactions):
-        touched = {cycle[index - 1].target_step, cycle[index].source_step} if cycle else set()
-        box = _box(transaction, touched, left, top)
+        box = _box(transaction, _steps(transaction, cycle, index, prefix), left, top)
         shapes.append(box)
         if cycle:
-            shapes.append(_arrow(cycle[index], index + 1, anchor, box.bottom, is_last=index == len(cycle) - 1))
+            edge = cycle[index]
+            if prefix and edge.source_step is not None:
+                edge = replace(edge, key=show(_without_prefix(transaction.steps[edge.source_step], prefix)[1]))
+            shapes.append(_arrow(edge, index + 1, anchor, box.bottom, is_last=index == len(cycle) - 1))
         top = shapes[-1].bottom + (0 if cycle else _PADDING)
+    if prefix:
+        note, top = _text(f"Keys under {prefix}", "omitted", left, top + _PADDING, _BOX_WIDTH)
+        shapes.append(_Shape(f"<g>{note}</g>", top))
     width, height = left + _BOX_WIDTH + _MARGIN, top + _MARGIN
     title = "Dependency cycle" if cycle else "Transactions involved"
     body = "\n".join(shape.markup for shape in shapes)
@@ -93,12 +101,21 @@ def to_html(text: str) -> str:
     return escape(text)
 
 
-def _box(transaction: Transaction, touched: Collection[int | None], left: int, top: int) -> _Shape:
+def _keys_of(step: Step) -> Sequence[Any]:
+    return tuple(step[1]) if step[0] == "transfer" else (step[1],)
+
+
+def _without_prefix(step: Step, prefix: str) -> Step:
+    keys = tuple(key.removeprefix(prefix) if prefix else key for key in _keys_of(step))
+    return step[0], keys if step[0] == "transfer" else keys[0], step[2]
+
+
+def _box(transaction: Transaction, steps: Iterable[_Paragraph], left: int, top: int) -> _Shape:
     outcome = {"ok": "", "failed": " (failed)", "unknown": " (unanswered)"}[transaction.outcome]
     title = _Paragraph("title", f"{label(transaction)} by client {name(transaction.client)}{outcome}")
     parts = []
     bottom = top + _PADDING
-    for style, text in (title, *_steps(transaction, touched)):
+    for style, text in (title, *steps):
         lines = _text(text, style, left + _PADDING, bottom, _BOX_WIDTH - 2 * _PADDING)
         if style == "touched":
             parts.append(_rectangle("shading", left + 1, bottom, _BOX_WIDTH - 2, lines.bottom - bottom))
@@ -109,16 +126,15 @@ def _box(transaction: Transaction, touched: Collection[int | None], left: int, t
     return _Shape(f'<g class="transaction">{frame}{"".join(parts)}</g>', bottom)
 
 
-def _steps(transaction: Transaction, touched: Collection[int | None]) -> Iterator[_Paragraph]:
-    """The steps in order. Of a long transaction, those in `touched` are the last to be omitted."""
-    steps = transaction.steps
-    shown = sorted(range(len(steps)), key=lambda index: index not in touched)[:_STEPS_MAX]
+def _steps(transaction: Transaction, cycle: Sequence[Edge], position: int, prefix: str) -> Iterator[_Paragraph]:
+    """The steps that matter, in order, and the number of others between them."""
+    steps, touched = transaction.steps, edge_steps(cycle, position)
     previous = -1
-    for index in (*sorted(shown), len(steps)):
+    for index in (*select_steps(transaction, cycle, position), len(steps)):
         if omitted := index - previous - 1:
             yield _Paragraph("omitted", f"... {omitted:,} more {'step' if omitted == 1 else 'steps'}")
         if index < len(steps):
-            text = describe_step(steps[index], transaction.outcome == "ok")
+            text = describe_step(_without_prefix(steps[index], prefix), transaction.outcome == "ok")
             yield _Paragraph("touched" if index in touched else "step", text)
         previous = index
 

@@ -9,21 +9,21 @@ from paxoskv.check.transactions.result import Anomaly, Edge
 from paxoskv.check.transactions.text import label, show, show_key
 
 _MEANINGS: Final = {
-    "G0": "Their writes are ordered in a cycle (a dirty write).",
-    "G1c": "Each read or overwrote a write of the one before it (circular information flow).",
-    "G-single": "One of them missed a write that precedes it through the others (read skew).",
-    "G-nonadjacent": "They saw writes in incompatible orders (as in a long fork).",
-    "G2-item": "Two in a row each missed a write of the next one (as in write skew).",
-    "G0-process": "The order of their writes contradicts the order in which a client ran them.",
+    "G0": "Transactions overwrote each other's writes (a dirty write).",
+    "G1c": "Each transaction read or overwrote a write of the one before it (circular information flow).",
+    "G-single": "A transaction missed a write that precedes it through other dependencies (read skew).",
+    "G-nonadjacent": "Transactions saw writes in incompatible orders (as in a long fork).",
+    "G2-item": "Two transactions in a row each missed a write of the next one (as in write skew).",
+    "G0-process": "The order of some writes contradicts the order in which a client ran its transactions.",
     "G1c-process": "A client's transaction depends on a write that the same client made later.",
-    "G-single-process": "One of them missed a write that a client's own order puts before it.",
-    "G-nonadjacent-process": "They missed each other's writes in an order that contradicts a client's own.",
-    "G2-item-process": "They missed each other's writes in an order that contradicts a client's own.",
-    "G0-realtime": "The order of their writes contradicts real time.",
-    "G1c-realtime": "A write was read, directly or through others, by one that finished before the writer began.",
-    "G-single-realtime": "One of them missed a write that real time puts before it (a stale read).",
-    "G-nonadjacent-realtime": "They missed each other's writes in an order that contradicts real time.",
-    "G2-item-realtime": "They missed each other's writes in an order that contradicts real time.",
+    "G-single-process": "A transaction missed a write that a client's own order puts before it.",
+    "G-nonadjacent-process": "Transactions missed each other's writes in an order that contradicts a client's own.",
+    "G2-item-process": "Transactions missed each other's writes in an order that contradicts a client's own.",
+    "G0-realtime": "The order of some writes contradicts real time.",
+    "G1c-realtime": "A transaction read a write, directly or through others, but finished before the writer began.",
+    "G-single-realtime": "A transaction missed a write that real time puts before it (a stale read).",
+    "G-nonadjacent-realtime": "Transactions missed each other's writes in an order that contradicts real time.",
+    "G2-item-realtime": "Transactions missed each other's writes in an order that contradicts real time.",
 }
 CYCLE_NAMES: Final = tuple(_MEANINGS)
 """From the most severe to the least."""
@@ -70,7 +70,7 @@ def to_anomaly(cycle: list[Link], transactions: Sequence[Transaction], sentence:
     name = name_cycle(cycle)
     return Anomaly(
         name,
-        sentence or f"{len(cycle):,} transactions form a cycle. {_MEANINGS[name]}",
+        sentence or f"{_MEANINGS[name]} These {len(cycle):,} transactions form a cycle.",
         tuple(transactions[link.source] for link in cycle),
         tuple(_to_edge(link, transactions) for link in cycle),
     )

@@ -1,12 +1,13 @@
 """Formats transactions for messages and reports."""
 
 import json
+from collections.abc import Sequence
 from typing import Any, Final
 
-from paxoskv.check.sentences import name, printable, seconds
+from paxoskv.check.sentences import count_of, name, printable, seconds
 from paxoskv.check.transactions.history import Literal, Step, Transaction
 from paxoskv.check.transactions.levels import LEVELS, find_level
-from paxoskv.check.transactions.result import Anomaly, TransactionResult
+from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
 
 _ELEMENTS_MAX: Final = 12
 _CHARACTERS_MAX: Final = 60
@@ -52,11 +53,22 @@ def describe_step(step: Step, is_answered: bool) -> str:
     return f"{'append' if action == 'append' else 'write'} {show(value)} to {show_key(key)}"
 
 
-def describe_steps(transaction: Transaction) -> list[str]:
-    """A transaction's reads and writes, up to a limit."""
-    steps = [describe_step(step, transaction.outcome == "ok") for step in transaction.steps[:_STEPS_MAX]]
-    omitted = len(transaction.steps) - len(steps)
-    return [*steps, f"and {omitted:,} more steps"] if omitted else steps
+def edge_steps(cycle: Sequence[Edge], position: int) -> set[int | None]:
+    """The indexes of the steps on which the two edges of a cycle's transaction rest."""
+    return {cycle[position - 1].target_step, cycle[position].source_step} if cycle else set()
+
+
+def select_steps(transaction: Transaction, cycle: Sequence[Edge], position: int) -> list[int]:
+    """The indexes of the steps to show, up to a limit. In a cycle, only the keys of the adjoining edges matter.
+
+    An edge can depend on more than its own two steps, such as on the read before an overwrite.
+    """
+    steps, essential = transaction.steps, edge_steps(cycle, position)
+    indexes = list(range(len(steps)))
+    if cycle:
+        keys = cycle[position - 1].key, cycle[position].key
+        indexes = [index for index in indexes if index in essential or show(steps[index][1]) in keys]
+    return sorted(sorted(indexes, key=lambda index: index not in essential)[:_STEPS_MAX])
 
 
 def describe_interval(transaction: Transaction, unit: str) -> str:
@@ -68,9 +80,13 @@ def describe_interval(transaction: Transaction, unit: str) -> str:
     return text + (", failed" if transaction.outcome == "failed" else "")
 
 
-def describe(transaction: Transaction, unit: str) -> str:
-    """The label, client, time interval and steps."""
-    steps = "; ".join(describe_steps(transaction)) or "no steps"
+def describe(transaction: Transaction, unit: str, cycle: Sequence[Edge] = (), position: int = 0) -> str:
+    """The label, client, time interval and steps. `position` is the transaction's index in `cycle`."""
+    shown = select_steps(transaction, cycle, position)
+    parts = [describe_step(transaction.steps[index], transaction.outcome == "ok") for index in shown]
+    if omitted := len(transaction.steps) - len(shown):
+        parts.append(f"{count_of(omitted, 'step')} not shown")
+    steps = "; ".join(parts) or "no steps"
     return (
         f"{label(transaction)} by client {name(transaction.client)} ({describe_interval(transaction, unit)}): {steps}"
     )
@@ -83,7 +99,8 @@ def explain(anomaly: Anomaly, unit: str) -> list[str]:
 
 
 def _details(anomaly: Anomaly, unit: str) -> list[str]:
-    lines = [describe(transaction, unit) for transaction in anomaly.transactions[:_TRANSACTIONS_MAX]]
+    shown = anomaly.transactions[:_TRANSACTIONS_MAX]
+    lines = [describe(transaction, unit, anomaly.cycle, position) for position, transaction in enumerate(shown)]
     lines += [f"{number}. {edge.sentence}" for number, edge in enumerate(anomaly.cycle[:_TRANSACTIONS_MAX], 1)]
     if len(anomaly.transactions) > _TRANSACTIONS_MAX:
         lines.append(f"and {len(anomaly.transactions) - _TRANSACTIONS_MAX:,} more transactions; --json shows all")

@@ -7,7 +7,7 @@ from typing import Any, Final, Self
 
 import click
 
-from paxoskv.check import History, KeyVerdict, Result, Verdict, Way
+from paxoskv.check import History, KeyVerdict, Result, Verdict
 from paxoskv.check.formats import line_of_operation
 from paxoskv.check.model.model import ModelHistory
 from paxoskv.check.sentences import count_of, describe, printable, quote
@@ -72,7 +72,7 @@ class Outcome:
             "ignored": dict(history.ignored),
             "keys": [_key_fields(key) for key in result.keys],
         }
-        ranked = sorted(result.keys, key=lambda key: (_RANKS[key.verdict], key.way is not Way.SEARCH))
+        ranked = sorted(result.keys, key=lambda key: _RANKS[key.verdict])
         return cls(
             EXIT_CODES[result.verdict],
             _headline(result),
@@ -110,7 +110,7 @@ class Outcome:
             click.echo(line)
         if self.table:
             names = Column("key", overflow="fold")
-            table = Table(names, "operations", "verdict", "checked by", "because", box=None, padding=(0, 2, 0, 0))
+            table = Table(names, "operations", "verdict", box=None, padding=(0, 2, 0, 0))
             for row in self.table:
                 table.add_row(*row)
             make_console().print(table, markup=False)
@@ -170,8 +170,7 @@ def _findings(keys: list[KeyVerdict], time_unit: str, notation: str) -> list[str
 
 
 def _table_row(key: KeyVerdict) -> tuple[str, ...]:
-    method = key.way.value + (f", {key.states:,} states" if key.states else "")
-    return _key_name(key), f"{key.operations:,}", key.verdict.value, method, key.why
+    return _key_name(key), f"{key.operations:,}", key.verdict.value
 
 
 def _statistics(result: Result, read_s: float) -> list[str]:

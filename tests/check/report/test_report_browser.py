@@ -307,3 +307,10 @@ def test_unix_epoch_nanoseconds_stay_distinct_on_the_timeline(page: Page, show: 
     show(History([put, Operation(2, 1, "get", b"k", origin + 3, origin + 4, "ok")]))
     assert str(origin + 3) in page.run("byId('sentence').innerText")
     assert f"timeline relative to {origin + 1}" in page.run("document.body.innerText")
+
+
+def test_the_list_of_keys_states_their_common_prefix_once(page: Page, show: Show) -> None:
+    show(History(Operation(at, at, "put", f"<b>😀/run/k{at}".encode(), 0, 1, "ok", b"x") for at in (1, 2)))
+    assert page.run("[...document.querySelectorAll('.key .name')].map((one) => one.innerText)") == ["k1", "k2"]
+    assert page.run("byId('keys-prefix').innerText") == "Keys under <b>😀/run/"
+    assert page.run("byId('key-name').innerText") == "<b>😀/run/k1"

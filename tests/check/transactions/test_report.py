@@ -12,7 +12,7 @@ from check.transactions.examples import parse
 from paxoskv.check import Fault, History, Verdict, check, check_transactions, write_html
 from paxoskv.check.transactions.history import Literal, Transaction, TransactionHistory
 from paxoskv.check.transactions.result import Anomaly, Edge, TransactionResult
-from paxoskv.check.transactions.text import show
+from paxoskv.check.transactions.text import explain, show
 
 KINDS = ("rw", "wr", "ww", "realtime")
 MARKUP = "</title></svg><script>alert(1)</script>{{x}}\"&lt;'\0\x1b\u202e\ud800"
@@ -141,7 +141,22 @@ def test_a_cycle_from_the_checker_is_drawn_with_its_steps_shaded(render, key):
     assert anomaly.name == "G-single"
     sentences = re.findall(r'<li id=".*?">(.*?)</li>', page)
     assert [html.unescape(each) for each in sentences] == [edge.sentence for edge in anomaly.cycle]
-    assert texts(page, "step") == ["append 8 to key 3"]
+    assert (texts(page, "step"), texts(page, "omitted")) == ([], ["... 1 more step"])
+
+
+def test_the_terminal_shows_only_the_steps_of_a_cycle_even_if_they_come_late():
+    history = parse("rw-register", f"{'z? ' * 30}x=1 y? | y=1 x?")
+    headline, first, *_ = explain(check_transactions(history, consistency="serializable").anomalies[0], "s")
+    assert headline.index("missed a write") < headline.index("cycle")
+    assert first.endswith(': write 1 to "x"; read "y" = nil; 30 steps not shown')
+
+
+def test_a_drawing_states_the_common_prefix_once(render):
+    transfer = Transaction(9, 1, 0, 1, "ok", (("transfer", ("accounts:a", "accounts:b"), 5),))
+    page = render(*report_of(ring(2, lambda index: f"tests/run/k{index}"), Anomaly("overdraft", "", (transfer,))))
+    assert texts(page, "touched|label")[:3] == ['read "k0" = [1 1]', 'append 1 to "k1"', '1. rw on key "k0"']
+    assert texts(page, "step") == ['transfer 5 from "a" to "b"']
+    assert texts(page, "omitted") == ["Keys under tests/run/", "Keys under accounts:"]
 
 
 def test_only_the_two_steps_of_an_edge_are_shaded(render):
@@ -161,11 +176,11 @@ def test_a_contradiction_has_a_drawing_for_each_case(render):
 def test_shaded_steps_outlast_the_others(render):
     anomaly = ring(2)
     first, second = anomaly.transactions
-    long = replace(first, steps=(*[("append", 9, 9)] * 30, *first.steps, ("r", 9, None)))
+    long = replace(first, steps=(*[("append", 0, 9)] * 30, *first.steps, ("r", 9, None)))
     cycle = replace(anomaly.cycle[0], source_step=30), replace(anomaly.cycle[1], target_step=31)
     page = render(*report_of(replace(anomaly, transactions=(long, second), cycle=cycle)))
     assert texts(page, "touched")[:2] == ["read key 0 = [1 1]", "append 1 to key 1"]
-    assert texts(page, "step") == ["append 9 to key 9"] * 18
+    assert texts(page, "step") == ["append 9 to key 0"] * 18
     assert texts(page, "omitted") == ["... 12 more steps", "... 1 more step"]
 
 
@@ -239,6 +254,7 @@ LAYOUTS = {
         ring(3, lambda index: f"{index}{'漢😀' * 40}", "\ufdfdᄀ⸻\uff37⟹שe\u0301" * 9, 3, "界" * 50)
     ),
     "wide glyphs of narrow characters": lambda: report_of(ring(2, value="\u1671" * 50)),
+    "common prefix": lambda: report_of(ring(3, lambda index: f"<script>{'W' * 90}/{index}")),
     "no cycle": lambda: report_of(replace(ring(2, steps=30), cycle=(), sentence="x" * 500)),
     "markup": markup_everywhere,
 }

@@ -21,6 +21,13 @@ def test_the_exit_code_is_the_verdict(tmp_path: Path, text: str, code: int) -> N
     assert CliRunner().invoke(main, ["check", "-"], input=text).exit_code == code
 
 
+def test_only_the_json_names_the_method_that_found_a_violation() -> None:
+    [key] = json.loads(CliRunner().invoke(main, ["check", "--json", "-"], input=PUT + STALE).stdout)["keys"]
+    text = CliRunner().invoke(main, ["check", "-"], input=PUT + STALE).stdout
+    assert text.startswith(f'"x": {key["sentence"]}')
+    assert (key["way"] in text, key["why"] in text) == (False, False)
+
+
 def test_a_narrow_terminal_does_not_truncate_keys() -> None:
     history = (PUT + FRESH).replace('"x"', '"users/of/the/first/kind/#"')
     assert "#" in CliRunner().invoke(main, ["check", "-"], input=history, env={"COLUMNS": "40"}).output
