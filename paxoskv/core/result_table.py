@@ -4,7 +4,7 @@ An engine calls `check` for each write with an id. If that returns None, it exec
 same step. The engine itself must keep any one copy from being evaluated twice (R2). Every method is deterministic.
 
 Encoding: `evicted` and `evicted_resent` as u48, then the msgpack array [{id: result}, [id of a resent entry]]. If any
-entry has a digest, a third item lists `ResultTable.digests` for the resent entries, or nil for those without. A table
+entry has a digest, a third item lists `ResultTable.stamps` for the resent entries, or nil for those without. A table
 without entries or watermarks is empty bytes.
 """
 
@@ -18,12 +18,15 @@ from paxoskv.core.operations import COMMITTED, UNCHANGED
 from paxoskv.core.results import Result
 from paxoskv.core.retry import (
     DIGEST_BYTES,
+    DIGEST_MISMATCH,
     HEADER_BYTES,
     ID_BYTES,
     ID_REUSED,
     TIMESTAMP_BYTES,
     TIMESTAMP_MAX,
+    VALUE_UNAVAILABLE,
     digest_of,
+    next_id,
     refusal,
     timestamp_of,
     without_value,
@@ -47,9 +50,7 @@ _UNDECIDED: Final = (b"", 0)
 _NO_WATERMARKS: Final = bytes(_WATERMARK_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, Result], list[bytes]]).decode
-_decode_with_digests: Final = msgspec.msgpack.Decoder(
-    tuple[dict[bytes, Result], list[bytes], list[bytes | None]]
-).decode
+_decode_with_stamps: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, Result], list[bytes], list[bytes | None]]).decode
 
 
 def starting_at(time_floor: int) -> bytes:
@@ -110,7 +111,7 @@ class FirstCopies:
 class ResultTable:
     """The results of recent writes by operation id, and watermarks that cover the evicted ones."""
 
-    __slots__ = ("digests", "evicted", "evicted_resent", "resent", "results")
+    __slots__ = ("evicted", "evicted_resent", "resent", "results", "stamps")
 
     def __init__(self, encoded: bytes = b"") -> None:
         """Decode a table. Raises msgspec.DecodeError if it is malformed."""
@@ -119,11 +120,11 @@ class ResultTable:
         """The highest timestamp of any evicted entry."""
         self.evicted_resent = encoded[TIMESTAMP_BYTES:_WATERMARK_BYTES] or _ZERO
         """The highest timestamp of an evicted entry that a resend created."""
-        self.digests: dict[bytes, bytes] = {}
+        self.stamps: dict[bytes, bytes] = {}
         """By id: the write's digest, if it had one (R18). `trim` appends the time of its execution, as u48."""
         if (entries := encoded[_WATERMARK_BYTES:]) and entries[0] == THREE_ITEMS:
-            results, resent, digests = _decode_with_digests(entries)
-            self.digests = {each: digest for each, digest in zip(resent, digests, strict=False) if digest}
+            results, resent, stamps = _decode_with_stamps(entries)
+            self.stamps = {each: digest for each, digest in zip(resent, stamps, strict=False) if digest}
         else:
             results, resent = _decode(entries) if entries else ({}, [])
         self.results: dict[bytes, Result] = results
@@ -132,10 +133,21 @@ class ResultTable:
         """The ids of the entries that a resend created."""
 
     def lookup(self, retry: bytes) -> Result | None:
-        """Return the write's stored result, if any, or ID_REUSED if its id has the result of another write (R18)."""
-        if self.digests and (stored := self.digests.get(retry[:ID_BYTES])) and not stored.startswith(digest_of(retry)):
-            return ID_REUSED
-        return self.results.get(retry[:ID_BYTES])
+        """Return the write's stored result, if any, or an error if its id has the result of another write (R18)."""
+        stored = self.results.get(retry[:ID_BYTES])
+        if stored is None or not self.stamps or self._has_digest_of(retry):
+            return stored
+        # The other write may have taken the id while this one's group held the lock. The receipt is then further on.
+        while (later := self.results.get((retry := next_id(retry))[:ID_BYTES])) is not None:
+            is_outcome = later.status in (COMMITTED, UNCHANGED, VALUE_UNAVAILABLE)
+            if is_outcome and retry[:ID_BYTES] in self.stamps and self._has_digest_of(retry):
+                return later
+        return ID_REUSED if stored.status in (COMMITTED, UNCHANGED) else DIGEST_MISMATCH
+
+    def _has_digest_of(self, retry: bytes) -> bool:
+        """Whether a copy matches the entry with its id. A missing digest matches any."""
+        stamp = self.stamps.get(retry[:ID_BYTES])
+        return stamp is None or stamp.startswith(digest_of(retry))
 
     def is_new(self, retry: bytes) -> bool:
         """Whether a first copy is known to be the first with its id (R3, R4)."""
@@ -175,7 +187,7 @@ class ResultTable:
         if retry[ID_BYTES]:
             self.resent.append(retry[:ID_BYTES])
             if digest := digest_of(retry):
-                self.digests[retry[:ID_BYTES]] = digest
+                self.stamps[retry[:ID_BYTES]] = digest
 
     def record_first_copy(self, retry: bytes, result: Result, latest: bytes) -> bool:
         """Do `check` and `record` at once, for a write whose small result is known before it executes.
@@ -213,35 +225,40 @@ class ResultTable:
             self.evicted = timestamp
         if operation_id in self.resent:
             self.resent.remove(operation_id)
-            self.digests.pop(operation_id, None)
+            self.stamps.pop(operation_id, None)
             self.evicted_resent = max(self.evicted_resent, timestamp)
 
     def trim(self, now_ms: int, retention: Retention) -> None:
         """Evict the earliest entries while they are too old or too many (R15)."""
-        results, digests = self.results, self.digests
-        for operation_id in reversed(list(digests)):
-            if len(digests[operation_id]) > DIGEST_BYTES:
+        results, stamps = self.results, self.stamps
+        for operation_id in reversed(stamps.keys()):
+            if len(stamps[operation_id]) > DIGEST_BYTES:
                 break
-            digests[operation_id] += min(max(now_ms, 0), TIMESTAMP_MAX).to_bytes(TIMESTAMP_BYTES, "big")
+            stamps[operation_id] += min(max(now_ms, 0), TIMESTAMP_MAX).to_bytes(TIMESTAMP_BYTES, "big")
         while results:
             earliest = next(iter(results))
-            if len(results) <= retention.entries and self._aging_since(earliest) > now_ms - retention.age_ms:
+            since = self._aging_since(earliest, now_ms) if earliest in stamps else timestamp_of(earliest)
+            if len(results) <= retention.entries and since > now_ms - retention.age_ms:
                 return
             self.evict(earliest)
 
-    def _aging_since(self, operation_id: bytes) -> int:
-        """An application may send a write long after it got the id, so an entry with a digest ages from execution."""
-        return max(timestamp_of(operation_id), timestamp_of(self.digests.get(operation_id, b"")[DIGEST_BYTES:]))
+    def _aging_since(self, operation_id: bytes, now_ms: int) -> int:
+        """An application may send a write long after it got the id, so an entry with a stamp ages from its execution.
 
-    def last_used_at(self) -> int:
+        A time in the future is ignored, or one fast clock would keep the table from ever shrinking.
+        """
+        executed_at = timestamp_of(self.stamps[operation_id][DIGEST_BYTES:])
+        return max(timestamp_of(operation_id), executed_at if executed_at <= now_ms + FUTURE_MS else 0)
+
+    def last_used_at(self, now_ms: int) -> int:
         """Return the time from which the whole table ages (R15)."""
-        return max([self.highest_timestamp(), *map(self._aging_since, self.digests)])
+        return max([self.highest_timestamp(), *[self._aging_since(each, now_ms) for each in self.stamps]])
 
     def encode(self) -> bytes:
         """Encode the table as it is."""
-        if self.digests:
-            digests = list(map(self.digests.get, self.resent))
-            return self.evicted + self.evicted_resent + _encode((self.results, self.resent, digests))
+        if self.stamps:
+            stamps = list(map(self.stamps.get, self.resent))
+            return self.evicted + self.evicted_resent + _encode((self.results, self.resent, stamps))
         if self.results:
             return self.evicted + self.evicted_resent + _encode((self.results, self.resent))
         return b"" if self.evicted == _ZERO else self.evicted + self.evicted_resent

@@ -31,6 +31,8 @@ ACKNOWLEDGEMENTS_MAX: Final = 512
 REFUSED: Final = errors.TimestampRefused.status
 VALUE_UNAVAILABLE: Final = errors.ValueUnavailable.status
 ID_REUSED: Final = Result(errors.BadRequest.status, b"the operation id belongs to a different request", 0)
+"""The id has a transaction's outcome, or a transaction has found another request's result."""
+DIGEST_MISMATCH: Final = Result(errors.BadRequest.status, b"the operation id belongs to a different write", 0)
 
 _SERIAL_BITS: Final = 80
 _CHAIN_BYTES: Final = 2

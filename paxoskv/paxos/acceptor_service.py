@@ -195,7 +195,8 @@ class AcceptorService:
             [
                 index
                 for index, key in enumerate(keys)
-                if key in self._lookups or not is_past_retention(results_last_used_at(resident[key].register))
+                if key in self._lookups
+                or not is_past_retention(results_last_used_at(resident[key].register, self._context.wall_ms))
             ]
         )
 

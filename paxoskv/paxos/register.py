@@ -132,10 +132,10 @@ def table_of(encoded: bytes) -> bytes:
     return encoded[start : start + (encoded[start - 2] << 8 | encoded[start - 1])]
 
 
-def results_last_used_at(encoded: bytes) -> int:
+def results_last_used_at(encoded: bytes, now_ms: int) -> int:
     """Return the time from which the register's result table ages, or 0."""
     table = table_of(encoded)
-    return ResultTable(table).last_used_at() if table else 0
+    return ResultTable(table).last_used_at(now_ms) if table else 0
 
 
 def highest_timestamp(encoded: bytes) -> int:

@@ -105,9 +105,9 @@ class Retries:
 
 def _save(number: int, table: ResultTable) -> tuple[_SavedTable, list[bytes | None]]:
     results = list(table.results.values())
-    digests = [table.digests.get(each) for each in table.results] if table.digests else []
-    while len(msgspec.msgpack.encode([*results, *digests])) > _SAVED_RESULT_BYTES:
-        dropped = len(results) // 8 + 1
+    digests = list(map(table.stamps.get, table.results)) if table.stamps else []
+    while (size := len(msgspec.msgpack.encode([*results, *digests]))) > _SAVED_RESULT_BYTES:
+        dropped = max(len(results) // 8 + 1, len(results) - len(results) * _SAVED_RESULT_BYTES // size)
         results, digests = results[dropped:], digests[dropped:]
     resent = set(table.resent)
     positions = [position for position, each in enumerate(table.results) if each in resent] if resent else []
@@ -139,5 +139,5 @@ def decode_retries(encoded: bytes) -> tuple[int, dict[int, ResultTable]]:
         table = tables[number] = ResultTable(evicted + evicted_resent)
         table.results = dict(zip(ids, [RESULT_LOST] * (len(ids) - len(results)) + results, strict=True))
         table.resent = [ids[position] for position in positions]
-        table.digests = {each: digest for each, digest in zip(ids[::-1], digests[::-1], strict=False) if digest}
+        table.stamps = {each: digest for each, digest in zip(ids[::-1], digests[::-1], strict=False) if digest}
     return version, tables

@@ -26,21 +26,24 @@ def test_a_copy_or_an_entry_without_a_digest_matches_any():
 
 
 @rules.catches("R18", "lost in a chain", "core.retry:next_id", "[end:]", "[end:HEADER_BYTES]")
-def test_a_rival_that_has_aborted_does_not_get_the_receipt_under_its_next_id():
+@rules.catches("R18", "chain not followed", "core.result_table:ResultTable.lookup", "return later", "pass")
+def test_a_receipt_behind_a_rivals_abort_goes_only_to_its_own_write():
     table = ResultTable()
     table.record(RIVAL, Result(ABORTED, None, 0))
     receipts.store(table, Release(1, None, receipts=(Receipt(OWN, True, b"outcome"),)))
     assert table.check(retry.next_id(RIVAL), 1) == ID_REUSED
+    assert table.check(OWN, 1).value == b"outcome"
 
 
-@rules.catches("R15", "ages from its ids", "core.result_table:ResultTable.last_used_at", "self.digests", "()")
+@rules.catches("R15", "ages from its ids", "core.result_table:ResultTable.last_used_at", "self.stamps", "()")
 def test_a_table_keeps_200_late_results_and_they_do_not_raise_its_time_floor():
     table, ids = ResultTable(), WriteIds(0)
     for _ in range(300):
         table.record(with_digest(ids.issue(1), b""), DONE)
     table = ResultTable(table.trim_and_encode(60_000, Retention()))
-    assert len(table.digests) == len(table.results) >= 200
-    assert (table.last_used_at(), table.highest_timestamp()) == (60_000, 1)
+    assert len(table.stamps) == len(table.results) >= 200
+    assert (table.last_used_at(60_000), table.highest_timestamp()) == (60_000, 1)
+    assert not ResultTable(table.trim_and_encode(30_000, Retention())).results, "the stamps are from a fast clock"
 
 
 @rules.catches("R18", "not in the base", "raft.retries:Retries.encode", "any(digests)", "False")
@@ -57,7 +60,7 @@ def test_a_raft_base_saves_no_result_without_its_digest():
         return retries.check(b"k", copy, retries.version + 1, 1)
 
     answers = {(check(copy), check(with_digest(copy, b"rival"))) for copy in copies}
-    assert answers == {(RESULT_LOST, RESULT_LOST), (DONE, ID_REUSED)}
+    assert answers == {(RESULT_LOST, RESULT_LOST), (DONE, retry.DIGEST_MISMATCH)}
 
 
 test_mutant = rules.mutant_test()

@@ -51,7 +51,7 @@ class TableTrimmer(Component):
         if ballots.node_of(ballots.ballot_of(record.accepted)) != context.node:
             return  # The later writer is responsible.
         table = ResultTable(table_of(record.register))
-        if not context.is_past_retention(table.last_used_at()):
+        if not context.is_past_retention(table.last_used_at(context.wall_ms)):
             context.schedule_trim(key, len(table.results))
         elif len(table.results) > 1:
             self._proposer.renew(key, record.accepted)

@@ -142,7 +142,7 @@ class Routes:
         carried, writes = transaction.Request(actions), any([action.writes for action in actions])
         operation = Operation(TRANSACTION, carried.keys()[0], transaction.encode_request(carried))
         operation.retry = write_id if writes else b""
-        _bind_id(operation)
+        _bind_id(operation, actions)
         begin = self._dispatcher.submit_transaction
         result = await self._submit(request, operation, lambda: begin(operation, request.session))
         _raise_if_error(result, operation, writes)
@@ -190,7 +190,8 @@ class Routes:
     async def _run(self, request: Request, operation: Operation, lifetime_ms: int | None = None) -> Result:
         """Return the result of an operation on one key, if it has succeeded."""
         dispatcher = self._dispatcher
-        _bind_id(operation, lifetime_ms)
+        if operation.retry:
+            _bind_id(operation, (operation.argument, operation.expiry, lifetime_ms, request.preconditions()))
         if lifetime_ms is not None:
             if not dispatcher.knows_time():
                 await self._refuse(request, operation, _TIME_UNKNOWN)
@@ -227,17 +228,17 @@ def _has_failed_condition(result: Result) -> bool:
     return result.value == bytes([CONDITION_FAILED]) if is_without_value else result.status == CONDITION_FAILED
 
 
-def _bind_id(operation: Operation, lifetime_ms: int | None = None) -> None:
-    """Add a digest to the id, so that no other write gets its result. Nodes of all releases must compute the same."""
+def _bind_id(operation: Operation, write: object) -> None:
+    """Add a digest to the id, so that no other write gets its result. Every release must encode `write` alike."""
     if operation.retry:
-        write = (operation.kind, operation.key, operation.argument, operation.condition, operation.expiry, lifetime_ms)
-        operation.retry = retry.with_digest(operation.retry, msgspec.msgpack.encode(write))
+        encoded = msgspec.msgpack.encode((operation.kind, operation.key, write), order="sorted")
+        operation.retry = retry.with_digest(operation.retry, encoded)
 
 
 def _raise_if_error(result: Result, operation: Operation, writes: bool) -> None:
     status = result.status
-    if result == retry.ID_REUSED:
-        raise HttpError(errors.BadRequest(_REUSED_ID), 400 if operation.kind == TRANSACTION else 422)
+    if result == retry.DIGEST_MISMATCH and operation.kind != TRANSACTION:
+        raise HttpError(errors.BadRequest(_REUSED_ID), 422)
     if status == retry.VALUE_UNAVAILABLE and isinstance(result.value, bytes):
         if result.value[0] == OK:
             raise errors.ValueUnavailable("the write took effect once, but its results were too large to be kept")

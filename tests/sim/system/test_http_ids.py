@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import json
+from unittest import mock
 
 import pytest
 from harness.rules import Rules
 
+from paxoskv.core import retry
 from paxoskv.core.address import Address
 from paxoskv.server.api.connection import start_api
 from sim.system.scripted import run
@@ -45,8 +47,8 @@ def transfer(amount):
     return json.dumps([{"op": "incr", "key": key, "by": amount} for key in "ab"])
 
 
-@rules.catches("R18", "not compared", TABLE + "lookup", "return ID_REUSED", "pass", "paxos")
-@rules.catches("R18", "not encoded", TABLE + "encode", "if self.digests:", "if False:", "paxos")
+@rules.catches("R18", "not compared", TABLE + "lookup", "not self.stamps", "True", "paxos")
+@rules.catches("R18", "not encoded", TABLE + "encode", "if self.stamps:", "if False:", "paxos")
 @MODES
 def test_any_other_write_with_the_id_is_refused_also_after_a_restart(mode):
     async def script(stage, kv):
@@ -108,7 +110,7 @@ def test_of_rival_writes_on_contended_keys_only_the_applied_one_is_acknowledged(
     run(script, mode)
 
 
-@rules.catches("R15", "ages from its id", TABLE + "trim", "self._aging_since(", "timestamp_of(", "paxos")
+@rules.catches("R15", "ages from its id", TABLE + "trim", "earliest in stamps", "False", "paxos")
 @MODES
 def test_a_write_with_an_old_id_keeps_its_result(mode):
     async def script(stage, kv):
@@ -129,6 +131,21 @@ def test_a_write_with_an_old_id_keeps_its_result(mode):
         assert (await kv.get("n")).value == b"3"
 
     run(script, mode)
+
+
+def test_digests_do_not_change_between_releases():
+    """Otherwise a retry through an upgraded node would be refused, although its write was applied."""
+
+    async def script(stage, kv):
+        await enable_api(stage)
+        await call(stage, 1, "PUT kv/k?ttl=1", "v", await new_id(stage), 'If-None-Match: "9", "1"')
+        for line, body in [("DELETE kv/k", ""), ("POST incr/k", ""), ("POST txn", transfer(1))]:
+            await call(stage, 1, line, body, await new_id(stage))
+
+    with mock.patch.object(retry, "with_digest", wraps=retry.with_digest) as spy:
+        run(script)
+    digests = " ".join(retry.digest_of(retry.with_digest(*each.args)).hex() for each in spy.call_args_list)
+    assert digests == "334e3da246c4 b29cb92ddd1b 6c637c141dc4 dda5be53ee19"
 
 
 test_mutant = rules.mutant_test()
