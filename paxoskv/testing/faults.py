@@ -1,23 +1,33 @@
 """Random faults around an application of unknown length.
 
-A test may be over in milliseconds, and most of its bugs need a fault during a call. So faults are set off by the
-application's requests, and by a timer only while it is idle. They come one at a time and their number is limited, so
-every run ends with a healthy cluster. None loses data or changes a clock: all guarantees hold throughout.
+A test may be over in milliseconds, and most of its bugs need a fault during a call. So requests set off the faults. The
+chance falls with each repeat of a request from the same place in the code, so a loop that loads a thousand keys draws
+only a few faults more than one of ten, and the code after it starts afresh. This needs no trial run and no state from
+other seeds. A timer adds a few faults for an application that only waits.
+
+Faults that stop calls are independent of those that the cluster masks, because a test would otherwise run to its end
+behind one masked fault. Their total time is limited, so every run ends with a healthy cluster. None loses data or
+changes a clock: all guarantees hold throughout.
 """
 
 import asyncio
-import contextlib
 import random
-from typing import Final
+from collections import Counter
+from typing import Final, NamedTuple
 
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.core.operations import GET
 from paxoskv.sim.system.faults import Nemesis
 from paxoskv.sim.system.loop import ProcessLoop
+from paxoskv.sim.system.network import Transport
 from paxoskv.sim.system.nodes import Cluster
+from paxoskv.testing.sandbox import ApplicationLoop
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
 
-# Relative frequencies. The first two hide the outcome of a call, which is what applications most often mishandle.
-_KINDS: Final = {
-    "hold_replies": 6,
-    "outage": 3,
+# Relative frequencies. These faults hide the outcome of a call, which is what applications most often mishandle.
+_STOPPING: Final = {"hold_replies": 9, "outage": 3, "isolate_client": 20}
+_MASKED: Final = {
     "kill": 2,
     "power_cut": 1,
     "pause": 2,
@@ -28,50 +38,112 @@ _KINDS: Final = {
 }
 # On both sides of the client's default timeout, and of the default TTL of a lock.
 _DURATIONS_S: Final = (0.1, 1.0, 7.0, 7.0, 12.0)
+_ISOLATIONS_S: Final = (7.0, 12.0, 12.0)
+_TOTAL_S_MAX: Final = 72.0
+# A write whose timeout outlasts all faults loads a test's data, and should succeed. A key keeps the result for a resend
+# for only 5 s, so the faults that begin during such a write are brief.
+_BRIEF_S: Final = 1.0
 _CALL_S: Final = 0.003
+_WORK_S: Final = 0.05
 _IDLE_S: Final = 10.0
 
 
+class _Request(NamedTuple):
+    kind: int | str
+    is_loading: bool = False
+
+
 class RandomFaults(Nemesis):
-    """Strikes the cluster, and the network between it and the application's host."""
+    """Strikes the cluster, and the network between it and the application."""
 
-    def __init__(self, cluster: Cluster, application: str) -> None:
+    def __init__(self, cluster: Cluster, application: ApplicationLoop) -> None:
         super().__init__(cluster)
+        self.has_hit_call = False
+        """Whether a request was sent or unanswered during a fault."""
         self._application = application
+        self._weights = _STOPPING | _MASKED
+        if not application.separates_clients:
+            del self._weights["isolate_client"]
         self._dice = cluster.world.new_rng("faults")
-        self._share = self._dice.choice((0.03, 0.1, 0.3, 0.6))
-        """The share of requests that set off a fault."""
-        self._greeted: set[asyncio.Transport] = set()
-        self._has_begun = asyncio.Event()
-        self._is_due = asyncio.Event()
-
-    def _on_write(self, connection: asyncio.Transport, data: bytes) -> None:
-        # The first write is the handshake. Sparing it lets an application start.
-        if connection in self._greeted:
-            self._has_begun.set()
-            if self._dice.random() < self._share:
-                self._is_due.set()
-        self._greeted.add(connection)
+        self._chance = self._dice.choice((0.1, 0.5, 1.0, 1.0))
+        """The chance that the first request from a place sets off a fault, while all of the total time is left."""
+        self._left_s = _TOTAL_S_MAX
+        self._repeats: Counter[object] = Counter()
+        self._greeted: set[Transport] = set()
+        self._latest: dict[Transport, tuple[_Request, int]] = {}
+        """Each connection's latest request, and how many bytes it had received by then."""
+        self._sender = ""
+        """The address from which the latest request came. It does not change while a fault stops calls."""
+        self._ends_at = {True: 0.0, False: 0.0}
+        """When the latest fault ends, by whether it stops calls."""
+        self._active = 0
+        self._loop: ProcessLoop | None = None
 
     async def run(self, loop: ProcessLoop) -> None:
-        """Inject this seed's faults. Killing the process ends the current one, except for what `heal` undoes."""
-        dice = self._dice
-        self._network.taps[self._application] = self._on_write
-        await self._has_begun.wait()
-        for _ in range(dice.choice((1, 2, 4, 6))):
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(dice.expovariate(1 / _IDLE_S)):
-                    await self._is_due.wait()
-            [kind], seconds = dice.choices(list(_KINDS), list(_KINDS.values())), dice.choice(_DURATIONS_S)
-            await asyncio.sleep(_CALL_S * dice.random())
-            self._world.log("nemesis", f"begins {kind.replace('_', '-')}, for {seconds} s")
-            await asyncio.gather(getattr(self, kind)(dice, seconds), asyncio.sleep(seconds))
-            await asyncio.sleep(dice.choice((0.0, 1.0, 3.0)))
-            self._is_due.clear()
+        """Inject this seed's faults. Killing the process ends the current ones, except for what `heal` undoes."""
+        self._loop = loop
+        self._network.taps[self._application.machine.address] = self._on_write
+        await loop.create_future()
+
+    def _on_write(self, connection: asyncio.Transport, data: bytes) -> None:
+        assert isinstance(connection, Transport)
+        if connection not in self._greeted:  # Sparing the handshake lets an application start.
+            self._greeted.add(connection)
+            return
+        request = _first_request(data) if isinstance(connection.get_protocol(), Connection) else _Request("redis")
+        if request is None or self._loop is None or not self._loop.is_alive:
+            return
+        if not self._sender:
+            self._loop.create_task(self._draw_by_timer())
+        self._latest[connection] = request, connection.received_bytes
+        self.has_hit_call |= self._active > 0
+        place = request.kind, self._application.take_call_site()
+        if self._world.scheduler.now >= self._ends_at[True]:  # Retries during a fault do not count as repeats.
+            self._sender = connection.route[0]
+            self._repeats[place] += 1
+            if self._dice.random() < self._chance * self._left_s / _TOTAL_S_MAX / self._repeats[place]:
+                self._draw()
+
+    def _unanswered(self) -> list[_Request]:
+        latest = self._latest.items()
+        return [request for end, (request, then) in latest if end.received_bytes == then and not end.is_closing()]
+
+    async def _draw_by_timer(self) -> None:
+        for _ in range(self._dice.choice((1, 2, 4))):
+            await asyncio.sleep(self._dice.expovariate(1 / _IDLE_S))
+            self._draw()
+
+    def _draw(self) -> None:
+        """Start a random fault, unless one of its group is under way or too little of the total time is left."""
+        assert self._loop is not None
+        dice, now = self._dice, self._world.scheduler.now
+        [kind] = dice.choices(list(self._weights), list(self._weights.values()))
+        seconds, delay_s = dice.choice(_DURATIONS_S), dice.choice((0.0, _CALL_S * dice.random()))
+        if kind == "isolate_client":  # Before the request arrives, or while the client works with the reply.
+            seconds, delay_s = dice.choice(_ISOLATIONS_S), dice.choice((0.0, _WORK_S))
+        elif any([request.is_loading for request in self._unanswered()]):
+            seconds = min(seconds, _BRIEF_S)
+        ends_at = now + delay_s + seconds
+        added_s = max(0.0, ends_at - max(now, *self._ends_at.values()))
+        if now >= self._ends_at[kind in _STOPPING] and added_s <= self._left_s:
+            self._ends_at[kind in _STOPPING] = ends_at
+            self._left_s -= added_s
+            self._loop.create_task(self._inject(kind, delay_s, seconds))
+
+    async def _inject(self, kind: str, delay_s: float, seconds: float) -> None:
+        await asyncio.sleep(delay_s)
+        self._world.log("nemesis", f"begins {kind.replace('_', '-')}, for {seconds} s")
+        self.has_hit_call |= bool(self._unanswered())
+        self._active += 1
+        ends_at = self._world.scheduler.now + seconds
+        await getattr(self, kind)(self._dice, seconds)
+        await asyncio.sleep(ends_at - self._world.scheduler.now)  # Some methods return before their fault ends.
+        self._active -= 1
 
     async def hold_replies(self, rng: random.Random, seconds: float) -> None:
         """Let the application's requests through, but not the replies."""
-        routes = [(server.host.address, self._application) for server in self._cluster.servers]
+        addresses = [address for address, host in self._network.hosts.items() if host is self._application.machine]
+        routes = [(server.host.address, address) for server in self._cluster.servers for address in addresses]
         with self._counted_in(self._network.blocked, routes):
             await asyncio.sleep(seconds)
 
@@ -79,3 +151,22 @@ class RandomFaults(Nemesis):
         """Kill a majority of the nodes, or all of them."""
         servers = self._cluster.servers
         await self._crash(rng.sample(servers, rng.choice((len(servers) // 2 + 1, len(servers)))), False, seconds)
+
+    async def isolate_client(self, rng: random.Random, seconds: float) -> None:
+        """Cut the client that sent the latest request off from all nodes. The other clients go on."""
+        self._world.log("nemesis", f"picks the client at {self._sender}")
+        await self._separate([self._sender], [server.host.address for server in self._cluster.servers], seconds)
+
+
+def _first_request(data: bytes) -> _Request | None:
+    """Return the first request in a client's write, or None if the client only maintains its connection."""
+    for body in framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1).feed(data):
+        if body.startswith(wire.REQUESTS_BEGIN):
+            first = wire.parse_requests(body)[0]
+            return _Request(first.kind, first.kind != GET and first.timeout_ms > 1000 * _TOTAL_S_MAX)
+        frame = framing.unpack(body)
+        if frame[0] == wire.SCAN:
+            return _Request("scan")
+        if frame[0] == wire.CALL and frame[2] != "map":
+            return _Request(frame[2])
+    return None

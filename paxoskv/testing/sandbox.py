@@ -8,22 +8,31 @@ import asyncio
 import contextlib
 import functools
 import gc
+import importlib
+import ipaddress
 import itertools
 import math
 import os
 import random
+import socket
+import ssl
 import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
+from types import CodeType, FrameType
 from typing import Any, Final, NoReturn
 
+from paxoskv.client.blocking.loop_thread import USE_EVENT
+from paxoskv.client.nodes.connection import Connection
+from paxoskv.client.nodes.link import Link
 from paxoskv.sim.system.loop import ProcessLoop
 from paxoskv.sim.system.world import World
 
 _BUSY_BATCHES_MAX: Final = 100_000
 _CLOCK_READS_MAX: Final = 1_000_000
 _REFUSALS_MAX: Final = 100
+_CLIENT_ADDRESSES: Final = ipaddress.IPv4Network("198.18.0.0/15")
 _REAL_CLUSTER: Final = "or test this code on a real cluster"
 _NO_THREADS: Final = (
     "the simulator cannot run threads; use the asyncio client, make FastAPI's endpoints and dependencies `async def`, "
@@ -35,6 +44,7 @@ _NO_SOCKETS: Final = (
 )
 _NO_PROCESSES: Final = f"the simulator cannot run subprocesses; replace the call with a fake, {_REAL_CLUSTER}"
 _REFUSED_EVENTS: Final = {
+    USE_EVENT: f"a blocking client cannot reach the simulated cluster; use the asyncio client, {_REAL_CLUSTER}",
     **dict.fromkeys(("_thread.start_new_thread", "_thread.start_joinable_thread"), _NO_THREADS),
     **dict.fromkeys(("socket.connect", "socket.sendto", "socket.getaddrinfo", "socket.gethostbyname"), _NO_SOCKETS),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.fork", "os.forkpty", "os.posix_spawn"), _NO_PROCESSES),
@@ -45,8 +55,14 @@ class SimulationError(Exception):
     """The simulator cannot run this code, the test did not end, or a simulated node failed by itself."""
 
 
-class _OrderedTask(asyncio.Task[Any]):
-    """Hashes by order of creation. asyncio keeps tasks in sets, whose order would otherwise follow their addresses."""
+class _ApplicationTask(asyncio.Task[Any]):
+    """A task that hashes by order of creation, and whose failure the application's clean-up does not hide.
+
+    asyncio keeps tasks in sets, whose order would otherwise follow their addresses. It also counts a dead task's
+    exception as retrieved after `cancel()`, and after the `gather(return_exceptions=True)` that usually follows.
+    """
+
+    _was_cancelled_too_late = False
 
     def __init__(self, coroutine: Any, *, loop: Any, **options: Any) -> None:
         self._number: int = next(loop.task_numbers)
@@ -55,17 +71,37 @@ class _OrderedTask(asyncio.Task[Any]):
     def __hash__(self) -> int:
         return self._number
 
+    def cancel(self, msg: Any = None) -> bool:
+        if self._log_traceback and _is_application(sys._getframe(1)):
+            self._was_cancelled_too_late = True
+            return False
+        return super().cancel(msg)
+
+    def exception(self) -> BaseException | None:
+        if self._was_cancelled_too_late and not _is_application(sys._getframe(1)):
+            return self._exception
+        return super().exception()
+
 
 class ApplicationLoop(ProcessLoop):
-    """The loop of the application's process. `fail` gets each error that ends the run."""
+    """The loop of the application's process. `fail` gets each error that ends the run.
+
+    With `separates_clients`, each paxoskv client connects from its own address, so a fault can cut it off alone.
+    """
 
     retrieval_s = -math.inf
-    task_class = _OrderedTask
+    task_class = _ApplicationTask
 
-    def __init__(self, world: World, fail: Callable[[BaseException], None]) -> None:
+    def __init__(self, world: World, fail: Callable[[BaseException], None], separates_clients: bool) -> None:
         super().__init__(world.add_host("application"), world.network, world.scenario.batch_s, fail)
         self.rng = world.new_rng("urandom")
         self.task_numbers = itertools.count()
+        self.separates_clients = separates_clients
+        self._world = world
+        self._client_addresses: dict[object, str] = {}
+        self._call_site: list[tuple[CodeType, int]] = []
+        self._hashes: dict[int, tuple[int, object]] = {}
+        """By `id`. Each entry keeps its object alive, so that the id is not reused."""
         self._node_addresses = set(world.network.hosts) - {self.machine.address}
         self._busy_batches = self._clock_reads = self._refusals = 0
         self._thread = threading.get_ident()
@@ -92,6 +128,35 @@ class ApplicationLoop(ProcessLoop):
             self.refuse("the code polls the clock, but virtual time passes only in an await; use asyncio.sleep()")
         return self.machine.wall_ms() / 1000 if is_wall else self.time()
 
+    def hash_in_order(self, target: object) -> int:
+        """Return a hash that follows the order of first use instead of the object's address."""
+        return self._hashes.setdefault(id(target), (len(self._hashes), target))[0]
+
+    def take_call_site(self) -> object:
+        """Return and forget the application's stack at its latest call of a client."""
+        site, self._call_site = tuple(self._call_site), []
+        return site
+
+    def create_future(self) -> "asyncio.Future[Any]":
+        """Record the call site. A client creates a call's future on the caller's stack, but sends the request later."""
+        frame, site = sys._getframe(1), []
+        if frame.f_globals.get("__name__", "").startswith("paxoskv.client."):
+            while frame.f_back is not None and frame.f_globals.get("__name__") != ProcessLoop.__module__:
+                if _is_application(frame):
+                    site.append((frame.f_code, frame.f_lineno))
+                frame = frame.f_back
+        self._call_site = site or self._call_site
+        return super().create_future()
+
+    def _source_address(self, protocol: object) -> str:
+        link = getattr(protocol._on_lost, "__self__", None) if isinstance(protocol, Connection) else None
+        if not (self.separates_clients and isinstance(link, Link)):
+            return self.machine.address
+        unused = str(_CLIENT_ADDRESSES[len(self._client_addresses) + 1])
+        address = self._client_addresses.setdefault(link._pin, unused)  # All links of a client share its pin.
+        self._world.network.hosts[address] = self.machine
+        return address
+
     def _run_ready(self) -> None:
         self._clock_reads = 0
         super()._run_ready()
@@ -106,7 +171,8 @@ class ApplicationLoop(ProcessLoop):
     ) -> tuple[asyncio.Transport, Any]:
         if host not in self._node_addresses or options.get("ssl"):
             self.refuse(f"cannot connect to {host}:{port}{' with TLS' if options.get('ssl') else ''}: {_NO_SOCKETS}")
-        return await super().create_connection(factory, host, port)
+        protocol = factory()
+        return await self._world.network.connect(self, lambda: protocol, host, port, self._source_address(protocol))
 
     def create_server(self, *arguments: Any, **options: Any) -> NoReturn:
         self.refuse(f"the simulator cannot open ports; call the application with httpx.ASGITransport, {_REAL_CLUSTER}")
@@ -148,11 +214,15 @@ for _name in vars(asyncio.AbstractEventLoop):
         setattr(ApplicationLoop, _name, _refusing(_name))
 
 
+def _is_application(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__", "").partition(".")[0] not in ("paxoskv", "asyncio", "contextlib")
+
+
 def _waiting_place(awaitable: Any) -> str:
     """Return the innermost frame of a chain of awaits that belongs neither to paxoskv nor to asyncio."""
     place = ""
     while (frame := getattr(awaitable, "cr_frame", None)) is not None:
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("paxoskv", "asyncio", "contextlib"):
+        if _is_application(frame):
             place = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
         awaitable = awaitable.cr_await
     return place
@@ -172,9 +242,22 @@ def _install_audit_hook() -> None:
 
 
 def _either(real: Callable[..., Any], simulated: Callable[..., Any]) -> Callable[..., Any]:
-    def call(*arguments: Any) -> Any:
+    def call(*arguments: Any, **options: Any) -> Any:
         loop: object = asyncio._get_running_loop()
-        return simulated(loop, *arguments) if isinstance(loop, ApplicationLoop) else real(*arguments)
+        if isinstance(loop, ApplicationLoop):
+            return simulated(loop, *arguments, **options)
+        return real(*arguments, **options)
+
+    return call
+
+
+def _local_only(send: Callable[..., Any]) -> Callable[..., Any]:
+    """Refuse to send on a network connection from before the run, such as a blocking Redis client's."""
+
+    def call(loop: ApplicationLoop, own: socket.socket, *arguments: Any, **options: Any) -> Any:
+        if own.family != socket.AF_UNIX:
+            loop.refuse(_NO_SOCKETS)
+        return send(own, *arguments, **options)
 
     return call
 
@@ -190,6 +273,8 @@ _REPLACEMENTS: Final[list[tuple[object, str, Callable[..., Any]]]] = [
     (threading.Thread, "start", lambda loop, _: loop.refuse(_NO_THREADS)),  # Python 3.11 has no audit event for it.
     (os, "urandom", lambda loop, size: loop.rng.randbytes(size)),  # Behind uuid4().
     (random, "_urandom", lambda loop, size: loop.rng.randbytes(size)),  # Behind `secrets`.
+    *[(socket.socket, name, _local_only(getattr(socket.socket, name))) for name in ("send", "sendall", "sendmsg")],
+    (ssl.SSLSocket, "send", _local_only(ssl.SSLSocket.send)),
 ]
 
 
@@ -204,8 +289,11 @@ def _close_generator(generator: AsyncGenerator[Any, Any]) -> None:
 def sandbox(seed: int) -> Iterator[None]:
     """Make the standard library's clocks and randomness follow the run, and refuse real I/O."""
     _install_audit_hook()
+    replacements = list(_REPLACEMENTS)
+    with contextlib.suppress(ImportError):  # anyio cancels a task group in the order of a set of scopes.
+        replacements.append((importlib.import_module("anyio").CancelScope, "__hash__", ApplicationLoop.hash_in_order))
     with contextlib.ExitStack() as undo:
-        for module, name, simulated in _REPLACEMENTS:
+        for module, name, simulated in replacements:
             real = getattr(module, name)
             undo.callback(setattr, module, name, real)
             setattr(module, name, _either(real, simulated))

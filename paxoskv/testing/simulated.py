@@ -3,6 +3,8 @@
 import asyncio
 import inspect
 import os
+import sys
+import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import Final
@@ -28,6 +30,7 @@ def simulate(
     *,
     seeds: int | Iterable[int] = 20,
     faults: bool = True,
+    isolate_clients: bool = False,
     mode: str = "paxos",
     nodes: int = 3,
     time_limit: float = 600,
@@ -35,14 +38,19 @@ def simulate(
     """Run `await test(cluster)` in virtual time, once for each seed, each time on a new and empty `Cluster`.
 
     The first failure ends the search. Its exception is raised with a note that lists the faults and says how to replay
-    the seed. An exception that a background task raises and nobody retrieves is a failure too. During a run,
-    `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset.
+    the seed. An exception that a background task raises and nobody retrieves is a failure too, even if the test cancels
+    the dead task. During a run, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset.
+
+    After a pass with random faults, a line on standard error says how many runs had one during a call. If none did,
+    there is also a `RuntimeWarning`, unless `PAXOSKV_TEST_SEED` is set.
 
     Args:
         test: An `async def` function. It must create its own clients and state, because it runs many times.
         seeds: The number of seeds, counted from 0, or the seeds themselves. If `PAXOSKV_TEST_SEED` is set, only that
             seed runs.
         faults: Whether to inject random faults. Without them, seeds still vary the order and timing of messages.
+        isolate_clients: Whether the random faults also cut one client off from all nodes, for up to 12 s, while the
+            other clients go on. Use it to test locks, leases and elections, with one client for each worker.
         mode: "paxos" or "raft".
         nodes: The number of nodes, from 1 to 9.
         time_limit: The virtual seconds that one run may take.
@@ -54,17 +62,26 @@ def simulate(
     check_settings(mode, nodes)
     if not time_limit > 0:
         raise ValueError(f"time_limit is a positive number of seconds, not {time_limit!r}")
+    if isolate_clients and not faults:
+        raise ValueError("isolate_clients adds a random fault, so it needs faults=True")
     if not callable(test):
         raise TypeError(f"give simulate() the async function itself, without calling it, not {test!r}")
     if asyncio._get_running_loop() is not None:
         raise SimulationError("simulate() runs its own event loops; call it from a plain `def` test, without await")
-    for seed in _chosen(seeds):
-        run = _Run(seed, mode, nodes)
+    chosen, hits = _chosen(seeds), 0
+    for seed in chosen:
+        run = _Run(seed, mode, nodes, isolate_clients)
         with sandbox(seed), as_default(run):
             error = run._execute(test, faults, time_limit)
         if error is not None:
             error.add_note(run._describe_failure())
             raise error
+        hits += run._faults.has_hit_call
+    if faults:
+        print(f"paxoskv: {hits} of {len(chosen)} runs had a random fault during a call", file=sys.stderr)
+        if not hits and not os.environ.get(SEED_VARIABLE):  # The variable cuts every test of a suite to one seed.
+            advice = "call the cluster before heal(), use more seeds, or pass faults=False"
+            warnings.warn(f"no run had a random fault during a call; {advice}", RuntimeWarning, stacklevel=2)
 
 
 def _chosen(seeds: int | Iterable[int]) -> list[int]:
@@ -82,14 +99,14 @@ def _chosen(seeds: int | Iterable[int]) -> list[int]:
 class _Run(Cluster):
     """The cluster of one seed, and the processes around it."""
 
-    def __init__(self, seed: int, mode: str, nodes: int) -> None:
+    def __init__(self, seed: int, mode: str, nodes: int, isolates_clients: bool) -> None:
         scenario = replace(draw(seed, mode, nodes), replicas=0, ambush=0.0, timer_slack_s=_TIMER_SLACK_S, **ROOMY)
         self._lines: list[str] = []
         self._world = world = World(scenario, self._lines.append)
         self._cluster = simulated_nodes.Cluster(world)
         self._errors: list[BaseException] = []
-        self._application = ApplicationLoop(world, self._fail)
-        self._faults = RandomFaults(self._cluster, self._application.machine.address)
+        self._application = ApplicationLoop(world, self._fail, isolates_clients)
+        self._faults = RandomFaults(self._cluster, self._application)
         self._nemesis: ProcessLoop | None = None
         self._cut: list[Route] = []
         self._ended_at = 0.0

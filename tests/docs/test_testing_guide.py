@@ -35,6 +35,24 @@ def test_the_default_seeds_find_the_planted_bug():
     assert re.sub(r"\d+", "0", note).endswith(last)
 
 
+@pytest.mark.parametrize(("keys", "call"), [(20, "put"), (1000, "incr")])
+def test_the_default_seeds_find_the_planted_bug_after_loading_keys(keys, call):
+    loading = f"as kv:\n            for key in range({keys}): await kv.{call}(f'balance/{{key}}', 1, timeout=120)"
+    assert "as kv:" in DEPOSIT_TEST
+    names = load(example(GUIDE, "return await kv.incr"), DEPOSIT_TEST.replace("as kv:", loading))
+    with pytest.raises(AssertionError):
+        names["test_each_deposit_counts_once"]()
+
+
+def test_isolating_clients_finds_a_lock_without_fencing():
+    with pytest.raises(AssertionError, match="isolate-client"):
+        load(example(GUIDE, "def sign_up").replace(".check_lock(lock)", ""))["test_no_guest_is_lost"]()
+
+
+def test_the_fenced_lock_passes_the_default_seeds():
+    load(example(GUIDE, "def sign_up"))["test_no_guest_is_lost"]()
+
+
 def test_the_fixed_service_passes_the_default_seeds():
     load(example(GUIDE, "kv.transact(apply)"), DEPOSIT_TEST)["test_each_deposit_counts_once"]()
 

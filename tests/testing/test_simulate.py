@@ -17,9 +17,10 @@ from functools import partial
 
 import anyio
 import pytest
+import redis
 
 import paxoskv
-from paxoskv.testing import SimulationError, simulate
+from paxoskv.testing import SimulationError, simulate, start_cluster
 
 once = partial(simulate, seeds=1, faults=False)
 
@@ -94,6 +95,99 @@ def test_a_background_task_that_dies_unnoticed_fails_the_run(seconds, end):
 
     with pytest.raises(KeyError, match="background"):
         once(scenario)
+
+
+def cancel_a_dead_task(clean_up):
+    async def job():
+        raise KeyError("background")
+
+    async def scenario(cluster):
+        task = asyncio.create_task(job())
+        await asyncio.sleep(0.01)
+        task.cancel()
+        with contextlib.suppress(KeyError):
+            await clean_up(task)
+
+    once(scenario)
+
+
+@pytest.mark.parametrize(
+    "clean_up",
+    [lambda task: asyncio.sleep(0), lambda task: asyncio.wait([task]), partial(asyncio.gather, return_exceptions=True)],
+    ids=["nothing", "wait", "gather"],
+)
+def test_cancelling_a_dead_task_does_not_hide_its_failure(clean_up):
+    with pytest.raises(KeyError, match="background"):
+        cancel_a_dead_task(clean_up)
+
+
+def test_the_application_may_handle_the_failure_of_a_task_that_it_has_cancelled():
+    cancel_a_dead_task(lambda task: task)
+    cancel_a_dead_task(lambda task: asyncio.sleep(0, task.exception()))
+
+
+def test_blocking_clients_from_before_the_run_cannot_reach_their_cluster(monkeypatch):
+    monkeypatch.setattr("paxoskv.client.blocking.loan.TERM_S", 60)  # The first write below finds a lent connection.
+
+    async def scenario(action, cluster):
+        with contextlib.suppress(Exception):
+            action()
+
+    with start_cluster(nodes=1) as real, real.connect_sync() as kv:
+        other = redis.Redis.from_url(f"redis://{real.endpoints[0]}")
+        other.ping()
+        for _ in range(50):
+            kv.get("key")
+        writes = [partial(kv.put, "key", 1), kv.atomic().put("key", 1).commit, partial(other.set, "key", 1)]
+        for action in (*writes, kv.lock("key").acquire):
+            with pytest.raises(SimulationError, match="on a real cluster"):
+                once(partial(scenario, action))
+        other.close()
+        assert kv.get("key").value is None
+
+
+def test_the_order_in_which_anyio_cancels_tasks_replays():
+    orders = []
+
+    async def work(number):
+        try:
+            with anyio.CancelScope():
+                await anyio.sleep_forever()
+        finally:
+            orders[-1].append(number)
+
+    async def scenario(cluster):
+        orders.append([])
+        async with anyio.create_task_group() as group:
+            for number in range(20):
+                group.start_soon(work, number)
+            await anyio.sleep(0.01)
+            group.cancel_scope.cancel()
+
+    simulate(scenario, seeds=[0, 0], faults=False)
+    assert orders[0] == orders[1]
+
+
+def test_a_pass_counts_the_runs_with_a_fault_during_a_call(capsys):
+    struck = ["nemesis: begins" in log for _, log in record_runs(seeds=6, nodes=1)]
+    assert 0 < sum(struck) < 6
+    assert f"{sum(struck)} of 6 runs" in capsys.readouterr().err
+
+
+def test_a_pass_without_a_fault_during_a_call_warns():
+    async def scenario(cluster):
+        async with cluster.connect() as kv:
+            cluster.heal()
+            await kv.incr("count")
+
+    with pytest.warns(RuntimeWarning, match="no run had") as caught:
+        simulate(scenario, seeds=1)
+    assert caught[0].filename == __file__
+
+
+def test_isolating_clients_needs_random_faults():
+    with pytest.raises(ValueError, match="faults=True"):
+        once(asyncio.sleep, isolate_clients=True)
 
 
 def connect_a_socket():

@@ -17,7 +17,7 @@ from typing import Final
 from paxoskv.client.answers import Answered, error_of, unknown_outcome
 from paxoskv.client.arguments import Seconds, seconds_of
 from paxoskv.client.blocking.loan import TERM_S, LentConnection, Loan
-from paxoskv.client.blocking.loop_thread import LoopThread
+from paxoskv.client.blocking.loop_thread import USE_EVENT, LoopThread
 from paxoskv.client.calls import Report
 from paxoskv.client.direct_writes import RUNS
 from paxoskv.client.green import native_thread_starter
@@ -154,6 +154,7 @@ class BlockingCaller(KeyOperations):
         self, loan: Loan[_Socket], operands: Operands, seconds: float, now: float, report: Report | None
     ) -> Answered | None:
         """Make the call on a lent connection. Returns None if nothing was sent."""
+        sys.audit(USE_EVENT)
         thread, ident = self.thread, threading.get_ident()
         if ident == thread.ident or sys.is_finalizing():
             return None  # The loop could not take the call over.

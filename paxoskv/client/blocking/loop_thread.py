@@ -7,7 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from paxoskv.client import client as asynchronous
 from paxoskv.client.answers import Answered
@@ -19,12 +19,14 @@ from paxoskv.client.mistakes import Unpicklable
 from paxoskv.client.nodes.routing import CLOSED
 from paxoskv.client.requests.first_attempt import FirstAttempt, Operands, Waiter, new_call
 from paxoskv.client.requests.retry import RetryingRequest
-from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
+from paxoskv.core.errors import BadRequest, ClientClosed
 from paxoskv.wire.net.machine import real_monotonic
 
 T = TypeVar("T")
 Resume = Callable[[Waiter], FirstAttempt]
 """Gives a waiter to an attempt that its caller has sent."""
+USE_EVENT: Final = "paxoskv.blocking_client"
+"""The audit event before each use of a blocking client, with which `paxoskv.testing` keeps it out of a simulation."""
 
 
 class _LoopWork(Generic[T]):
@@ -229,7 +231,7 @@ class LoopThread(Unpicklable):
         """
         try:
             self.check_caller()
-        except PaxosKVError:
+        except BaseException:
             coroutine.close()
             raise
         return self._run(_LoopWork(coroutine, copy_context(), is_open_ended))
@@ -269,6 +271,7 @@ class LoopThread(Unpicklable):
 
     def post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Schedule a callback on the loop thread. Returns False if the loop is closed."""
+        sys.audit(USE_EVENT)
         try:
             self._loop.call_soon_threadsafe(callback, *arguments)
         except RuntimeError:
@@ -295,6 +298,7 @@ class LoopThread(Unpicklable):
 
     def check_caller(self) -> None:
         """Raise if this thread cannot wait for the loop."""
+        sys.audit(USE_EVENT)
         if os.getpid() != self.process:
             raise ClientClosed("this scan, watch, lease, lock or election began before the process was forked")
         if sys.is_finalizing():

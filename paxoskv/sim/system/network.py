@@ -141,10 +141,14 @@ class Network:
         return _Listener(self._listeners, (host, port), loop, factory)
 
     async def connect(
-        self, loop: ProcessLoop, factory: Callable[[], Any], host: str, port: int
+        self, loop: ProcessLoop, factory: Callable[[], Any], host: str, port: int, source: str = ""
     ) -> tuple[asyncio.Transport, Any]:
-        """Open a connection. It hangs while the host is unreachable, and raises OSError if nothing listens."""
-        out, back = (loop.machine.address, host), (host, loop.machine.address)
+        """Open a connection. It hangs while the host is unreachable, and raises OSError if nothing listens.
+
+        `source` selects another of the addresses under which `hosts` lists the loop's machine.
+        """
+        source = source or loop.machine.address
+        out, back = (source, host), (host, source)
         while not (self.carries(out, out) and self.carries(back, out)):  # noqa: ASYNC110
             await asyncio.sleep(_SYN_RETRY_S)
         queued_s = sum([max(0.0, lane.empty_at - self.scheduler.now) for lane in self.lanes(out) + self.lanes(back)])
@@ -242,7 +246,7 @@ class Transport(asyncio.Transport):
         self._wire: deque[tuple[float, bytes | _Control]] = deque()
         """Segments in transit, with their arrival times."""
         self._stalled_at: float | None = None
-        self._received_bytes = 0
+        self.received_bytes = 0
         self._received_at = self._heard_at = self._scheduler.now
         """When data last arrived, and when anything did, including an acknowledgement."""
         self._input = b""
@@ -272,7 +276,7 @@ class Transport(asyncio.Transport):
     def write(self, data: Any) -> None:
         if self._is_closing or self._wants_fin:
             return
-        if self._network.taps and (tap := self._network.taps.get(self.route[0])):
+        if self._network.taps and (tap := self._network.taps.get(self._loop.machine.address)):
             tap(self, bytes(data))
         self._buffer += data
         self._flush()
@@ -416,8 +420,8 @@ class Transport(asyncio.Transport):
     def tcp_info(self) -> bytes:
         """Return Linux's `struct tcp_info`, with the fields that show progress. Bytes are acknowledged on arrival."""
         ages_ms = [int(1000 * (self._scheduler.now - then)) for then in (self._received_at, self._heard_at)]
-        acknowledged = self.peer._received_bytes
-        return _TCP_INFO_FIELDS.pack(len(self._wire), *ages_ms, acknowledged, self._received_bytes, len(self._unsent))
+        acknowledged = self.peer.received_bytes
+        return _TCP_INFO_FIELDS.pack(len(self._wire), *ages_ms, acknowledged, self.received_bytes, len(self._unsent))
 
     def _time_out(self) -> None:
         if not self._is_closed:
@@ -443,7 +447,7 @@ class Transport(asyncio.Transport):
         elif isinstance(segment, bytes):
             self._input += segment
             self._received_at = self._heard_at
-            self._received_bytes += len(segment)
+            self.received_bytes += len(segment)
             self._network.received_bytes[self.route[0]] += len(segment)
         else:
             self._input_end = segment
@@ -521,6 +525,9 @@ class Transport(asyncio.Transport):
 
     def can_write_eof(self) -> bool:
         return True
+
+    def get_protocol(self) -> Any:
+        return self._protocol
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = protocol
