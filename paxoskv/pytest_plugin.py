@@ -1,10 +1,11 @@
 """The pytest fixtures that give a test a real, empty cluster. See docs/guides/test.md.
 
-Every pytest run loads this module, so it imports the rest of the package only when a test asks for a fixture.
+Every pytest run loads this module, so it imports the rest of the package only when a test asks for a fixture. For the
+same reason it must load in any pytest that runs on a supported Python, which is 6.2 and later.
 """
 
 from collections.abc import AsyncIterator, Generator, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
@@ -13,17 +14,19 @@ if TYPE_CHECKING:
     from paxoskv.client.client import Client
     from paxoskv.testing.real import Pool, RealCluster
 
-_CLUSTER: Final = pytest.StashKey["RealCluster"]()
+_CLUSTERS: "Final[dict[pytest.Item, RealCluster]]" = {}
 
 
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_configure(config: "pytest.Config") -> None:
     """Register the marker, and the client's fixture for pytest-asyncio if that plugin is active."""
-    config.addinivalue_line("markers", "paxoskv(mode='paxos', nodes=3): the settings of the test's paxoskv cluster")
+    config.addinivalue_line("markers", "paxoskv(mode='paxos', nodes=3, api=False): the test's paxoskv cluster")
     if config.pluginmanager.hasplugin("asyncio") or config.pluginmanager.hasplugin("pytest_asyncio.plugin"):
         import pytest_asyncio
 
+        fixture = getattr(pytest_asyncio, "fixture", pytest.fixture)  # Missing before 0.17.
+
         class AsyncioFixtures:
-            @pytest_asyncio.fixture
+            @fixture  # type: ignore[untyped-decorator]
             async def _paxoskv_asyncio_client(self, paxoskv_cluster: "RealCluster") -> "AsyncIterator[Client]":
                 async with paxoskv_cluster.connect() as kv:
                     yield kv
@@ -54,10 +57,10 @@ def paxoskv_cluster(request: pytest.FixtureRequest, _paxoskv_pool: "Pool") -> "I
 
     marker = request.node.get_closest_marker("paxoskv")
     cluster = _paxoskv_pool.take(*marker.args, **marker.kwargs) if marker else _paxoskv_pool.take()
-    request.node.stash[_CLUSTER] = cluster
+    _CLUSTERS[request.node] = cluster
     with as_default(cluster):
         yield cluster
-    del request.node.stash[_CLUSTER]
+    del _CLUSTERS[request.node]
 
 
 @pytest.fixture
@@ -81,10 +84,12 @@ def paxoskv_client(request: pytest.FixtureRequest, paxoskv_cluster: "RealCluster
     return client
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+@pytest.hookimpl(hookwrapper=True)  # `wrapper` needs pluggy 1.1.
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the nodes' logs to the report of a failed test."""
-    report = yield
-    if report.failed and (cluster := item.stash.get(_CLUSTER, None)) and (logs := cluster._log_tails()):
+    outcome = yield
+    if outcome.excinfo:
+        return
+    report = outcome.get_result()
+    if report.failed and (cluster := _CLUSTERS.get(item)) and (logs := cluster._log_tails()):
         report.sections.append(("paxoskv node logs", logs))
-    return report

@@ -12,6 +12,28 @@ from packaging.requirements import Requirement
 from paxoskv.tools.local.launcher import free_base_port
 
 ROOT = Path(__file__).resolve().parents[1]
+# Every pytest run loads our plugins. These are the versions of Debian 12, and the oldest that run on Python 3.11.
+PYTEST_PINS = [
+    ["pytest==7.2.1", "pluggy==1.0.0", "pytest-asyncio==0.20.3"],
+    ["pytest==6.2.5", "pluggy==0.13.1", "pytest-asyncio==0.16.0"],
+]
+APPLICATION_TESTS = """
+import pytest
+
+def test_unrelated():
+    assert 1 + 1 == 2
+
+def test_checker(history, assert_linearizable):
+    assert callable(assert_linearizable)
+
+@pytest.mark.asyncio
+async def test_client(paxoskv_client):
+    assert (await paxoskv_client.incr("count")).value == 1
+
+def test_failing(paxoskv_cluster):
+    paxoskv_cluster.restart(1)
+    assert False
+"""
 
 
 def lowest_pins():
@@ -39,6 +61,13 @@ def check_clean_shutdown(command, folder):
     assert node.returncode == 0, output
 
 
+def check_pytest_plugins(command, folder):
+    Path(folder, "test_application.py").write_text(APPLICATION_TESTS)
+    done = subprocess.run([command], cwd=folder, capture_output=True, text=True, timeout=300)
+    assert "1 failed, 3 passed" in done.stdout, done.stdout + done.stderr
+    assert "paxoskv node logs" in done.stdout, done.stdout
+
+
 def main(environment):
     pins = list(lowest_pins())
     print("testing with", *pins, flush=True)
@@ -48,6 +77,10 @@ def main(environment):
     command = environment / "bin/paxoskv"
     with tempfile.TemporaryDirectory() as folder:
         check_clean_shutdown(command, folder)
+        for versions in PYTEST_PINS:
+            print("testing with", *versions, flush=True)
+            subprocess.run([*pip, "install", "--quiet", *versions], check=True)
+            check_pytest_plugins(environment / "bin/pytest", folder)
         for mode in ("paxos", "raft"):
             subprocess.run([command, "demo", "--mode", mode], cwd=folder, check=True, timeout=300)
 

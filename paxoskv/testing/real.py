@@ -38,7 +38,7 @@ _JANITOR: Final = 'while read -r line; do pids=$line; done; kill -9 $pids; rm -r
 class RealCluster(Cluster):
     """A `Cluster` of node processes on free loopback ports, from `start_cluster()` or a fixture."""
 
-    def __init__(self, mode: str, nodes: int, cleanup: contextlib.ExitStack) -> None:
+    def __init__(self, mode: str, nodes: int, cleanup: contextlib.ExitStack, api: bool = False) -> None:
         """Start the nodes and wait until they serve. Closing `cleanup` stops them and deletes their data."""
         self._folder = Path(tempfile.mkdtemp(prefix="paxoskv-test-"))
         cleanup.callback(shutil.rmtree, self._folder, ignore_errors=True)
@@ -57,7 +57,7 @@ class RealCluster(Cluster):
         self._links = self._run(proxy.between({each.id: each.peer for each in configuration.nodes.values()}, seed=0))
         cleanup.callback(lambda: self._run(self._stop_links()))
         routes = {pair: f"127.0.0.1:{link.port}" for pair, link in self._links.items()}
-        self._local = launcher.LocalCluster(configuration, routes=routes, ignores_settings=True)
+        self._local = launcher.LocalCluster(configuration, routes=routes, api=api, ignores_settings=True)
         cleanup.callback(self._kill_all)
         self.endpoints = self._local.endpoints
         self._isolated: list[int] = []
@@ -70,6 +70,13 @@ class RealCluster(Cluster):
         except PaxosKVError as error:
             error.add_note(self._log_tails())
             raise
+
+    @property
+    def api_urls(self) -> list[str]:
+        """The URL of each node's HTTP API, as `http://HOST:PORT`. Raises `ConfigurationError` without `api=True`."""
+        if not self._local.api:
+            raise ConfigurationError("the HTTP API is off; pass api=True to pytest.mark.paxoskv() or start_cluster()")
+        return [f"http://{launcher.api_address(node)}" for node in self._local.config.nodes.values()]
 
     def connect_sync(self, **options: Any) -> BlockingClient:
         """Create a blocking client of this cluster.
@@ -173,6 +180,8 @@ class RealCluster(Cluster):
         """Empty the cluster for another test. Return False if that test could still notice the previous one."""
         if self._has_met_faults:  # A write that reached only a minority could appear after its key was checked.
             return False
+        if self._local.api:  # The status does not count HTTP clients, and nodes remember their idempotency keys.
+            return False
         try:
             is_empty = self._run(self._empty())
         except PaxosKVError:
@@ -230,7 +239,7 @@ async def _settings(kv: Client) -> object:
     return [(cluster_id, each.get("epoch"), each.get("routing")) for cluster_id, each in maps]
 
 
-def launch(mode: str, nodes: int) -> tuple[RealCluster, contextlib.ExitStack]:
+def launch(mode: str, nodes: int, api: bool = False) -> tuple[RealCluster, contextlib.ExitStack]:
     """Start a cluster, and return it with the stack that stops it."""
     check_settings(mode, nodes)
     attempts = _PORT_ATTEMPTS
@@ -238,7 +247,7 @@ def launch(mode: str, nodes: int) -> tuple[RealCluster, contextlib.ExitStack]:
         attempts -= 1
         try:
             with contextlib.ExitStack() as cleanup:
-                return RealCluster(mode, nodes, cleanup), cleanup.pop_all()
+                return RealCluster(mode, nodes, cleanup, api), cleanup.pop_all()
         except ConfigurationError as error:
             # Another process can take a free port before the node opens it.
             if not attempts or "in use" not in str(error):
@@ -246,7 +255,7 @@ def launch(mode: str, nodes: int) -> tuple[RealCluster, contextlib.ExitStack]:
 
 
 @contextlib.contextmanager
-def start_cluster(*, mode: str = "paxos", nodes: int = 3) -> Iterator[RealCluster]:
+def start_cluster(*, mode: str = "paxos", nodes: int = 3, api: bool = False) -> Iterator[RealCluster]:
     """Run a new, empty cluster for the length of a `with` block, and then delete it.
 
     Within the block, `PAXOSKV_ENDPOINTS` names the cluster, and the variables for credentials are unset. An exception
@@ -255,11 +264,12 @@ def start_cluster(*, mode: str = "paxos", nodes: int = 3) -> Iterator[RealCluste
     Args:
         mode: "paxos" or "raft".
         nodes: The number of nodes, from 1 to 9.
+        api: Whether the nodes serve the HTTP API, at `RealCluster.api_urls`.
 
     Raises:
         ConfigurationError: A node did not start.
     """
-    cluster, cleanup = launch(mode, nodes)
+    cluster, cleanup = launch(mode, nodes, api)
     with cleanup, as_default(cluster):
         try:
             yield cluster
@@ -272,15 +282,15 @@ class Pool:
     """Keeps one cluster for each combination of settings, and replaces one that cannot be emptied safely."""
 
     def __init__(self) -> None:
-        self._clusters: dict[tuple[str, int], tuple[RealCluster, contextlib.ExitStack]] = {}
+        self._clusters: dict[tuple[str, int, bool], tuple[RealCluster, contextlib.ExitStack]] = {}
 
-    def take(self, *, mode: str = "paxos", nodes: int = 3) -> RealCluster:
+    def take(self, *, mode: str = "paxos", nodes: int = 3, api: bool = False) -> RealCluster:
         """Return an empty and healthy cluster. The previous test must have ended."""
-        key = (mode, nodes)
+        key = (mode, nodes, api)
         if key in self._clusters and not self._clusters[key][0]._reset():
             self._clusters.pop(key)[1].close()
         if key not in self._clusters:
-            self._clusters[key] = launch(mode, nodes)
+            self._clusters[key] = launch(mode, nodes, api)
         return self._clusters[key][0]
 
     def close(self) -> None:

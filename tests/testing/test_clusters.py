@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 
+import httpx
 import pytest
 import redis
 from click.testing import CliRunner
@@ -57,8 +58,17 @@ def test_a_cluster_is_reused_without_its_keys_and_locks(mode):
                 pass
 
 
+@pytest.mark.paxoskv(nodes=1, api=True)
+def test_the_marker_turns_on_the_http_api(paxoskv_cluster, paxoskv_sync_client):
+    paxoskv_sync_client.put("key", "value")
+    paxoskv_cluster.restart(1)
+    assert httpx.get(f"{paxoskv_cluster.api_urls[0]}/v1/kv/key", trust_env=False, timeout=60).text == "value"
+
+
 def test_emptying_a_cluster_ignores_endpoints_that_a_test_has_changed():
     with contextlib.closing(Pool()) as pool, start_cluster(nodes=1) as other:
+        with pytest.raises(paxoskv.ConfigurationError, match="api=True"):
+            _ = other.api_urls
         with other.connect_sync() as kv:
             kv.put("precious", 1)
         pool.take(nodes=1).endpoints = other.endpoints
