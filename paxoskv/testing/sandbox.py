@@ -78,7 +78,8 @@ class _ApplicationTask(asyncio.Task[Any]):
         return super().cancel(msg)
 
     def exception(self) -> BaseException | None:
-        if self._was_cancelled_too_late and not _is_application(sys._getframe(1)):
+        caller = sys._getframe(1)
+        if self._was_cancelled_too_late and not _is_application(caller) and caller.f_locals.get("return_exceptions"):
             return self._exception
         return super().exception()
 
@@ -252,10 +253,10 @@ def _either(real: Callable[..., Any], simulated: Callable[..., Any]) -> Callable
 
 
 def _local_only(send: Callable[..., Any]) -> Callable[..., Any]:
-    """Refuse to send on a network connection from before the run, such as a blocking Redis client's."""
+    """Refuse to send on a network connection from before the run, such as a blocking Redis client's. Logs may."""
 
     def call(loop: ApplicationLoop, own: socket.socket, *arguments: Any, **options: Any) -> Any:
-        if own.family != socket.AF_UNIX:
+        if own.family != socket.AF_UNIX and sys._getframe(2).f_globals.get("__name__") != "logging.handlers":
             loop.refuse(_NO_SOCKETS)
         return send(own, *arguments, **options)
 

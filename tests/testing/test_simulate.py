@@ -14,6 +14,7 @@ import time
 import traceback
 import uuid
 from functools import partial
+from logging.handlers import SocketHandler
 
 import anyio
 import pytest
@@ -123,6 +124,7 @@ def test_cancelling_a_dead_task_does_not_hide_its_failure(clean_up):
 
 def test_the_application_may_handle_the_failure_of_a_task_that_it_has_cancelled():
     cancel_a_dead_task(lambda task: task)
+    cancel_a_dead_task(asyncio.gather)
     cancel_a_dead_task(lambda task: asyncio.sleep(0, task.exception()))
 
 
@@ -144,6 +146,18 @@ def test_blocking_clients_from_before_the_run_cannot_reach_their_cluster(monkeyp
                 once(partial(scenario, action))
         other.close()
         assert kv.get("key").value is None
+
+
+def test_a_log_handler_may_use_its_open_connection():
+    async def scenario(cluster):
+        handler.send(b"line")
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        handler = SocketHandler(*server.getsockname())
+        handler.createSocket()
+        with contextlib.closing(handler), server.accept()[0] as receiver:
+            once(scenario)
+            assert receiver.recv(4) == b"line"
 
 
 def test_the_order_in_which_anyio_cancels_tasks_replays():

@@ -271,7 +271,8 @@ class LoopThread(Unpicklable):
 
     def post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Schedule a callback on the loop thread. Returns False if the loop is closed."""
-        sys.audit(USE_EVENT)
+        if callback != self._start_closing:  # A finalizer may close the client anywhere.
+            sys.audit(USE_EVENT)
         try:
             self._loop.call_soon_threadsafe(callback, *arguments)
         except RuntimeError:
