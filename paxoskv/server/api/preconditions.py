@@ -75,10 +75,10 @@ def parse_version(text: str) -> int | None:
 
 
 def _parse_tags(name: str, text: str, weak_counts: bool) -> frozenset[int]:
-    """Leave out the tags that can match no version. An empty header is refused, as it is likely an unset variable."""
+    """Leave out the tags that can match no version. A lone empty one is refused, as it is likely an unset variable."""
     if text.strip() == "*":
         return frozenset([EXISTS])
-    if not _TAGS.fullmatch(text):
+    if text.strip() == '""' or not _TAGS.fullmatch(text):
         raise BadRequest(f'{name} must be *, one version such as "42", or a list of entity tags')
     versions = [parse_version(tag[0]) for tag in _TAG.finditer(text) if weak_counts or not tag[1]]
     return frozenset([each for each in versions if each is not None])

@@ -30,6 +30,8 @@ from paxoskv.server.monitoring.own_view import own_view
 from paxoskv.server.node import Node
 from paxoskv.wire import transaction_json
 
+# Each attempt with an id takes an entry in the key's result table, so many would evict the results of other writes.
+_ATTEMPTS_MAX: Final = 3
 _FUTURES: Final = FutureTarget()
 _TIME_UNKNOWN: Final = refusal(errors.Unavailable, TIME_UNKNOWN)
 _REUSED_ID: Final = f"this {schema.ID} was used for another write; give each write its own"
@@ -208,7 +210,7 @@ class Routes:
         """Return the last attempt's result, and leave its condition in `operation`. See `preconditions`."""
         dispatcher, write_id = self._dispatcher, operation.retry
         deadline = dispatcher.now() + request.timeout_s()
-        while True:
+        for _ in range(_ATTEMPTS_MAX):
             future: asyncio.Future[Result] = self._context.loop.create_future()
             # An engine keeps its state in an operation, so each attempt needs a new one.
             attempt = Operation(operation.kind, operation.key, operation.argument, operation.condition, deadline)
@@ -221,6 +223,7 @@ class Routes:
                 raise errors.Unavailable("the key kept changing while its entity tags were compared; try again")
             operation.condition = request.preconditions().condition_after(result.version)
             write_id = next_attempt_id(write_id)
+        raise _failure(Result(CONDITION_FAILED, None, result.version), 409)
 
 
 def _has_failed_condition(result: Result) -> bool:

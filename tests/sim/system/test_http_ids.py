@@ -133,6 +133,18 @@ def test_a_write_with_an_old_id_keeps_its_result(mode):
     run(script, mode)
 
 
+def test_writes_that_race_to_compare_their_tags_do_not_evict_each_others_results():
+    async def script(stage, kv):
+        await enable_api(stage)
+        assert (await call(stage, 1, "POST incr/n", header='If-None-Match: ""'))[0] == 400
+        ids, header = [await new_id(stage) for _ in range(60)], f"If-None-Match: {2**62}"
+        replies = await asyncio.gather(*[call(stage, 1, "POST incr/n", "", each, header) for each in ids])
+        statuses = [status for status, _ in replies]
+        assert (set(statuses), statuses.count(200)) == ({200, 409}, int((await kv.get("n")).value))
+
+    run(script)
+
+
 def test_digests_do_not_change_between_releases():
     """Otherwise a retry through an upgraded node would be refused, although its write was applied."""
 
