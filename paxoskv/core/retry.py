@@ -52,7 +52,7 @@ def is_well_formed(retry: object) -> bool:
 
 def with_digest(retry: bytes, write: bytes) -> bytes:
     """Return `Operation.retry` for a resend that gets no other write's result. All copies need the same `write`."""
-    return retry[:ID_BYTES] + b"\1" + hashlib.sha256(write).digest()[:DIGEST_BYTES]
+    return retry[:ID_BYTES] + b"\1" + hashlib.blake2b(write, digest_size=DIGEST_BYTES).digest()
 
 
 def digest_of(retry: bytes) -> bytes:

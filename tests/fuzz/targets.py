@@ -144,7 +144,7 @@ def _write_backup(header, entries, trailer):
     stream = io.BytesIO()
     writer = backup.Writer(stream, header)
     writer.add(entries)
-    writer.finish(trailer.highest_version)
+    writer.finish(trailer.highest_version, trailer.users)
     return stream.getvalue()
 
 

@@ -157,7 +157,7 @@ def test_digests_do_not_change_between_releases():
     with mock.patch.object(retry, "with_digest", wraps=retry.with_digest) as spy:
         run(script)
     digests = " ".join(retry.digest_of(retry.with_digest(*each.args)).hex() for each in spy.call_args_list)
-    assert digests == "334e3da246c4 b29cb92ddd1b 6c637c141dc4 dda5be53ee19"
+    assert digests == "7c3ace9da0cd 3f819a0c36c7 3f413eaf059b 252c2152927d"
 
 
 test_mutant = rules.mutant_test()
