@@ -5,21 +5,19 @@ quota, at 1,000 writes per second. The other faults come at half of the rate tha
 """
 
 import statistics
-import time
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from bench.clusters import MODES, scenario_runner
 from bench.measuring import Figures, command, interleave, median_ratio, show
+from comparison.scenarios.throttled import throttle
 from paxoskv.tools.compare.load import Load, Measurement
 from paxoskv.tools.compare.scenario import Pace, Trial
 from paxoskv.tools.compare.scenarios.failure import Failure
-from paxoskv.tools.compare.system import System
 
 FAULTS: Final = ("throttle", "none", "kill", "pause")
 _LOAD: Final = Load(256, keys=1000, rate=1000, driver="client", timeline=True)
-_STALL_S: Final = 0.05
 
 
 class _BusyFault(Failure):
@@ -33,19 +31,11 @@ class _BusyFault(Failure):
         trial.start()
         if self.fault == "throttle":
             seconds = trial.pace.pick(10.0, 2.0)
-            self.measure(trial, self.fault, partial(_throttle, system, seconds), load=_LOAD, after_s=seconds)
+            self.measure(trial, self.fault, partial(throttle, system, seconds), load=_LOAD, after_s=seconds)
             return
         capacity = system.drive(replace(_LOAD, rate=0.0, seconds=1.0, fill=True))["ops_per_s"]
         inject = {"kill": system.kill, "pause": system.pause}.get(self.fault, lambda node: None)
         self.measure(trial, self.fault, inject, load=replace(_LOAD, rate=max(capacity / 2, 1.0)))
-
-
-def _throttle(system: System, seconds: float, node: int) -> None:
-    for _ in range(round(seconds / _STALL_S / 2)):
-        system.pause(node)
-        time.sleep(_STALL_S)
-        system.resume(node)
-        time.sleep(_STALL_S)
 
 
 def _summarize(samples: list[Measurement]) -> dict[str, float]:

@@ -15,13 +15,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import click
+
 from bench.measuring import Figures, command, interleave, show
+from comparison.systems.paxoskv import CompiledLeaderless
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless
 from paxoskv.tools.compare.system import Layout, node_folders
 
 _MB: Final = 1e6
+_LARGE_KEYS: Final = 5_000_000
 
 
 @contextlib.contextmanager
@@ -74,13 +78,15 @@ def _restart_s(cluster: Leaderless) -> float:
     return time.monotonic() - began
 
 
-def measure(quick: bool) -> Figures:
+def measure(quick: bool, compiled: bool = False, large_keys: int = _LARGE_KEYS) -> Figures:
     """Fill both stores, load them alternately, then back up and restart each."""
-    sizes, seconds, rounds = ((500, 5000), 0.2, 1) if quick else ((500_000, 5_000_000), 5.0, 3)
+    sizes, seconds, rounds = ((500, 5000), 0.2, 1) if quick else ((500_000, large_keys), 5.0, 3)
+    build = CompiledLeaderless if compiled else Leaderless
+    print(f"paxoskv {build().install()['paxoskv']}", file=sys.stderr)
     figures: Figures = {}
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        clusters = {f"{keys:,}": (Leaderless(), Load(256, seconds, keys=keys)) for keys in sizes}
+        clusters = {f"{keys:,}": (build(), Load(256, seconds, keys=keys)) for keys in sizes}
         for name, (cluster, load) in clusters.items():
             stack.callback(cluster.stop)
             cluster.start(Layout(node_folders(folder / name, 3)))
@@ -99,4 +105,9 @@ def measure(quick: bool) -> Figures:
 
 
 if __name__ == "__main__":
-    command(__doc__, measure, lambda figures: show(figures, "By number of keys", "value"))()
+    main = command(__doc__, measure, lambda figures: show(figures, "By number of keys", "value"))
+    main.params += [
+        click.Option(["--compiled"], is_flag=True, help="Use the compiled build."),
+        click.Option(["--large-keys"], type=click.IntRange(1), default=_LARGE_KEYS, help="Keys in the larger store."),
+    ]
+    main()

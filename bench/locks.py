@@ -13,7 +13,6 @@ import json
 import math
 import statistics
 import subprocess
-import sys
 import time
 import urllib.request
 import uuid
@@ -27,11 +26,13 @@ import click
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
+from bench import lock_load
 from bench.clusters import LONG_SAMPLE_S, running
 from bench.lock_load import Turn
 from bench.measuring import Figures, interleave, median_ratio, show
 from comparison.install import BUILD, REPOSITORY
 from comparison.systems.etcd import Etcd
+from comparison.systems.paxoskv import CompiledLeaderless
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
 from paxoskv.tools.compare.system import Layout
@@ -97,9 +98,9 @@ class _Target:
 
 
 @contextlib.contextmanager
-def _started(names: Sequence[str]) -> Iterator[dict[str, _Target]]:
+def _started(names: Sequence[str], compiled: bool) -> Iterator[dict[str, _Target]]:
     def python_load(cluster: Mode) -> list[str]:
-        return [sys.executable, "-m", "bench.lock_load", "--endpoints", cluster.endpoints(cluster.numbers())]
+        return [cluster.program[0], "-P", lock_load.__file__, "--endpoints", cluster.endpoints(cluster.numbers())]
 
     def go_load(name: str) -> list[str]:
         numbers = etcd.numbers() if name == "etcd" else [etcd.require_leader()]
@@ -114,7 +115,11 @@ def _started(names: Sequence[str]) -> Iterator[dict[str, _Target]]:
             if name in _BASELINES:
                 targets[name] = _Target(etcd, partial(go_load, name))
             else:
-                cluster = stack.enter_context(running(_MeteredPaxos() if name == "paxos" else _MeteredRaft()))
+                cluster = _MeteredPaxos() if name == "paxos" else _MeteredRaft()
+                if compiled:
+                    CompiledLeaderless().install()
+                    cluster.program = CompiledLeaderless.program
+                stack.enter_context(running(cluster))
                 targets[name] = _Target(cluster, partial(python_load, cluster))
         yield targets
 
@@ -175,11 +180,17 @@ def _run(target: _Target, clients: int, waiters: int, hold_s: float, seconds: fl
 
 
 def measure(
-    systems: Sequence[str], waiters: Sequence[int], clients: int, hold_s: float, seconds: float, rounds: int
+    systems: Sequence[str],
+    waiters: Sequence[int],
+    clients: int,
+    hold_s: float,
+    seconds: float,
+    rounds: int,
+    compiled: bool = False,
 ) -> Figures:
     """Return medians by system and number of waiters, and each mode's rate as a ratio to etcd's."""
     figures: Figures = {}
-    with _started(systems) as targets:
+    with _started(systems, compiled) as targets:
         for count in waiters:
             click.echo(f"{count} waiters ...", err=True)
             runs = interleave(
@@ -229,6 +240,7 @@ def _list_of(kind: click.ParamType) -> Callable[[click.Context, click.Parameter,
 @click.option("--hold-ms", type=click.FloatRange(0), default=0, show_default=True, help="Time in the lock.")
 @click.option("--seconds", type=click.FloatRange(0.1), help="Length of one measurement.  [default: 3]")
 @click.option("--rounds", type=click.IntRange(1), help="Interleaved rounds.  [default: 5]")
+@click.option("--compiled", is_flag=True, help="Use the compiled build for the nodes and the load.")
 @click.option("--quick", is_flag=True, help="Default to one round of 0.7 s.")
 @click.option("--json", "path", type=click.Path(path_type=Path), help="Also write the results to this file.")
 def main(
@@ -238,12 +250,13 @@ def main(
     hold_ms: float,
     seconds: float | None,
     rounds: int | None,
+    compiled: bool,
     quick: bool,
     path: Path | None,
 ) -> None:
     seconds, rounds = seconds or (0.7 if quick else 3.0), rounds or (1 if quick else 5)
     try:
-        figures = measure(list(dict.fromkeys(systems)), waiters, clients, hold_ms / 1000, seconds, rounds)
+        figures = measure(list(dict.fromkeys(systems)), waiters, clients, hold_ms / 1000, seconds, rounds, compiled)
     except processes.Missing as error:
         raise click.ClickException(str(error)) from None
     present(figures)

@@ -76,15 +76,15 @@ def show(figures: Figures, title: str, name: str, digits: int = 1) -> None:
     console.print(table)
 
 
-def command(doc: str, measure: Callable[[bool], Figures], present: Callable[[Figures], None]) -> click.Command:
-    """Build a benchmark's command line. `measure` receives the value of --quick."""
+def command(doc: str, measure: Callable[..., Figures], present: Callable[[Figures], None]) -> click.Command:
+    """Build a benchmark's command line. `measure` receives --quick, and any options added later by keyword."""
 
     @click.command(help=doc)
     @click.option("--quick", is_flag=True, help="Run one short round as a smoke test.")
     @click.option("--json", "path", type=click.Path(path_type=Path), help="Also write the results to this file.")
-    def main(quick: bool, path: Path | None) -> None:
+    def main(quick: bool, path: Path | None, **options: object) -> None:
         tune_collector()
-        figures = measure(quick)
+        figures = measure(quick, **options)
         present(figures)
         if path is not None:
             path.write_text(json.dumps(figures, indent=1))

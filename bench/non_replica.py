@@ -1,6 +1,6 @@
 """What a plain Redis client pays for reaching a node that does not store its key. Needs redis-benchmark, and Linux.
 
-In a cluster of nine nodes, the client uses the keys of one row: through a node of that row, and through one of another.
+On nine nodes, the client uses the keys of one shard: through one of its replicas, and through another node.
 """
 
 import statistics
@@ -19,12 +19,12 @@ def measure(quick: bool) -> Figures:
     figures: Figures = {}
     rounds, loads = (1, {1: 100}) if quick else (5, {1: 1000, 50: 15_000})
     with running(Sharded(), 9) as system:
-        rows, pids = system.rows(), [node.process.pid for node in system.nodes.values()]
+        shards, pids = system.key_shards(), [node.process.pid for node in system.nodes.values()]
         targets = {}
-        for name, row in (("replica", rows[0]), ("non-replica", rows[1])):
-            port = int(system.endpoints([row.nodes[0]]).rpartition(":")[2])
+        for name, shard in (("replica", shards[0]), ("non-replica", shards[1])):
+            port = int(system.endpoints([shard.nodes[0]]).rpartition(":")[2])
             # Separate keys, so that neither takes the other's keys over.
-            targets[name] = redis_door.Target(name, [port], pids, prefix=rows[0].prefix + name[0])
+            targets[name] = redis_door.Target(name, [port], pids, prefix=shards[0].prefix + name[0])
             redis_door.measure(targets[name], "set", 50, 16, 100 if quick else 50_000)
         for test in ("set", "get"):
             for clients, requests in loads.items():

@@ -101,7 +101,8 @@ def go_driver() -> str:
 
 def go_load_command(system: str, load: Load, endpoints: Sequence[str]) -> list[str]:
     """Return the Go load generator's command line."""
-    return [str(BUILD / "load"), "--system", system, "--endpoints", ",".join(endpoints), *load.options()]
+    command = [str(BUILD / "load"), "--system", system, "--endpoints", ",".join(endpoints)]
+    return [*command, "--processes", str(load.processes), *load.options()]
 
 
 def driver(name: str) -> Path:

@@ -51,7 +51,7 @@ QUESTIONS: Final[dict[str, Question]] = {
     "reads": Question(Load(256, read_ratio=1.0), "ops_per_s", "256 clients, reads/s"),
 }
 _GENERATOR: Final = tuple(QUESTIONS)
-# The same through the public client.
+# The same through the Python client.
 for _tasks in (1, 16, 256):
     _load = Load(_tasks, driver="client")
     _inserts = dataclasses.replace(_load, distribution="sequential", keys=_FRESH_KEYS)

@@ -14,6 +14,7 @@ ONE_THREAD: Final = "blocking client, 1 thread"
 THREADS: Final = "blocking client, 16 threads"
 INSERTS: Final = "inserts"
 BEYOND_CACHE: Final = "store beyond its cache"
+UNCACHED_READS: Final = "reads beyond the cache"
 # Inserts come last, because they grow the store.
 _CACHED: Final = {
     ONE_THREAD: replace(_LOAD, driver="blocking", clients=1),
@@ -31,12 +32,12 @@ class Workloads(Scenario):
     title = "Threads, inserts and a small cache"
     method = (
         "Threads share one `paxoskv.sync` client and overwrite keys; other systems get as many goroutines on one "
-        f"client. In the other columns, {_LOAD.clients} tasks share the public client. Inserts write keys that did not "
-        f"exist. The last workload overwrites {_LARGE_KEYS:,} keys on a cluster of its own, where paxoskv has "
-        f"`--cache-bytes {_SMALL_CACHE}`, about a seventh of what they need. The files fit the page cache, and the "
-        f"memory of other systems is not limited. Its sample is {_LONGER} times as long, to include checkpoints."
+        f"client. In the other columns, {_LOAD.clients} tasks share a client. Inserts write keys that did not exist. "
+        f"Beyond the cache, they overwrite or read {_LARGE_KEYS:,} keys, and paxoskv has `--cache-bytes "
+        f"{_SMALL_CACHE}`, about a seventh of what those need. The files fit the page cache, and the memory of other "
+        f"systems is not limited. These overwrites run {_LONGER} times as long, to include checkpoints."
     )
-    samples, other_s = (3 + _LONGER, 3 + _LONGER), (20.0, 10.0)
+    samples, other_s = (4 + _LONGER, 4 + _LONGER), (20.0, 10.0)
 
     def why_unfit(self, system: type[System]) -> str | None:
         return "its driver cannot insert" if "insert" in system.lacks else None
@@ -46,14 +47,17 @@ class Workloads(Scenario):
             trial.start_warm(replace(_LOAD, fill=True))
         for name, load in _CACHED.items():
             trial.sample({"workload": name}, load)
-        if not trial.wants({"workload": BEYOND_CACHE}):
+        if not any(trial.wants({"workload": name}) for name in (BEYOND_CACHE, UNCACHED_READS)):
             return
 
         keys, cache = trial.pace.pick((_LARGE_KEYS, _SMALL_CACHE), (_LARGE_KEYS // 5, "2m"))
         trial.start(Layout(trial.folders(), cache_bytes=cache))
         trial.warm_up(Load(keys=keys, fill=True), 0.1)
         longer = replace(trial, pace=replace(trial.pace, seconds=_LONGER * trial.pace.seconds))
-        longer.sample({"workload": BEYOND_CACHE}, replace(_LOAD, keys=keys, warmup_s=trial.pace.seconds / 2))
+        load = replace(_LOAD, keys=keys, warmup_s=trial.pace.seconds / 2)
+        longer.sample({"workload": BEYOND_CACHE}, load)
+        # The same seed would draw the keys that the overwrites left in the cache.
+        trial.sample({"workload": UNCACHED_READS}, replace(load, read_ratio=1.0, seed=load.seed + 1))
 
     def tables(self, results: Results) -> list[Table]:
         def columns(figure: str) -> list[Column]:

@@ -27,7 +27,7 @@ class Ycsb(Scenario):
     name = "ycsb"
     title = "YCSB"
     method = (
-        "64 tasks share the public client, on 10,000 records of 1,000 bytes with a Zipf constant of 0.99. A scan in E "
+        "64 tasks share the client library, on 10,000 records of 1,000 bytes with a Zipf constant of 0.99. A scan in E "
         "reads 1 to 100 records, after 40 MB of other writes have forced a checkpoint. etcd's scans are snapshots, and "
         "paxoskv's are linearizable per key. etcd walks its index to the end of the range whatever the limit."
     )

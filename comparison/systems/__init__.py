@@ -4,7 +4,15 @@ from typing import Final
 
 from comparison.systems.etcd import Etcd, KeepaliveEtcd, TunedEtcd
 from comparison.systems.gryadka import Gryadka
-from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, SpreadLeaderless, ThreadedLeaderless
+from comparison.systems.paxoskv import (
+    CompiledLeaderless,
+    CompiledRaft,
+    CompiledSpread,
+    CompiledSpreadRaft,
+    SpreadLeaderless,
+    SpreadRaft,
+    ThreadedLeaderless,
+)
 from comparison.systems.pysyncobj import PySyncObj
 from comparison.systems.redis import Redis
 from comparison.systems.zookeeper import ZooKeeper
@@ -27,5 +35,8 @@ ALL: Final[dict[str, type[System]]] = {
         CompiledLeaderless,
         CompiledRaft,
         SpreadLeaderless,
+        CompiledSpread,
+        SpreadRaft,
+        CompiledSpreadRaft,
     )
 }

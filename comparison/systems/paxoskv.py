@@ -2,10 +2,15 @@
 
 import subprocess
 import sys
+from collections.abc import Sequence
+from typing import Any, Final
 
 from comparison.install import REPOSITORY
+from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless, Mode, Raft, Spread
-from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.processes import Missing, output
+
+_PRINT_BUILD: Final = "from paxoskv.core.build import BUILD; print(BUILD)"
 
 
 class ThreadedLeaderless(Leaderless):
@@ -23,6 +28,22 @@ class SpreadLeaderless(Spread):
 
     scenarios = frozenset()
     quick = False
+
+
+class SpreadRaft(Raft):
+    """Clients are divided among all nodes with `prefer`. Followers forward writes, and spare the leader the replies."""
+
+    name = "raft-spread"
+    title = "Raft mode, all nodes"
+    scenarios = frozenset()
+    quick = False
+
+    def configuration(self) -> dict[str, Any]:
+        return super().configuration() | {"route": "any"}
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        command = super().load_command(load, numbers)
+        return [*command, "--route", "any"] if load.driver in ("generator", "client") else command
 
 
 class _Compiled(Mode):
@@ -45,6 +66,8 @@ class _Compiled(Mode):
         )
         if done.returncode:
             raise Missing(f"the compiled build could not be made: {(done.stdout + done.stderr).strip()[-300:]}")
+        if output([self.program[0], "-P", "-c", _PRINT_BUILD]).strip() != self.build:
+            raise Missing(f"{self.program[0]} imports the interpreted sources; unset PYTHONPATH")
         return super().install()
 
 
@@ -56,3 +79,13 @@ class CompiledLeaderless(_Compiled, Leaderless):
 class CompiledRaft(_Compiled, Raft):
     name = "raft-compiled"
     title = "Raft mode, compiled"
+
+
+class CompiledSpread(_Compiled, Spread):
+    name = "leaderless-spread-compiled"
+    title = "Paxos mode, spread, compiled"
+
+
+class CompiledSpreadRaft(_Compiled, SpreadRaft):
+    name = "raft-spread-compiled"
+    title = "Raft mode, all nodes, compiled"

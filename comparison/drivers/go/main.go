@@ -24,6 +24,7 @@ var (
 	endpoints    = flag.String("endpoints", "127.0.0.1:2379", "client addresses, separated by commas")
 	driver       = flag.String("driver", "generator", "generator, client, client-each or blocking, as in paxoskv bench")
 	clients      = flag.Int("clients", 256, "each has one operation outstanding; not with --rate")
+	processes    = flag.Int("processes", 1, "with --driver client, the number of client objects, each with its own connections")
 	duration     = flag.Float64("duration", 5, "seconds to measure")
 	warmup       = flag.Float64("warmup", 0, "seconds of load before that")
 	timeout      = flag.Float64("timeout", 5, "seconds after which an operation is given up")
@@ -174,7 +175,7 @@ func dial() []*node {
 	addresses := strings.Split(*endpoints, ",")
 	switch *driver {
 	case "client", "blocking": // Every call of a Go client blocks its goroutine.
-		return []*node{openNode(addresses, 1)}
+		return []*node{openNode(addresses, *processes)}
 	case "client-each":
 		return []*node{openNode(addresses, *clients)}
 	}

@@ -101,8 +101,8 @@ def bench(
     Exits with 3 if no operation succeeds, or if the final value of a one-key counter or the total after transfers is
     wrong or unreadable.
     """
-    if driver != "generator" and options["route"]:
-        raise click.UsageError("--route applies only to --driver generator; the client chooses its own nodes")
+    if driver not in ("generator", "client") and options["route"]:
+        raise click.UsageError("--route applies only to --driver generator and --driver client")
     plan = plan_of(list(map(str, parse_endpoints(endpoints))), duration, **options)
     plan = dataclasses.replace(
         plan,
@@ -110,7 +110,7 @@ def bench(
         retry_writes=retry_writes,
         transaction=transaction,
         timeline=timeline,
-        route=plan.route if driver == "generator" else "key",
+        route=plan.route if driver == "generator" else options["route"] or "key",
     )
     if driver == "blocking" and (plan.rate or transaction or plan.op not in ("put", "incr")):
         raise click.UsageError(

@@ -1,4 +1,4 @@
-"""The network of a benchmarked cluster: proxies that delay the traffic between nodes.
+"""The network of a benchmarked cluster: proxies that delay the traffic between nodes, and can limit its rate.
 
 Some systems, such as etcd, advertise one peer address to all nodes. Their proxy identifies the caller by finding the
 process that owns the other end of the socket, which needs /proc.
@@ -22,6 +22,9 @@ class Links:
 
     def __init__(self, delays: Delays) -> None:
         self._delays = delays
+        self._bytes_per_s = 0.0
+        self._busy_until: dict[int | None, float] = {}
+        """When each node will have sent its queued data."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
@@ -42,7 +45,12 @@ class Links:
 
         def latency_of(source_port: int) -> Latency:
             pair = self.pair(number, source_port, source)
-            return lambda: self._delays.get(pair, 0.0)
+            caller = min(pair - {number}, default=None)
+
+            def latency(size: int, is_reply: bool) -> float:
+                return self._delays.get(pair, 0.0) + self._enqueue(number if is_reply else caller, size)
+
+            return latency
 
         proxy = LinkProxy("127.0.0.1", port, random.Random(0), latency_of)
         asyncio.run_coroutine_threadsafe(proxy.start(), self._loop).result()
@@ -52,6 +60,18 @@ class Links:
     def set_delays(self, delays: Delays) -> None:
         """Change the delays, including those of open connections."""
         self._delays = delays
+
+    def limit_bandwidth(self, bytes_per_s: float) -> None:
+        """Limit what each node sends over all its connections together, as its network interface would."""
+        self._bytes_per_s = bytes_per_s
+
+    def _enqueue(self, sender: int | None, size: int) -> float:
+        """Queue bytes behind the sender's earlier ones, and return the seconds until they are sent."""
+        if not self._bytes_per_s:
+            return 0.0
+        now = self._loop.time()
+        self._busy_until[sender] = max(now, self._busy_until.get(sender, now)) + size / self._bytes_per_s
+        return self._busy_until[sender] - now
 
     def set_stalled(self, number: int, is_stalled: bool) -> None:
         """Begin or end a silent partition of a node. It does not affect what that node sends to a `before` port."""

@@ -14,7 +14,7 @@ from paxoskv.raft.context import Timing
 from paxoskv.server import config
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
-from paxoskv.tools.compare.system import KeyRow, Layout, System
+from paxoskv.tools.compare.system import Layout, Shard, System
 from paxoskv.tools.local.launcher import free_ports, own_python
 
 _ROUTING_ATTEMPTS: Final = 10
@@ -60,13 +60,13 @@ class Mode(System):
         text = config.render(f"compare-{self.name}", self.mode, nodes, replicas, zones=self._zones)
         self._config.write_text(text, encoding="utf-8")
 
-    def rows(self) -> list[KeyRow]:
+    def key_shards(self) -> list[Shard]:
         members = [Member(number, zone=self._zones.get(number, "")) for number in self.numbers()]
         cluster_map = ClusterMap.initial(members, self.replicas(len(members)) or 0)
         sets = cluster_map.replica_sets()
         if len(sets) == 1 or sum(map(len, sets)) > len(members):
             return []
-        return [KeyRow(nodes, _hash_tag_on(cluster_map, nodes)) for nodes in sets]
+        return [Shard(nodes, _hash_tag_on(cluster_map, nodes)) for nodes in sets]
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         command = [*self.program, "serve", "--config", str(self._config), "--node", str(number), *self._options]

@@ -35,12 +35,12 @@ class Layout:
     """The number of zones over which a sharded cluster's nodes are divided in order, as over hosts. 0 means none."""
 
 
-class KeyRow(NamedTuple):
+class Shard(NamedTuple):
     """Nodes that store the same keys, and no others."""
 
     nodes: tuple[int, ...]
     prefix: str
-    """Keys that start with this belong to the row."""
+    """Keys that start with this belong to the shard."""
 
 
 def node_folders(parent: Path, count: int) -> list[Path]:
@@ -105,8 +105,8 @@ class System(ABC):
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         """Return the command that runs a load through these nodes."""
 
-    def rows(self) -> list[KeyRow]:
-        """Return the rows, or nothing unless the running cluster divides its keys among several disjoint ones."""
+    def key_shards(self) -> list[Shard]:
+        """Return the shards, or nothing unless the running cluster divides its keys among several disjoint ones."""
         return []
 
     def leader(self) -> int | None:

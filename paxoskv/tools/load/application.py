@@ -1,4 +1,4 @@
-"""Load through the public client, as an application makes it: a task per caller, with default retries and routing."""
+"""Load through the Python client, as an application makes it: a task per caller, with default retries and routing."""
 
 import asyncio
 import contextlib
@@ -19,6 +19,14 @@ from paxoskv.tools.load.transfers import AMOUNT_MAX, transfer
 
 # Prevents a busy loop when calls fail at once.
 PAUSE_AFTER_ERROR_S: Final = 0.005
+
+
+def _preferred_endpoints(plan: Plan) -> list[str | None]:
+    """Return `prefer` for each client object of this process. With route=any, the processes divide the endpoints."""
+    if plan.route == "any":
+        count = len(plan.endpoints)
+        return [plan.endpoints[index % count] for index in range(plan.part, max(count, plan.parts), plan.parts)]
+    return [None] * (plan.clients if plan.driver == "client-each" else 1)
 
 
 class Application:
@@ -49,9 +57,9 @@ class Application:
         async with contextlib.AsyncExitStack() as stack:
             clients = [
                 await stack.enter_async_context(
-                    connect(plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes)
+                    connect(plan.endpoints, timeout=plan.timeout_s, retry_writes=plan.retry_writes, prefer=endpoint)
                 )
-                for _ in range(plan.clients if plan.driver == "client-each" else 1)
+                for endpoint in _preferred_endpoints(plan)
             ]
             await ready()
             await self._measure(lambda tasks: self._start_callers(tasks, clients))

@@ -25,10 +25,10 @@ class Plan:
     scan_length: int = 100
     """Maximum keys per scan. Lengths are uniform from 1 to this value."""
     driver: str = "generator"
-    """generator, client (one shared public client), client-each (one for each task) or blocking (threads)."""
+    """generator, client (one shared Python client), client-each (one for each task) or blocking (threads)."""
     route: str = "key"
     retry_writes: bool = True
-    """The public client's option of that name. The generator never retries."""
+    """The Python client's option of that name. The generator never retries."""
     rate: float = 0.0
     seed: int = 0
     prefix: str = "bench/"

@@ -21,6 +21,7 @@ from paxoskv.wire.net import loops
 
 _PROGRESS_S: Final = 0.25
 _POLL_S: Final = 0.05
+_START_POLL_S: Final = 0.005
 _START_S_MAX: Final = 60.0
 _ENDING: Final = (signal.SIGINT, signal.SIGTERM)
 
@@ -52,7 +53,7 @@ def _driver_of(plan: Plan) -> Generator | Application:
 
 
 def _run_loop(plan: Plan, main: Callable[[], Coroutine[Any, Any, int]]) -> None:
-    """Run the generator on uvloop, and the public client on the loop that an application gets by default."""
+    """Run the generator on uvloop, and the Python client on the loop that an application gets by default."""
     if plan.driver == "generator":
         loops.run(main)
     else:
@@ -133,9 +134,12 @@ def _run_in_processes(plans: list[Plan], show: Show) -> Outcome:
                 worker.start()
                 theirs.close()
                 workers.append((worker, ours))
+        # Report the start promptly, because `paxoskv compare` counts the nodes' CPU time from then on.
+        interval_s = _START_POLL_S
         for worker, pipe in workers:
-            while not pipe.poll(_PROGRESS_S):
+            while not pipe.poll(interval_s):
                 if begun.is_set():
+                    interval_s = _PROGRESS_S
                     show(sum(progress))
             try:
                 result = pipe.recv()

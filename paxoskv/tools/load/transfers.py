@@ -1,4 +1,4 @@
-"""Two-key transactions for the load through the public client, and the total that transfers must preserve."""
+"""Two-key transactions for the load through the Python client, and the total that transfers must preserve."""
 
 import itertools
 import random

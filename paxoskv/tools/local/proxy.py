@@ -15,8 +15,8 @@ _BUFFER_BYTES_MAX: Final = 1024 * 1024
 # Event-loop iterations that a transport needs to be accepted and then closed.
 _CLOSE_ITERATIONS: Final = 3
 
-Latency = Callable[[], float]
-"""Returns a connection's current one-way latency in seconds."""
+Latency = Callable[[int, bool], float]
+"""Returns the seconds that a chunk of a connection takes, given its size and whether the target sent it."""
 
 
 class LinkProxy:
@@ -27,7 +27,7 @@ class LinkProxy:
         target_host: str,
         target_port: int,
         rng: random.Random,
-        latency_of: Callable[[int], Latency] = lambda _: lambda: 0.0,
+        latency_of: Callable[[int], Latency] = lambda _: lambda size, is_reply: 0.0,
     ) -> None:
         """`latency_of` gets the source port of each new connection. `delay` adds to the latency that it returns."""
         self.port = 0
@@ -103,7 +103,8 @@ class _Socket(asyncio.Protocol):
         self._chunks: deque[tuple[float, bytes]] = deque()
         """Received data with the time when it is due. An empty chunk ends the stream."""
         self._queued_bytes = 0
-        self._latency: Latency = other._latency if other else lambda: 0.0
+        self._latency: Latency = other._latency if other else lambda size, is_reply: 0.0
+        self._faces_target = other is not None
         self._is_writable = True
         self._timer: asyncio.TimerHandle | None = None
 
@@ -131,7 +132,8 @@ class _Socket(asyncio.Protocol):
             self.reset()
 
     def data_received(self, data: bytes) -> None:
-        self._chunks.append((self._loop.time() + self._latency() + self._proxy._delay_s, data))
+        latency_s = self._latency(len(data), self._faces_target) + self._proxy._delay_s
+        self._chunks.append((self._loop.time() + latency_s, data))
         self._queued_bytes += len(data)
         self.forward()
 

@@ -6,6 +6,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -88,6 +89,17 @@ def test_new_delays_apply_to_open_connections(links: Links, echo: int) -> None:
         connection.sendall(b"b")
         assert connection.recv(1) == b"b"
         assert time.monotonic() - began >= 2 * DELAY_S
+
+
+def test_the_connections_of_a_node_share_its_bandwidth(links: Links, echo: int) -> None:
+    """Node 3 echoes to two callers. Its replies queue, so the last ends after three transfer times instead of two."""
+    data = bytes(1000)
+    links.limit_bandwidth(len(data) / DELAY_S)
+    ports = [links.between(source, 3, echo) for source in (1, 2)]
+    began = time.monotonic()
+    with ThreadPoolExecutor() as pool:
+        assert [received for received, _ in pool.map(round_trip, ports, [data, data])] == [data, data]
+    assert time.monotonic() - began >= 3 * DELAY_S
 
 
 def test_an_unreachable_peer_closes_the_connection(links: Links) -> None:

@@ -59,7 +59,7 @@ def canned(mode, loads, per_cpu):
     return Canned
 
 
-def test_with_too_few_cores_the_rows_are_loaded_alone_and_their_sum_is_labelled(run):
+def test_with_too_few_cores_the_shards_are_loaded_alone_and_their_sum_is_labelled(run):
     paxos, raft = [], []
     systems = [canned(Leaderless, paxos, {384: 1000, 1152: 1700}), canned(Raft, raft, {384: 1100, 1152: 1200})]
     results, sections = run(17, systems, (3, 9))
@@ -69,21 +69,22 @@ def test_with_too_few_cores_the_rows_are_loaded_alone_and_their_sum_is_labelled(
     assert {(each.driver, each.processes) for each in paxos + raft} == {("client", 1)}
     assert [(each.figure, each.paxos, each.raft) for each in verdict.findings(sections) if each.case == "9 nodes"] == [
         (ESTIMATE, 3000, 1200),
-        ("Writes per CPU second of the busiest node, all rows loaded", 1700, 1200),
-        ("Writes per second on this machine, all rows loaded", 1152, 1152),
+        ("Writes per CPU second of the busiest node, all shards loaded", 1700, 1200),
+        ("Writes per second on this machine, all shards loaded", 1152, 1152),
     ]
     console = Console(file=io.StringIO(), width=10_000)
     terminal.render(console, results, sections)
     for text in (console.file.getvalue(), page.render(results, sections)):
         assert all(each in text for each in results.records[0]["data"]["estimate_assumes"])
         assert "Estimated capacity of 9 nodes over 3: Paxos mode 3; Raft mode 1.09." in text
-        assert "Paxos mode with 9 nodes over Raft mode at its best size of 9: 2.5, estimated." in text
+        assert "over 3 separate clusters (Raft mode), each with its best routing in this run: 0.909." in text
+        assert "gain comes from sharding" in text
         assert "Failed calls in all rounds: Paxos mode 5, Raft mode 2." in text
         assert "Measured" not in text
 
 
 @pytest.mark.parametrize(("per_cpu", "is_waiting"), [(1200, False), (2000, True)])
-def test_with_a_core_for_every_process_all_rows_are_loaded_and_nothing_is_estimated(run, per_cpu, is_waiting):
+def test_with_a_core_for_every_process_all_shards_are_loaded_and_nothing_is_estimated(run, per_cpu, is_waiting):
     loads = []
     _, [section] = run(18, [canned(Leaderless, loads, {384: 400, 1152: per_cpu})], (3, 9))
     assert [(each.processes, each.prefix) for each in loads] == [(3, "bench/"), (9, "bench/")]
@@ -97,39 +98,42 @@ def test_with_a_core_for_every_process_all_rows_are_loaded_and_nothing_is_estima
 @pytest.mark.parametrize(
     ("nodes", "changes"), [(6, {"op": "scan"}), (6, {"distribution": "one-key"}), (6, {"prefix": "{a}"}), (7, {})]
 )
-def test_rows_are_not_added_up_if_the_load_or_the_nodes_cannot_be_divided(run, nodes, changes):
+def test_shards_are_not_added_up_if_the_load_or_the_nodes_cannot_be_divided(run, nodes, changes):
     results, _ = run(2, [canned(Leaderless, [], {128 * nodes: 1000})], (nodes,), replace(WORKLOAD, **changes))
     assert results.values("more-nodes", "leaderless", "estimated_ops_per_s") == [1000]
 
 
-def test_paxos_mode_is_compared_only_with_raft_mode_of_the_same_build(run):
+def test_paxos_mode_is_compared_with_the_best_separate_raft_clusters_of_the_same_build(run):
     raft = canned(Raft, [], {384: 1000})
     other = type("Other", (canned(Raft, [], {384: 4000}),), {"name": "other", "title": "Other", "build": "other"})
-    _, [section] = run(2, [canned(Leaderless, [], {384: 500}), raft, other], (3,))
-    assert [note for note in section.notes if "best size" in note] == [
-        "Paxos mode with 3 nodes over Raft mode at its best size of 3: 0.5, estimated."
+    routed = type("Routed", (canned(Raft, [], {384: 2000}),), {"name": "routed", "title": "Routed"})
+    _, [section] = run(2, [canned(Leaderless, [], {384: 500}), raft, routed, other], (3, 9))
+    assert [note for note in section.notes if "best routing" in note] == [
+        "9 nodes (Paxos mode) over 3 separate clusters (Routed), each with its best routing in this run: 0.25."
     ]
+    separate = [each.cells[-1] and each.cells[-1].median for each in section.tables[0].rows]
+    assert separate == [None, 3000, 6000, 12_000]
 
 
 def test_without_cpu_times_there_is_no_estimate(run):
     _, [section] = run(2, [canned(Leaderless, [], {})], (3, 6))
-    assert [each.table.title for each in section.tables] == ["Writes per second on this machine, all rows loaded"]
+    assert [each.table.title for each in section.tables] == ["Writes per second on this machine, all shards loaded"]
     assert "stimate" not in " ".join(section.notes)
 
 
-def test_nine_nodes_are_three_hosts_of_three_and_each_row_spans_the_hosts(tmp_path):
+def test_nine_nodes_are_three_hosts_of_three_and_each_shard_spans_the_hosts(tmp_path):
     system = canned(Leaderless, [], {})()
     system.start(Layout(node_folders(tmp_path, 9), zones=3))
     nodes = config.load(tmp_path / "leaderless.toml").nodes
     assert [len(list(each)) for _, each in itertools.groupby(node.zone for node in nodes.values())] == [3, 3, 3]
-    assert [len({nodes[number].zone for number in row.nodes}) for row in system.rows()] == [3, 3, 3]
+    assert [len({nodes[number].zone for number in row.nodes}) for row in system.key_shards()] == [3, 3, 3]
 
 
-def test_a_real_cluster_is_estimated_from_loads_that_each_stay_on_their_row(run):
+def test_a_real_cluster_is_estimated_from_loads_that_each_stay_on_their_shard(run):
     class Checked(Leaderless):
         def start(self, layout):
             super().start(layout)
-            for row in self.rows():
+            for row in self.key_shards():
                 found = self.drive(Load(4, 0.3, keys=100, prefix=row.prefix))
                 assert found["coordinators"]
                 assert set(found["coordinators"]) <= set(self.endpoints(row.nodes).split(","))

@@ -17,15 +17,15 @@ CLOSED_LOOP_TIMEOUT_S: Final = 0.1
 """For drivers without an open loop. It bounds how much their waiting can add to an outage."""
 # Scheduling alone causes delays of this size.
 RESOLUTION_MS: Final = 30.0
-# A single replica set prefers its lowest id.
-_PREFERRED_NODE: Final = 1
+# A single shard prefers its lowest id.
+PREFERRED_NODE: Final = 1
 
 
 class Failure(Scenario):
     name = "failure"
     title = "Node failure"
     method = (
-        f"The public client starts {_LOAD.rate:,.0f} writes per second while one node of three fails for good: the "
+        f"The client library starts {_LOAD.rate:,.0f} writes per second while one node of three fails for good: the "
         "leader or preferred node. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
         "calls start whether or not earlier ones have returned, so it does not depend on the call timeout of "
         f"{_LOAD.timeout_s:g} s. A call that reaches that timeout counts as failed and as that slow. "
@@ -48,7 +48,7 @@ class Failure(Scenario):
         inject: Callable[[int], None],
         heal: Callable[[int], None] | None = None,
         load: Load = _LOAD,
-        victim: int = _PREFERRED_NODE,
+        victim: int = PREFERRED_NODE,
         after_s: float = 0.0,
     ) -> Measurement:
         """Load the running cluster, inject the fault into the leader or else `victim`, and record the effect.

@@ -16,7 +16,7 @@ class HotKey(Scenario):
     name = "hot-key"
     title = "Hot key"
     method = (
-        f"{_CLIENTS} tasks update one key through the public client. The read-and-swap loop is the same on every "
+        f"{_CLIENTS} tasks update one key through the client library. The read-and-swap loop is the same on every "
         "system: read, write if unchanged, and repeat at once on a conflict. A server-side increment needs no loop, "
         "so compare within a column only."
     )

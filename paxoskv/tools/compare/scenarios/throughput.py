@@ -1,4 +1,4 @@
-"""Throughput and latency by number of clients: through the public client, and from a load generator."""
+"""Throughput and latency by number of clients: through the client library, and from a load generator."""
 
 from dataclasses import replace
 from typing import Final
@@ -14,9 +14,9 @@ _CLIENT_OBJECTS_MAX: Final = 256
 
 class PublicClient(Scenario):
     name = "clients"
-    title = "Public client"
+    title = "One client process"
     method = (
-        "One process calls the system's public client with default settings. Each client is a task with one call in "
+        "One process calls the system's client library with default settings. Each client is a task with one call in "
         "flight. Tasks share one client object and its connections, except under 'own connections', where each has "
         "its own."
     )
@@ -59,7 +59,7 @@ class ServerCapacity(Scenario):
     title = "Server capacity"
     method = (
         "A load generator pipelines requests over a few shared connections, without retries. It costs less CPU than "
-        "the public client, so these figures show what the nodes can do, not what one application process gets."
+        "the client library, so these figures show what the nodes can do, not what one application process gets."
     )
     samples, other_s = (3, 1), (3.0, 2.0)
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from paxoskv.tools.compare.load import Load, LoadFailed
+from paxoskv.tools.compare.load import Load, LoadFailed, Measurement
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.scenario import Scenario, Trial
 from paxoskv.tools.compare.system import System
@@ -18,7 +18,7 @@ class Transfer(Scenario):
     name = "transfer"
     title = "Transfers"
     method = (
-        "Tasks share the public client, and change two random accounts in each transaction. Conflicts are rare with "
+        "Tasks share the client library, and change two random accounts in each transaction. Conflicts are rare with "
         f"{_MANY.clients} tasks on {_MANY.keys:,} accounts, and constant with {_FEW.clients} on {_FEW.keys}. 'Read and "
         "write' reads both balances in one request and writes the computed ones if neither has changed; its latency "
         "includes the retries. After each sample of transfers, the total of all balances must be unchanged."
@@ -59,12 +59,16 @@ class Transfer(Scenario):
 
 
 def _measure(trial: Trial, load: Load) -> None:
-    # Unlike `Trial.sample`, this preloads in every sample: each has accounts of its own.
     trial.show(f"{_FORMS[load.op]}, {load.keys:,} accounts")
+    trial.record({"op": load.op, "accounts": load.keys, "clients": load.clients}, measure_transactions(trial, load))
+
+
+def measure_transactions(trial: Trial, load: Load) -> Measurement:
+    """Preload the load's own accounts and take one sample. Raises LoadFailed if transfers change their total."""
     found = trial.system.drive(replace(load, seconds=trial.pace.seconds))
     if load.op != "put" and not found["total"]["correct"]:
         raise LoadFailed(f"the total of all balances has changed or could not be read: {found['total']}")
-    trial.record({"op": load.op, "accounts": load.keys, "clients": load.clients}, found)
+    return found
 
 
 def _throughput(case: Load) -> Table:

@@ -1,0 +1,61 @@
+"""The scenarios with several processes, a throttled node and large values, and Raft mode's other routing."""
+
+from contextlib import ExitStack
+from unittest.mock import MagicMock, Mock, call
+
+import pytest
+
+from comparison.scenarios import ALL as SCENARIOS
+from comparison.scenarios import large_values
+from comparison.systems import ALL
+from paxoskv import sync
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.scenario import Pace
+from paxoskv.tools.compare.system import Layout, node_folders
+from paxoskv.tools.load.application import _preferred_endpoints
+from paxoskv.tools.load.plan import Plan
+
+
+@pytest.mark.parametrize("name", ["leaderless-spread-compiled", "raft-compiled", "raft-spread-compiled", "etcd"])
+def test_every_system_gets_four_clients_in_every_workload(name, tmp_path):
+    SCENARIOS["processes"].run(trial := MagicMock(pace=Pace()))
+    loads = [each.args[-1] for each in trial.sample.call_args_list + trial.system.drive.call_args_list]
+    system = ALL[name]()
+    system.prepare(Layout(node_folders(tmp_path, 3)))
+    commands = [" ".join(system.load_command(load, [1, 2, 3])) for load in loads]
+    assert ["--processes 4" in each for each in commands] == [True] * 4
+    assert {"--route any" in each for each in commands} == {name == "raft-spread-compiled"}
+
+
+@pytest.mark.parametrize("expected", [["abc"], ["ac", "b"], ["a", "b", "c", "a"]])
+def test_with_route_any_the_processes_divide_the_nodes(expected):
+    plans = [Plan(list("abc"), route="any", part=part, parts=len(expected)) for part in range(len(expected))]
+    assert ["".join(_preferred_endpoints(plan)) for plan in plans] == expected
+
+
+@pytest.mark.parametrize(("leader", "victim"), [(3, 3), (None, 1)])
+def test_the_leader_or_preferred_node_is_throttled(leader, victim):
+    trial = Mock(pace=Pace(0.05), wants={"rate": 300}.__eq__)
+    trial.system.require_leader.return_value = leader
+    SCENARIOS["throttled"].run(trial)
+    assert trial.system.method_calls[-2:] == [call.pause(victim), call.resume(victim)]
+
+
+def test_the_expire_load_sets_ttls_on_large_values(tmp_path):
+    system = ALL["leaderless"]()
+    system.start(Layout(node_folders(tmp_path, 1)))
+    try:
+        trial = Mock(system=system, pace=Pace(0.1), wants={"case": large_values.EXPIRE}.__eq__)
+        with ExitStack() as trial.stack:
+            SCENARIOS["large-values"].run(trial)
+        with sync.connect(system.endpoints([1])) as kv:
+            assert len(kv.get("bench/0").value) == 256 << 10
+            assert kv.get("bench/0").ttl > 0
+    finally:
+        system.stop()
+
+
+def test_interpreted_sources_are_not_measured_as_the_compiled_build(monkeypatch):
+    monkeypatch.setattr("subprocess.run", Mock(return_value=Mock(returncode=0, stdout="interpreted\n", stderr="")))
+    with pytest.raises(Missing, match="unset PYTHONPATH"):
+        ALL["raft-compiled"]().install()
