@@ -24,7 +24,7 @@ _PARTIAL: Final = 1
 
 
 @click.command(short_help="Benchmark Paxos mode against Raft mode.")
-@click.option("--quick", is_flag=True, help="Run one short round, in under two minutes. It names no winner.")
+@click.option("--quick", is_flag=True, help="Run one short round, in under two minutes. Its ratios name no winner.")
 @click.option(
     "--html",
     type=FilePath(dir_okay=False),

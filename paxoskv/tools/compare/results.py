@@ -89,6 +89,11 @@ class Results:
         found = [record["data"].get(figure) for record in self.select(scenario, system, **point)]
         return [float(value) for value in found if value is not None]
 
+    def by_round(self, scenario: str, system: str, figure: str, **point: Any) -> dict[int, float]:
+        """Return one figure, by the rounds that measured it."""
+        records = self.select(scenario, system, **point)
+        return {each["repeat"]: float(value) for each in records if (value := each["data"].get(figure)) is not None}
+
     def systems(self, scenario: str) -> list[str]:
         """Return the systems that have records in the scenario."""
         measured = {record["system"] for record in self.select(scenario)}

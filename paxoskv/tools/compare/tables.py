@@ -59,6 +59,8 @@ class Row(NamedTuple):
     system: str
     title: str
     cells: list[Cell | None]
+    by_round: list[dict[int, float]]
+    """The figures behind each cell."""
 
 
 class FilledTable(NamedTuple):
@@ -81,7 +83,15 @@ def fill(results: Results, scenario: str, table: Table) -> FilledTable:
 
     systems = results.systems(scenario)
     columns = [column for column in table.columns if any(cell(system, column) for system in systems)]
-    rows = [Row(system, results.title(system), [cell(system, column) for column in columns]) for system in systems]
+    rows = [
+        Row(
+            system,
+            results.title(system),
+            [cell(system, column) for column in columns],
+            [results.by_round(scenario, system, column.figure, **column.point) for column in columns],
+        )
+        for system in systems
+    ]
     return FilledTable(replace(table, columns=columns), [row for row in rows if any(row.cells)])
 
 

@@ -48,7 +48,10 @@ def add(results, scenario, point, figure, paxos, raft, **data):
         ("p99_ms", [120, 121, 122], [100, 101, 102], "raft"),
         ("ops_per_s", [90, 200, 210], [100, 101, 102], None),
         ("ops_per_s", [105, 106, 107], [100, 101, 102], None),
-        ("ops_per_s", [120], [100], None),
+        ("ops_per_s", [60, 120, 240], [100, 200, 400], "raft"),
+        ("ops_per_s", [200] * 7 + [90], [100] * 8, "paxos"),
+        ("ops_per_s", [200] * 6 + [90] * 2, [100] * 8, None),
+        ("ops_per_s", [200, 201], [100, 101], None),
         ("ops_per_s", [200], [100], None),
         ("ops_per_s", [200, 201], [100], None),
         ("ops_per_s", [0, 0], [0, 0], None),
@@ -59,19 +62,33 @@ def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner)
     assert finding.winner == winner
 
 
-def test_the_summary_lists_only_wins_above_the_measurement_resolution(results):
-    add(results, "failure", {"fault": "kill"}, "nobody_ms", [0, 0], [20, 20])
-    sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", [0, 0], [500, 500])
-    assert verdict.summary(sections) == {
-        "Where Paxos mode wins": ["Node failure, outage in ms: 0 against 500 (node paused)."],
-        "Where Raft mode wins": ["No clear win in this run."],
-        "Ties": ["Node failure, outage in ms: node killed."],
-    }
+@pytest.mark.parametrize(
+    ("paxos", "raft", "text"),
+    [
+        ([100, 100, 300], [200, 400, 400], "0.50 (0.25\N{EN DASH}0.75), wins"),
+        ([100, 100, 800], [200, 400, 400], "0.50 (0.25\N{EN DASH}2.00), undecided"),
+        ([0, 10, 0], [500, 500, 500], "0 against 500, wins"),
+        ([500, 500, 500], [0, 10, 0], "500 against 0, loses"),
+        ([0, 0, 0], [0, 0, 0], "0 against 0, ties"),
+        ([10, 10, 10], [20, 20, 20], "0.50, ties"),
+        ([None, 100, 200, 300, 1], [1, 200, 400, 600], "0.50, wins"),
+        ([None, 100, 200], [1, 200, 400], "0.50, undecided"),
+        ([100], [200], "0.50"),
+    ],
+)
+def test_the_summary_pairs_rounds_and_respects_zeros_and_the_resolution(results, paxos, raft, text):
+    sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", paxos, raft)
+    assert verdict.summary(sections).rows == [["Node failure: outage in ms", "node paused", text]]
     assert "Raft mode 0.4 to 0.8 s" in sections[0].notes[0]
 
 
-def test_one_round_has_no_verdict(results):
-    assert list(verdict.summary(add(results, "clients", WRITES, "ops_per_s", [900], [100]))) == ["No verdict"]
+def test_one_round_ends_with_its_ratios_and_names_no_winner(results):
+    console = Console(file=io.StringIO(), width=200)
+    terminal.render(console, results, add(results, "clients", WRITES, "ops_per_s", [900], [100]))
+    text = console.file.getvalue()
+    assert text.split()[-3:] == ["16", "clients", "9.00"]
+    assert "name no winner" in text
+    assert "own connections" not in text
 
 
 @pytest.mark.parametrize(
@@ -90,7 +107,7 @@ def test_the_text_and_the_page_warn_of_a_busy_machine(results, before, during, w
 
 
 def test_a_mode_that_was_not_measured_does_not_lose(results):
-    assert verdict.summary(add(results, "clients", WRITES, "ops_per_s", [100], [])) == {}
+    assert verdict.summary(add(results, "clients", WRITES, "ops_per_s", [100], [])) is None
 
 
 def test_failed_calls_are_reported(results):

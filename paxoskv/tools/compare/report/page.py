@@ -33,10 +33,14 @@ def render(results: Results, sections: Sequence[Section]) -> str:
     """Return the page."""
     parts = [_HEAD]
     opening = {"Warning": content.warnings(results), "Not measured": content.problems(results)}
-    for heading, lines in (opening | verdict.summary(sections)).items():
+    for heading, lines in opening.items():
         if lines:
             parts += [_element("h2", heading), f"<ul>{_elements('li', lines)}</ul>"]
-    method = f"{results.about['began']}. {content.describe_run(results)} {verdict.RULE}"
+    if summary := verdict.summary(sections):
+        rows = [_elements("th", summary.head), *[_element("th", row[0]) + _elements("td", row[1:]) for row in summary.rows]]
+        table = f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
+        parts += [_element("h2", "Summary"), _element("p", summary.rule), f"<figure>{table}</figure>"]
+    method = f"{results.about['began']}. {content.describe_run(results)}"
     parts += [_element("h2", "Method"), _element("p", method)]
     for scenario, tables, notes in sections:
         parts += [_element("h2", scenario.title), _elements("p", [scenario.method, *notes])]

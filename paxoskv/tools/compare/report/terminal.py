@@ -23,11 +23,14 @@ def render(console: Console, results: Results, sections: Sequence[Section]) -> N
             for index, label in enumerate(filled.labels):
                 table.add_row(label, *[str(row.cells[index] or "") for row in filled.rows])
             console.print("", table)
-    console.print(Text(f"\n{verdict.RULE}", "dim"))
-    for heading, lines in verdict.summary(sections).items():
-        bullets = Table.grid(padding=(0, 1))
-        for line in lines:
-            bullets.add_row("-", Text(line))
-        console.print(Text(f"\n{heading}", "bold"), bullets)
+    if summary := verdict.summary(sections):
+        console.print(Text("\nSummary", "bold"), Text(summary.rule, "dim"), sep="\n")
+        # A figure's title gets a row of its own, because three columns would wrap on 80 characters.
+        table = Table(summary.head[0], Column(summary.head[-1], no_wrap=True), box=box.SIMPLE_HEAD, show_edge=False)
+        for subject, label, ratio in summary.rows:
+            if subject:
+                table.add_row(Text(subject, "bold"))
+            table.add_row(Text(f"  {label}"), ratio)
+        console.print("", table)
     for warning in content.warnings(results):
         console.print(Text(f"\n{warning}", "bold"))
