@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import click
 
-from comparison import extrapolation, published, report, saved_run
+from comparison import extrapolation, headline, published, report, saved_run
 from comparison.install import BUILD
 from comparison.scenarios import ALL as SCENARIOS
 from comparison.systems import ALL as SYSTEMS
@@ -96,11 +96,11 @@ def main(
     """Benchmark paxoskv against other systems on this machine, and write a report with plots.
 
     Without --only, --scenario, --repeat and --quick, this is the published run: five rounds of the README's rows, three
-    of selected other samples, and a repeat of the rows whose range is wide.
+    of selected other samples. With the default --out, it updates the tables of README.md and docs/benchmarks.md.
 
     \b
     Examples:
-        python -m comparison                                  # the published run, about 40 minutes
+        python -m comparison                                  # the published run, about half an hour
         python -m comparison --repeat 3                       # every scenario, over an hour
         python -m comparison --quick
         python -m comparison --only leaderless,etcd --scenario failure
@@ -208,7 +208,16 @@ def _say(text: str) -> None:
 
 
 def _write(found: Results, out: Path) -> None:
+    if out.resolve() == RESULTS.resolve() and headline.is_publishable(found):
+        try:
+            headline.write(found, HERE.parent)
+        except ValueError as error:
+            raise click.ClickException(str(error)) from None
+        click.echo(f"updated {headline.README} and {headline.BENCHMARKS}", err=True)
+        return
     folder = out.absolute().parent.parent if out.absolute().parent.name == "results" else out.absolute().parent
+    if folder.resolve() == HERE.resolve():  # Its README.md is not generated.
+        folder = RESULTS.parent
     written = report.write(found, out.absolute(), folder)
     click.echo(f"wrote {written[0]} and {len(written) - 1} plots", err=True)
 

@@ -1,9 +1,9 @@
-"""What the published run measures: the headline rows of the top-level README, and a few other samples."""
+"""What the published run measures: exactly the rows that docs/benchmarks.md and the README show."""
 
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
-from comparison.scenarios import workloads
-from comparison.scenarios.hung_disk import LONG_PAUSE
+from comparison.scenarios import large_values, processes, workloads
+from paxoskv.tools.compare.report import verdict
 from paxoskv.tools.compare.results import Point, Results
 from paxoskv.tools.compare.runner import Part
 from paxoskv.tools.compare.scenarios.failure import RESOLUTION_MS
@@ -13,105 +13,94 @@ SECONDS: Final = 2.0
 ROUNDS: Final = 5
 """Of each headline row."""
 OTHER_ROUNDS: Final = 3
-REPEAT_ROUNDS: Final = 3
-MODES: Final = ("leaderless", "raft")
-MAIN: Final = (*MODES, "etcd")
-ETCD_VARIANTS: Final = ("etcd-keepalive", "etcd-tuned")
+
+PAXOS: Final = "leaderless-compiled"
+SPREAD: Final = "leaderless-spread-compiled"
+INTERPRETED: Final = "leaderless"
+RAFT: Final = "raft-compiled"
+RAFT_SPREAD: Final = "raft-spread-compiled"
+ETCD: Final = "etcd"
+TUNED_ETCD: Final = "etcd-tuned"
+_MODES: Final = (PAXOS, RAFT)
+_MAIN: Final = (*_MODES, ETCD)
 
 
-class Headline(NamedTuple):
-    """A row of the README."""
+class Figure(NamedTuple):
+    """A published figure, and the systems on which it is measured. Ratios are those of the first system."""
 
     title: str
     scenario: str
-    figure: str
     point: Point
-    systems: tuple[str, ...] = MAIN
-    resolution: float = 0.0
-    """A range up to this size is never wide."""
+    systems: tuple[str, ...] = _MAIN
+    key: str = "ops_per_s"
+    rounds: int = OTHER_ROUNDS
 
-    def part(self, rounds: int) -> Part:
-        """Return the samples that this row needs."""
-        return Part(self.scenario, self.systems, rounds, self.point)
+    def cell(self, results: Results, system: str) -> Cell | None:
+        """Return one system's median and range."""
+        return Cell.of(list(self._by_round(results, system).values()))
 
-    def wide_systems(self, results: Results, rounds: range) -> list[str]:
-        """Return the systems whose range in these rounds is wider than half its median."""
-        found = []
-        for system in self.systems:
-            records = results.select(self.scenario, system, **self.point)
-            values = [each["data"].get(self.figure) for each in records if each["repeat"] in rounds]
-            cell = Cell.of([each for each in values if each is not None])
-            if cell and cell.high - cell.low > max(cell.median / 2, self.resolution):
-                found.append(system)
-        return found
+    def compare(self, results: Results, rival: str) -> verdict.Comparison | None:
+        """Compare the first system with `rival`."""
+        better: Literal["higher", "lower"] = "higher" if self.key.endswith("_per_s") else "lower"
+        resolution = RESOLUTION_MS if self.scenario == "failure" and self.key.endswith("_ms") else 0.0
+        ours, theirs = self._by_round(results, self.systems[0]), self._by_round(results, rival)
+        return verdict.compare(ours, theirs, better, resolution)
 
-
-def _pause(title: str, figure: str, resolution: float = 0.0) -> Headline:
-    return Headline(title, "failure", figure, {"fault": "pause"}, (*MAIN, *ETCD_VARIANTS), resolution)
+    def _by_round(self, results: Results, system: str) -> dict[int, float]:
+        return results.by_round(self.scenario, system, self.key, **self.point) if system in self.systems else {}
 
 
-def _workload(title: str, name: str) -> Headline:
-    return Headline(title, "workloads", "ops_per_s", {"workload": name})
+def _throughput(title: str, workload: str) -> Figure:
+    return Figure(title, "processes", {"workload": workload}, (*_MAIN, INTERPRETED), rounds=ROUNDS)
 
 
+def _fault(title: str, scenario: str, point: Point, key: str) -> Figure:
+    return Figure(title, scenario, point, (PAXOS, INTERPRETED, RAFT, ETCD, TUNED_ETCD), key, ROUNDS)
+
+
+THROUGHPUT: Final = (
+    _throughput("Overwrites/s", processes.OVERWRITES),
+    _throughput("Inserts/s", processes.INSERTS),
+    _throughput("Reads/s", processes.READS),
+    _throughput("Two-key transactions/s", processes.TRANSACTIONS),
+)
+_SLOW_LINKS: Final = {"case": large_values.SLOW_LINKS}
+CASES: Final = (
+    Figure("Transactions/s on ten hot keys", "transfer", {"op": "rmw", "accounts": 10}),
+    Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}, _MODES),
+    Figure("Uncached reads/s", "workloads", {"workload": workloads.UNCACHED_READS}, _MODES),
+    Figure("`expire` calls/s on large values", "large-values", {"case": large_values.EXPIRE}, _MODES),
+    Figure("Large puts/s on slow links", "large-values", _SLOW_LINKS),
+    Figure("The same with `spread`", "large-values", _SLOW_LINKS, (SPREAD, RAFT, ETCD)),
+    *(
+        Figure(f"{region}, {kind} key, ms", "wide-area", {"kind": kind, "best": True}, key=f"p50_ms_{node}")
+        for kind in ("own", "shared")
+        for node, region in enumerate(("West US", "Central US", "Asia"), 1)
+    ),
+)
+FAULTS: Final = (
+    _fault("Frozen: outage, ms", "failure", {"fault": "pause"}, "nobody_ms"),
+    _fault("Killed: outage, ms", "failure", {"fault": "kill"}, "nobody_ms"),
+    _fault("Throttled: p99 latency, ms", "throttled", {"rate": 1000}, "p99_ms"),
+)
+FAULT_DETAILS: Final = tuple(
+    _fault(f"{state}: {title}", "failure", {"fault": fault}, key)
+    for title, key in (("slowest call, ms", "slowest_ms"), ("failed calls", "errors_count"))
+    for state, fault in (("Frozen", "pause"), ("Killed", "kill"))
+)
+SCALE_OUT: Final = (
+    Figure("3 nodes", "more-nodes", {"nodes": 3}, (PAXOS, SPREAD, RAFT, RAFT_SPREAD), "estimated_ops_per_s"),
+    Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, (SPREAD,), "estimated_ops_per_s"),
+    Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, (RAFT, RAFT_SPREAD), "separate_ops_per_s"),
+)
+_ALL: Final = (*_MAIN, "zookeeper", "gryadka", "pysyncobj", "redis")
 _WRITES: Final = {"mix": "writes", "connections": "shared"}
-PAUSE: Final = (
-    _pause("Longest time without a successful write, ms", "nobody_ms", RESOLUTION_MS),
-    _pause("Slowest call, ms (the timeout is 5,000)", "slowest_ms", RESOLUTION_MS),
-    _pause("Failed calls", "errors_count"),
+ONE_PROCESS: Final = (
+    Figure("Overwrites/s, 256 tasks", "clients", {**_WRITES, "clients": 256}, _ALL),
+    Figure("Median ms, one task", "clients", {**_WRITES, "clients": 1}, _ALL, "p50_ms"),
 )
-OVERVIEW: Final = (
-    Headline("Overwrites/s, 256 tasks sharing a client", "clients", "ops_per_s", {**_WRITES, "clients": 256}),
-    Headline("Overwrites/s, 256 tasks with a client each", "clients", "ops_per_s", {"connections": "own"}),
-    _workload("Overwrites/s, blocking client with 16 threads", workloads.THREADS),
-    _workload("Overwrites/s, cache cut to a seventh of the store", workloads.BEYOND_CACHE),
-    _workload("Inserts of new keys/s", workloads.INSERTS),
-    Headline("Linearizable reads/s", "clients", "ops_per_s", {"mix": "reads"}),
-    Headline("Two-key transactions/s, rare conflicts", "transfer", "ops_per_s", {"op": "rmw", "accounts": 10_000}),
-    Headline("Two-key transactions/s on ten hot keys", "transfer", "ops_per_s", {"op": "rmw", "accounts": 10}),
-    Headline("Median write latency of one task, ms", "clients", "p50_ms", {**_WRITES, "clients": 1}),
-)
-HEADLINES: Final = (*PAUSE, *OVERVIEW)
-_OTHERS: Final = ("zookeeper", "gryadka", "pysyncobj", "redis")
-PARTS: Final = (
-    *(each.part(ROUNDS) for each in HEADLINES),
-    Part("clients", MAIN, OTHER_ROUNDS, {"clients": 16}),
-    Part("clients", _OTHERS, OTHER_ROUNDS, {"connections": "shared", "clients": 1}),
-    Part("clients", _OTHERS, OTHER_ROUNDS, {"connections": "shared", "clients": 256}),
-    Part("throughput", MAIN, OTHER_ROUNDS, {"mix": "writes", "clients": 256}),
-    Part("failure", (*MAIN, "etcd-tuned"), OTHER_ROUNDS, {"fault": "kill"}),
-    Part("failure", ("etcd-keepalive",), OTHER_ROUNDS, {"fault": LONG_PAUSE}),
-    Part("wide-area", MAIN, OTHER_ROUNDS, {"best": True}),
-    Part("more-nodes", MODES, OTHER_ROUNDS, {"nodes": 3}),
-    Part("more-nodes", MODES, OTHER_ROUNDS, {"nodes": 9}),
-)
+
+FIGURES: Final = (*THROUGHPUT, *CASES, *FAULTS, *FAULT_DETAILS, *SCALE_OUT, *ONE_PROCESS)
+PARTS: Final = tuple(Part(each.scenario, each.systems, each.rounds, each.point) for each in FIGURES)
 SCENARIOS: Final = tuple(dict.fromkeys(each.scenario for each in PARTS))
-SYSTEMS: Final = (*MAIN, *ETCD_VARIANTS, *_OTHERS)
-_FIRST: Final = range(ROUNDS)
-_REPEAT: Final = range(ROUNDS, ROUNDS + REPEAT_ROUNDS)
-
-
-def repeats(results: Results) -> list[Part]:
-    """Return further rounds for the wide rows. Only the first rounds decide, so no row is repeated twice."""
-    return [each.part(_REPEAT.stop) for each in HEADLINES if each.wide_systems(results, _FIRST)]
-
-
-def describe_repeats(results: Results) -> str:
-    """State the rule for wide rows, how often it applied, and what stayed wide."""
-    wide = [each for each in HEADLINES if each.wide_systems(results, _FIRST)]
-    text = (
-        f"The {len(HEADLINES)} rows of the project's README have {ROUNDS} rounds, and other figures {OTHER_ROUNDS}. If "
-        f"a system's range in such a row is wider than half its median (and than {RESOLUTION_MS:g} ms, after a fault), "
-        f"the row is repeated once on all its systems, for {REPEAT_ROUNDS} rounds. All rounds are pooled, and none is "
-        f"dropped. Other figures are not repeated, even if they are wide. Rows that needed a repeat: {len(wide)}."
-    )
-    lines = []
-    for row in wide:
-        again = [results.title(system) for system in row.wide_systems(results, _REPEAT)]
-        rounds = min(len(results.values(row.scenario, each, row.figure, **row.point)) for each in row.systems)
-        if again:
-            outcome = f"wide again in the repeat, for {'; '.join(again)}"
-        else:
-            outcome = "not wide within the repeat" if rounds >= _REPEAT.stop else "the repeat is incomplete"
-        lines.append(f"- {row.title}: {outcome}.")
-    return "\n\n".join(filter(None, [text, "\n".join(lines)]))
+SYSTEMS: Final = tuple(dict.fromkeys(system for each in PARTS for system in each.systems))

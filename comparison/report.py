@@ -1,4 +1,4 @@
-"""Generates README.md and its plots from the raw results."""
+"""Generates the full report of any run: a README.md and its plots."""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -10,22 +10,20 @@ from paxoskv.tools.compare.report import content, svg, verdict
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.tables import format_number
 
-_COMMANDS: Final = """\
-    make compare                                                # the published run, about 40 minutes
-    .venv/bin/python -m comparison --resume --minutes 30        # continue a run
-    .venv/bin/python -m comparison --scenario ycsb,hot-key --out more/results.json
-    .venv/bin/python -m comparison --render                     # regenerate this page
-
-`--help` lists all scenarios and systems. As root on Debian, the harness installs the other systems; elsewhere it skips
-missing ones. ZooKeeper's JVM gets 45 s of load before throughput is measured, and its client picks one server at
-random. An empty cell was not measured."""
-_RIVALS: Final = {"Raft mode": ("raft",), "etcd": ("etcd", *published.ETCD_VARIANTS)}
+_ETCD_VARIANTS: Final = ("etcd-keepalive", published.TUNED_ETCD)
+# Each variant of Paxos mode is compared with Raft mode in the same build.
+_RAFT_OF: Final = {
+    published.PAXOS: published.RAFT,
+    published.SPREAD: published.RAFT,
+    published.INTERPRETED: "raft",
+    "leaderless-spread": "raft",
+}
 _LIMITS: Final = """\
 ## What was not measured
 
 - Dedicated machines. With few cores, these figures mostly reflect CPU time per operation. etcd and ZooKeeper can use
   many cores per node, and a paxoskv node about one.
-- Real networks, slow disks, and runs that last days. The relays add delay, but no loss or bandwidth limit.
+- Real networks, packet loss, slow disks, and runs that last days.
 - Other versions, and tuning beyond `configuration` in the raw results. Across regions, etcd gets a
   heartbeat of one round trip and an election timeout of ten.
 - Range reads from one snapshot and key history, which etcd pays for and paxoskv lacks."""
@@ -49,10 +47,8 @@ def render(results: Results, source: Path) -> dict[str, str]:
     ]
     if results.has_old_methods:
         parts.append("> Measured by release 0.1.0, with load generators only. Its client timeout inflates outages.")
-    parts += [*_verdict(results, sections), "## Method", content.describe_run(results), _provenance(results, source)]
-    if results.about["options"].get("published"):
-        parts.append(published.describe_repeats(results))
-    parts += [_COMMANDS, _systems(results)]
+    parts += [*_verdict(sections), "## Method", content.describe_run(results), provenance(results, source)]
+    parts.append(_systems(results))
     plots = {}
     for scenario, tables, notes in sections:
         parts += [
@@ -69,25 +65,18 @@ def render(results: Results, source: Path) -> dict[str, str]:
             rows = [[row.title, *[str(cell or "") for cell in row.cells]] for row in filled.rows]
             parts.append(table([filled.table.title, *filled.labels], rows))
     if results.predictions and not results.has_old_methods:
-        parts += ["## Larger clusters", extrapolation.METHOD, _extrapolated(results)]
+        parts += ["## Larger clusters", extrapolation.METHOD, extrapolated(results)]
     return {"README.md": "\n\n".join([*parts, _LIMITS]) + "\n", **plots}
 
 
-def _verdict(results: Results, sections: Sequence[content.Section]) -> list[str]:
-    parts = []
-    for title, rivals in _RIVALS.items():
-        standing = verdict.standing(sections, rivals)
-        if standing:
-            parts.append(f"### Against {title}")
-        if set(standing) == {None}:
-            parts.append(verdict.ONE_ROUND)
-            continue
-        for outcome, lines in standing.items():
-            heading = f"**Paxos mode {outcome}**" if outcome else "**Too few rounds**"
-            parts += [heading, "\n".join(f"- {line}" for line in lines)]
-    has_variants = any(name in results.about["systems"] for name in published.ETCD_VARIANTS)
-    rule = verdict.RULE + (" After a node failure, etcd counts with its best variant." if has_variants else "")
-    return ["## Verdict", rule, *parts] if parts else []
+def _verdict(sections: Sequence[content.Section]) -> list[str]:
+    summaries = [
+        summary
+        for paxos, raft in _RAFT_OF.items()
+        if (summary := verdict.summary(sections, paxos, (raft, published.ETCD, *_ETCD_VARIANTS)))
+    ]
+    rules = dict.fromkeys(each.rule for each in summaries)
+    return ["## Summary", *rules, *[table(each.head, each.rows, "---") for each in summaries]] if summaries else []
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str = "---:") -> str:
@@ -95,13 +84,12 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str = "
     return "\n".join(f"| {' | '.join(row)} |" for row in [head, ["---", *[alignment] * (len(head) - 1)], *rows])
 
 
-def _provenance(results: Results, source: Path) -> str:
+def provenance(results: Results, source: Path) -> str:
+    """Name the commit and the time of the run, and of each continuation."""
     about = results.about
     period = f"from {about['began']} to {about.get('ended', '?')}"
     tree = {True: " with a clean working tree", False: " with uncommitted changes", None: ""}[about.get("clean")]
     lines = [f"Commit `{about['commit'] or 'unknown'}`{tree}, {period}: [raw results]({source})."]
-    if (load := about["machine"].get("load_before")) is not None:
-        lines.append(f"The load average of the minute before the run was {load:g}.")
     for run in about.get("resumed", ()):
         action = f"Repeated {', '.join(run['again'])}" if run.get("again") else "Resumed"
         machine = about["machine"] | run.get("machine", {})
@@ -121,12 +109,13 @@ def _systems(results: Results) -> str:
             each["client"],
         ]
         for name, each in results.about["systems"].items()
-        if name not in published.ETCD_VARIANTS or "etcd" not in results.about["systems"]
+        if name not in _ETCD_VARIANTS or "etcd" not in results.about["systems"]
     ]
-    return table(["System", "Versions", "An acknowledged write is", "Reads", "Public client"], rows, "---")
+    return table(["System", "Versions", "An acknowledged write is", "Reads", "Client"], rows, "---")
 
 
-def _extrapolated(results: Results) -> str:
+def extrapolated(results: Results) -> str:
+    """Tabulate the predictions."""
     rows = {results.title(name): each["machines"] for name, each in results.predictions.items()}
     head = ["Nodes", *next(iter(rows.values()))]
     return table(head, [[title, *map(format_number, row.values())] for title, row in rows.items()])

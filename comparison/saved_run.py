@@ -1,21 +1,18 @@
 """A run that is saved after every trial and can be resumed."""
 
 import contextlib
-import dataclasses
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from comparison import published
+from comparison import headline
 from comparison.install import REPOSITORY
 from paxoskv.tools.compare import processes, runner
 from paxoskv.tools.compare.results import Results
 from paxoskv.tools.compare.runner import Plan
-from paxoskv.tools.compare.tables import count_of
 
 # A run writes these itself, so they say nothing about the code that it measures.
-_OUTPUTS: Final = ("comparison/README.md", "comparison/plots", "comparison/results")
+_OUTPUTS: Final = (headline.README, headline.BENCHMARKS, "comparison/results")
 
 
 def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = False, again: bool = False) -> Results:
@@ -27,8 +24,7 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
     if resume and path.exists():
         results = Results.load(path)
         _continue(results, about, again)
-        whole = dataclasses.replace(plan, parts=[*plan.parts, *published.repeats(results)]) if plan.parts else plan
-        for name in {step.scenario.name for step in runner.schedule(whole, results)}:
+        for name in {step.scenario.name for step in runner.schedule(plan, results)}:
             _check_machine(results, name, about["machine"])
     replaces = path.exists() and not resume
 
@@ -36,20 +32,8 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
         if results.records or not replaces:
             results.save(path)
 
-    began = time.monotonic()
     runner.run(plan, results, show, save)
-    if plan.parts and (repeats := published.repeats(results)) and not _lacks_first_rounds(plan, results):
-        show(f"repeating {count_of(len(repeats), 'headline row')} with a wide range")
-        minutes = None if plan.minutes is None else plan.minutes - (time.monotonic() - began) / 60
-        systems = [each for each in plan.systems if any(each.name in part.systems for part in repeats)]
-        plan = dataclasses.replace(plan, systems=systems, parts=[*plan.parts, *repeats], minutes=minutes)
-        runner.run(plan, results, show, save)
     return results
-
-
-def _lacks_first_rounds(plan: Plan, results: Results) -> bool:
-    """Whether a trial was skipped or failed. Repeating would run it again, and hide its failure."""
-    return bool(results.failures) or any(str(step) in results.skipped for step in runner.schedule(plan, results))
 
 
 def _continue(results: Results, about: dict[str, Any], again: bool) -> None:

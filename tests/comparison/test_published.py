@@ -1,25 +1,28 @@
 """The published run, with its real scenarios on systems that return prepared figures."""
 
+import shutil
 import subprocess
 from collections import Counter
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from harness.manual import REPOSITORY
 
 from comparison import __main__ as command
-from comparison import headline, published, report, saved_run
+from comparison import headline, published, saved_run
+from comparison.scenarios.hung_disk import LONG_PAUSE
 from comparison.systems import ALL
 from paxoskv.tools.compare import interference, machine
 from paxoskv.tools.compare.load import LoadFailed
 from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.runner import Part
 from paxoskv.tools.compare.scenario import Trial
 from paxoskv.tools.compare.scenarios import wide_area
 from paxoskv.tools.compare.scenarios.failure import Failure
 
-RATES = {"leaderless": 200, "raft": 200, "etcd": 100}
-OUTAGES = {"leaderless": 0, "raft": 500, "etcd": 1500, "etcd-keepalive": 1400, "etcd-tuned": 10}
-HOT = "Two-key transactions/s on ten hot keys"
+RATES = {published.PAXOS: 200, published.INTERPRETED: 150, published.RAFT: 200, "etcd": 100}
+OUTAGES = {published.PAXOS: 0, published.INTERPRETED: 20, published.RAFT: 500, "etcd": 1500, "etcd-tuned": 10}
+PAGES = (headline.README, headline.BENCHMARKS)
 
 
 def prepared(kind, hot_rates):
@@ -40,7 +43,7 @@ def prepared(kind, hot_rates):
             pass
 
         def drive(self, load, numbers=()):
-            is_hot = load.transaction and load.keys == 10 and self.name == "leaderless"
+            is_hot = load.transaction and load.keys == 10 and self.name == published.PAXOS
             rate = next(hot_rates) if is_hot else RATES.get(self.name, 1)
             if rate is None:
                 raise LoadFailed("a node crashed")
@@ -55,11 +58,15 @@ def record_fault(self, trial, fault, inject, after_s=0.0):
     trial.record({"fault": fault}, data | {"fault_s": 1.0, "timeline": {"errors": [0] * 1200 + [1] if after_s else []}})
 
 
+def record_regions(trial, kind, leader):
+    trial.record({"kind": kind, "best": True}, {f"p50_ms_{node}": 50 for node in (1, 2, 3)})
+
+
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     monkeypatch.setattr(Failure, "measure", record_fault)
     monkeypatch.setattr(Trial, "start_linked", lambda *_: None)
-    monkeypatch.setattr(wide_area, "_measure", lambda trial, kind, _: trial.record({"kind": kind, "best": True}, {}))
+    monkeypatch.setattr(wide_area, "_measure", record_regions)
     monkeypatch.setattr(interference, "other_cpu_s", lambda: None)
     monkeypatch.setattr(interference, "share_before_run", lambda: 0.5)
     monkeypatch.setattr(machine, "usable_cores", lambda: 2)
@@ -82,54 +89,55 @@ def save_at_the_end(save):
     )
 
 
-def page(results):
-    return report.render(results, Path("out.json"))["README.md"]
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    """A copy of the pages, for which `run` writes the default results."""
+    root = tmp_path / "checkout"
+    (root / "docs").mkdir(parents=True)
+    for page in PAGES:
+        shutil.copy(REPOSITORY / page, root / page)
+    monkeypatch.setattr(command, "HERE", root / "comparison")
+    monkeypatch.setattr(command, "RESULTS", tmp_path / "out.json")
+    return root
 
 
-def rounds(results, row):
-    return {len(results.values(row.scenario, system, row.figure, **row.point)) for system in row.systems}
-
-
-def test_headline_rows_have_five_rounds_and_the_report_opens_with_its_verdict(run):
-    code, results = run([50] * 5)
+def test_the_published_run_measures_every_figure_and_updates_both_pages(run, checkout):
+    code, results = run([50] * 3)
     assert code == 0
-    assert all(rounds(results, row) == {5} for row in published.HEADLINES)
-    samples = Counter((each["scenario"], each["system"], str(each["point"])) for each in results.records)
-    assert set(samples.values()) == {3, 5}
-    opening, method = page(results).split("## Method")
-    assert "> The machine was busy" in opening
-    assert "Rows that needed a repeat: 0." in method
-    assert "'etcd, keepalive' failed after 11 s" in method
-    wins, ties, losses = opening.split("### Against etcd")[1].split("**Paxos mode ")[1:]
-    assert "Transfers, transactions per second on 10,000 accounts" in wins
-    assert "Node failure, outage in ms: node killed; node paused" in ties, "against the best variant"
-    assert "Transfers, transactions per second on 10 accounts" in losses
-    assert "| etcd 3.5 | etcd, keepalive and short timeouts |" in headline.pause_table(results)
+    for figure in published.FIGURES:
+        assert {figure.cell(results, system).rounds for system in figure.systems} == {figure.rounds}
+    readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
+    assert "| Killed: outage, ms | 0 | 20 | 500 | 1,500 | 10 |\n" in readme
+    assert all("| Reads/s | 200 | 150 | 1.00, ties | 2.00, wins |" in text for text in pages)
+    assert "ten hot keys | 50 |  | 0.25, loses | 0.50, loses |" in benchmarks
+    assert "| 10 | 0 against 500, wins |" in benchmarks
+    assert "> The machine was busy" in benchmarks
+    run([], "--render")
+    assert [(checkout / page).read_text() for page in PAGES] == pages
 
 
-@pytest.mark.parametrize(
-    ("repeat", "median", "words"),
-    [([90, 90, 90], 70, "not wide within the repeat"), ([5, 10, 50], 50, "wide again in the repeat, for Paxos mode")],
-)
-def test_a_wide_row_is_repeated_once_and_all_its_rounds_are_pooled(run, repeat, median, words):
-    code, results = run([10, 50, 50, 50, 90, *repeat])
-    assert code == 0
-    assert {row.title: rounds(results, row) for row in published.HEADLINES if rounds(results, row) != {5}} == {HOT: {8}}
-    assert f"| {HOT} | {median} |" in headline.overview_table(results)
-    assert f"Rows that needed a repeat: 1.\n\n- {HOT}: {words}." in page(results)
-    assert run([], "--resume")[1].records == results.records
+def test_a_failed_trial_is_published_and_leaves_its_row_undecided(run, checkout):
+    assert run([50, None, 50], "--minutes", "0")[0] == command.NOTHING
+    assert run([50, None, 50], "--resume", "--scenario", "transfer")[0] == command.PARTIAL
+    text = (checkout / headline.BENCHMARKS).read_text()
+    assert "round 2 failed: a node crashed" in text
+    assert "| 0.25, undecided |" in text
 
 
-def test_a_repeat_does_not_hide_a_failed_trial(run):
-    code, results = run([10, None, 50, 50, 90, 50, 50, 50, 50])
-    assert code != 0
-    assert len(results.failures) == 1
-
-
-def test_a_resumed_run_keeps_the_published_plan(run):
+def test_a_resumed_run_keeps_the_published_plan(run, tmp_path):
     assert run([], "--minutes", "0")[0] == command.NOTHING
-    code, results = run([10, 50, 50, 50, 90, 1, 1, 1], "--resume")
-    assert (code, max(each["repeat"] for each in results.records)) == (0, 7)
+    code, results = run([50] * 3, "--resume")
+    samples = Counter((each["scenario"], each["system"], str(each["point"])) for each in results.records)
+    assert (code, set(samples.values())) == (0, {3, 5})
+    assert "| 0.25, loses | 0.50, loses |" in (tmp_path / "README.md").read_text(), "another --out has its own report"
+
+
+def test_a_long_pause_shows_when_keepalive_ends_the_errors(run, monkeypatch):
+    monkeypatch.setitem(OUTAGES, "etcd-keepalive", 1400)
+    monkeypatch.setattr(published, "PARTS", [Part("failure", ["etcd-keepalive"], 1, {"fault": LONG_PAUSE})])
+    monkeypatch.setattr(command, "_PUBLISHED", command._PUBLISHED._replace(systems=["etcd-keepalive"]))
+    notes = command.SCENARIOS["failure"].notes(run([])[1])
+    assert "'etcd, keepalive' failed after 11 s" in " ".join(notes)
 
 
 def test_only_changes_to_the_code_make_the_tree_dirty(tmp_path, monkeypatch):
@@ -137,7 +145,7 @@ def test_only_changes_to_the_code_make_the_tree_dirty(tmp_path, monkeypatch):
     for arguments in ("init", "-c user.name=a -c user.email=a@example.com commit --allow-empty -m first"):
         subprocess.run(["git", *arguments.split()], cwd=tmp_path, check=True, capture_output=True)
     (tmp_path / "comparison").mkdir()
-    (tmp_path / "comparison" / "README.md").write_text("a report")
+    (tmp_path / "README.md").write_text("a report")
     assert saved_run._checkout()["clean"]
     (tmp_path / "comparison" / "new.py").write_text("")
     found = saved_run._checkout()

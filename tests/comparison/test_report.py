@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from harness.manual import REPOSITORY, assert_generated
+from harness.manual import assert_generated
 
-from comparison import headline, published, report
+from comparison import headline, published
 from comparison.__main__ import RESULTS, main
 from paxoskv.tools.compare.results import Results
 
@@ -19,18 +19,15 @@ def test_the_published_run_is_one_complete_run_of_a_clean_commit():
         assert (run["commit"], run["clean"], run.get("again")) == (results.about["commit"], True, None)
     assert {record["scenario"] for record in results.records} == set(published.SCENARIOS)
     assert set(results.about["systems"]) == set(published.SYSTEMS)
-    for row in published.HEADLINES:
-        for system in row.systems:
-            assert len(results.values(row.scenario, system, row.figure, **row.point)) >= published.ROUNDS
+    for figure in published.FIGURES:
+        assert {figure.cell(results, system).rounds for system in figure.systems} == {figure.rounds}
 
 
 def test_the_published_files_match_the_raw_results():
     results = Results.load(RESULTS)
-    assert_generated("README.md", "pause", headline.pause_table(results))
-    assert_generated("README.md", "overview", headline.overview_table(results))
-    for name, text in report.render(results, Path("results/results.json")).items():
-        assert (REPOSITORY / "comparison" / name).read_text() == text
-        assert len(text.encode()) < 200_000
+    for page, blocks in headline.blocks(results).items():
+        for name, text in blocks.items():
+            assert_generated(page, name, text)
 
 
 @pytest.mark.parametrize(
@@ -38,9 +35,9 @@ def test_the_published_files_match_the_raw_results():
     [
         (Path(__file__).with_name("recorded.json"), "--render", "| paxoskv (leaderless) |"),
         (RESULTS, "--predict", "Extrapolated, not measured"),
-        (RESULTS, "--render", "load average"),
+        (RESULTS, "--render", "| Over etcd |"),
     ],
-    ids=["released results", "extrapolation", "earlier load"],
+    ids=["released results", "extrapolation", "ratios"],
 )
 def test_saved_results_are_rendered(tmp_path, source, option, text):
     result = CliRunner().invoke(main, [option, "--out", str(shutil.copy(source, tmp_path))], catch_exceptions=False)

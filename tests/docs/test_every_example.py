@@ -39,10 +39,9 @@ RUN_IN_FULL = [
 # The page, an excerpt of one block, and the reason. tests/deploy/test_guides.py has the commands that need root.
 EXEMPT = [
     ("README.md", "make demo", "installs from the network, and runs these tests"),
-    ("README.md", "make install", "installs from the network; the deployment guide's test runs the other command"),
+    ("README.md", "pip install", "installs from the network; the deployment guide's test runs the other command"),
     ("docs/guides/compare.md", "paxoskv compare --quick", "a benchmark that takes minutes"),
     ("docs/guides/compare.md", "--read-ratio", "a benchmark that takes minutes"),
-    ("docs/guides/compare.md", "python -m comparison", "a benchmark that takes minutes, and installs etcd as root"),
     ("docs/guides/from-etcd.md", "> etcd.json", "needs etcd; the test imports a file that this command wrote"),
     ("docs/tutorial.md", "pip install", "installs from the network"),
     ("docs/how-it-works.md", "--+--", "a diagram"),

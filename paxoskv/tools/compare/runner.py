@@ -67,7 +67,10 @@ class Plan:
     def why_excluded(self, scenario: Scenario, system: type[System]) -> str | None:
         """Return why the scenario does not run on the system, or None if it does."""
         is_default = system.scenarios is None or scenario.name in system.scenarios
-        return scenario.why_unfit(system) or (None if is_default or self.exhaustive else "skipped by default")
+        is_planned = any(each.scenario == scenario.name and system.name in each.systems for each in self.parts)
+        return scenario.why_unfit(system) or (
+            None if is_default or is_planned or self.exhaustive else "skipped by default"
+        )
 
 
 class ScheduledTrial(NamedTuple):
@@ -118,7 +121,7 @@ def new_results(plan: Plan, show: Callable[[str], None] = lambda _: None) -> Res
 
 def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callable[[], None] = lambda: None) -> None:
     """Add the plan's missing trials to `results`, calling `save` after each. They stay valid after an interrupt."""
-    wanted = [each for each in plan.systems if plan.exhaustive or each.scenarios != frozenset()]
+    wanted = [each for each in plan.systems if plan.exhaustive or plan.parts or each.scenarios != frozenset()]
     plan = dataclasses.replace(plan, systems=[each for each in wanted if _install(plan, results, each, show)])
     steps = schedule(plan, results)
     minutes = sum(_expected_s(plan, results, step) for step in steps) / 60

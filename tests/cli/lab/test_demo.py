@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from check import reading_reports
 from cli.calling import PROGRAM, program
-from harness.manual import example
 from harness.processes import started
 
 import paxoskv
@@ -51,14 +50,26 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     assert b"holds a cluster already" in again.stderr
 
 
-def test_the_demo_ends_as_the_readme_shows(tmp_path):
+SUMMARY = """\
+errors        N in N calls
+slowest call  N ms (median N ms)
+  no fault    N ms
+  pause       N ms
+  kill        N ms
+  restart     N ms
+lost writes   N of N acknowledged; N applied twice
+history       linearizable
+"""
+
+
+def test_the_demo_ends_with_its_summary(tmp_path):
     def without_figures(text):
         # A stalled machine can cause errors, which the first line then lists.
         return re.sub(r"\d[\d,.]*", "N", re.sub(r" calls \(.*", " calls", text))
 
     done = program("demo", "--seconds", "1", "--clients", "3", "--out", str(tmp_path))
     assert done.returncode == 0, done.stderr.decode()
-    assert without_figures(example("README.md", "slowest call")) in without_figures(done.stdout.decode())
+    assert SUMMARY in without_figures(done.stdout.decode())
 
 
 def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,28 +29,30 @@ def sections(results: Results, scenarios: Iterable[Scenario]) -> list[Section]:
 
 
 def _notes(results: Results, scenario: Scenario) -> list[str]:
-    notes = scenario.notes(results)
-    errors: Counter[str] = Counter()
-    for record in results.select(scenario.name):
-        counts = [each for name, each in record["data"].items() if name.startswith("errors") and isinstance(each, dict)]
-        if "fault" not in record["point"]:
-            errors[results.title(record["system"])] += sum(sum(each.values()) for each in counts)
-    if +errors:
-        notes.append(
-            "Failed calls in all rounds: " + ", ".join(f"{name} {count:,}" for name, count in (+errors).items()) + "."
-        )
+    notes = [*scenario.notes(results), *failed_calls(results, scenario.name)]
     if results.about["options"]["repeats"] > 1 and not any(each["repeat"] for each in results.select(scenario.name)):
         notes.append("This scenario ran for one round only.")
     return notes
 
 
-def describe_run(results: Results) -> str:
+def failed_calls(results: Results, scenario: str) -> list[str]:
+    """Return a note on the failed calls that no table shows, if there were any."""
+    errors: Counter[str] = Counter()
+    for record in results.select(scenario):
+        counts = [each for name, each in record["data"].items() if name.startswith("errors") and isinstance(each, dict)]
+        if "fault" not in record["point"]:
+            errors[results.title(record["system"])] += sum(sum(each.values()) for each in counts)
+    listed = ", ".join(f"{name} {count:,}" for name, count in (+errors).items())
+    return [f"Failed calls in all rounds: {listed}."] if listed else []
+
+
+def describe_run(results: Results, *, names_build: bool = True) -> str:
     """Describe the machine, workload and statistics."""
     machine, options = results.about["machine"], results.about["options"]
     text = (
         f"Nodes and clients share {count_of(machine['processors'], 'core')} ({machine['model']}), one disk "
         f"(fdatasync: {machine['fdatasync_ms']:g} ms) and loopback, on Python {machine['python']}. "
-        f"{_describe_builds(results)}"
+        f"{_describe_builds(results) if names_build else ''}"
         f"Unless noted, a cluster has three nodes, and the workload is {results.workload.describe()}. "
         f"Samples last {options['seconds']:g} s. {_describe_other_load(results)}"
     )

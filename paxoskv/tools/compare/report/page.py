@@ -37,7 +37,10 @@ def render(results: Results, sections: Sequence[Section]) -> str:
         if lines:
             parts += [_element("h2", heading), f"<ul>{_elements('li', lines)}</ul>"]
     if summary := verdict.summary(sections):
-        rows = [_elements("th", summary.head), *[_element("th", row[0]) + _elements("td", row[1:]) for row in summary.rows]]
+        rows = [
+            _elements("th", summary.head),
+            *[_element("th", row[0]) + _elements("td", row[1:]) for row in summary.rows],
+        ]
         table = f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
         parts += [_element("h2", "Summary"), _element("p", summary.rule), f"<figure>{table}</figure>"]
     method = f"{results.about['began']}. {content.describe_run(results)}"
