@@ -11,6 +11,8 @@ from harness.manual import REPOSITORY
 from comparison import __main__ as command
 from comparison import headline, published, saved_run
 from comparison.scenarios.hung_disk import LONG_PAUSE
+from comparison.scenarios.large_values import LargeValues
+from comparison.scenarios.throttled import Throttled
 from comparison.systems import ALL
 from paxoskv.tools.compare import interference, machine
 from paxoskv.tools.compare.load import LoadFailed
@@ -58,6 +60,13 @@ def record_fault(self, trial, fault, inject, after_s=0.0):
     trial.record({"fault": fault}, data | {"fault_s": 1.0, "timeline": {"errors": [0] * 1200 + [1] if after_s else []}})
 
 
+def record_wanted(self, trial):
+    """Record the wanted samples among those that the scenario declares."""
+    for column in self.tables(None)[-1].columns:
+        if trial.wants(column.point):
+            trial.record(column.point, {column.figure: RATES.get(trial.system.name, 1)})
+
+
 def record_regions(trial, kind, leader):
     trial.record({"kind": kind, "best": True}, {f"p50_ms_{node}": 50 for node in (1, 2, 3)})
 
@@ -65,6 +74,8 @@ def record_regions(trial, kind, leader):
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     monkeypatch.setattr(Failure, "measure", record_fault)
+    monkeypatch.setattr(Throttled, "run", record_wanted)
+    monkeypatch.setattr(LargeValues, "run", record_wanted)
     monkeypatch.setattr(Trial, "start_linked", lambda *_: None)
     monkeypatch.setattr(wide_area, "_measure", record_regions)
     monkeypatch.setattr(interference, "other_cpu_s", lambda: None)

@@ -17,8 +17,7 @@ class PublicClient(Scenario):
     title = "One client process"
     method = (
         "One process calls the system's client library with default settings. Each client is a task with one call in "
-        "flight. Tasks share one client object and its connections, except under 'own connections', where each has "
-        "its own."
+        "flight. Tasks share one client object and its connections."
     )
     samples, other_s = (5, 3), (5.0, 2.0)
 
@@ -52,6 +51,11 @@ class PublicClient(Scenario):
             Table("p99 latency in ms", _by_clients(results, self.name, "p99_ms", shared), "lines", "lower"),
             Table("Operations per second", others, "bars", "higher"),
         ]
+
+    def notes(self, results: Results) -> list[str]:
+        if any(results.select(self.name, connections="own")):
+            return ["Under 'own connections', each task has its own client object."]
+        return []
 
 
 class ServerCapacity(Scenario):
