@@ -55,7 +55,7 @@ def _throughput(title: str, workload: str) -> Figure:
 
 
 def _fault(title: str, scenario: str, point: Point, key: str) -> Figure:
-    return Figure(title, scenario, point, (PAXOS, INTERPRETED, RAFT, ETCD, TUNED_ETCD), key, ROUNDS)
+    return Figure(title, scenario, point, (*_MAIN, TUNED_ETCD), key, ROUNDS)
 
 
 THROUGHPUT: Final = (

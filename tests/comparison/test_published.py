@@ -23,7 +23,7 @@ from paxoskv.tools.compare.scenarios import wide_area
 from paxoskv.tools.compare.scenarios.failure import Failure
 
 RATES = {published.PAXOS: 200, published.INTERPRETED: 150, published.RAFT: 200, "etcd": 100}
-OUTAGES = {published.PAXOS: 0, published.INTERPRETED: 20, published.RAFT: 500, "etcd": 1500, "etcd-tuned": 10}
+OUTAGES = {published.PAXOS: 0, published.RAFT: 500, "etcd": 1500, "etcd-tuned": 10}
 PAGES = (headline.README, headline.BENCHMARKS)
 
 
@@ -35,7 +35,7 @@ def prepared(kind, hot_rates):
         def start(self, layout):
             self.layout = layout
 
-        def rows(self):
+        def key_shards(self):
             return []
 
         def require_leader(self):
@@ -118,7 +118,7 @@ def test_the_published_run_measures_every_figure_and_updates_both_pages(run, che
     for figure in published.FIGURES:
         assert {figure.cell(results, system).rounds for system in figure.systems} == {figure.rounds}
     readme, benchmarks = pages = [(checkout / page).read_text() for page in PAGES]
-    assert "| Killed: outage, ms | 0 | 20 | 500 | 1,500 | 10 |\n" in readme
+    assert "| Killed: outage, ms | 0 | 500 | 1,500 | 10 |\n" in readme
     assert all("| Reads/s | 200 | 150 | 1.00, ties | 2.00, wins |" in text for text in pages)
     assert "ten hot keys | 50 |  | 0.25, loses | 0.50, loses |" in benchmarks
     assert "| 10 | 0 against 500, wins |" in benchmarks

@@ -83,6 +83,7 @@ def test_the_summary_pairs_rounds_and_respects_zeros_and_the_resolution(results,
 
 
 def test_one_round_ends_with_its_ratios_and_names_no_winner(results):
+    results.about["machine"]["other_cpu_share"] = 0.0
     console = Console(file=io.StringIO(), width=200)
     terminal.render(console, results, add(results, "clients", WRITES, "ops_per_s", [900], [100]))
     text = console.file.getvalue()

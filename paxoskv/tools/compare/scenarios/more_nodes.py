@@ -28,7 +28,7 @@ _SHARD_NODES: Final = 3
 # A node that uses less of its core than this is waiting for something else.
 _BUSY_SHARE_MIN: Final = 0.8
 _ASSUMPTIONS: Final = (
-    "each node has one core, and no more, although etcd could use several",
+    "each node has one core, and no more",
     "that core is the limit, and not the disk, the network or the clients",
     "the shards are equally fast and equally loaded, and no operation crosses shards",
     "a shard costs the same while the others are busy",
