@@ -112,7 +112,7 @@ class KeyOperations(ABC):
         return (await self._call(operands, timeout))[2]
 
     async def ttl(self, key: Data, *, timeout: Seconds | None = None) -> float | None:
-        """Read the time until a key expires, by the clock of the node that answers.
+        """Read the time until a key expires, in cluster time.
 
         Args:
             key: The key to read.
@@ -153,7 +153,7 @@ class KeyOperations(ABC):
         keep_ttl: bool = False,
         timeout: Seconds | None = None,
     ) -> int:
-        """Compare and swap: set a key's value if it currently equals `expected`.
+        """Compare-and-set: set a key's value if it currently equals `expected`.
 
         This does not notice a value that was changed and then changed back. `put()` with `if_version` does.
 

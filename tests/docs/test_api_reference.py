@@ -7,7 +7,7 @@ import sys
 
 import griffe
 import pytest
-from harness.api_reference import Reference, anchor
+from harness.api_reference import Reference, anchor, qualify
 from harness.examples import with_long_timeouts
 from harness.manual import assert_generated, example, read_page
 
@@ -21,7 +21,7 @@ DOCUMENTED_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 
 
 def methods(names):
-    return [f"Client.{name}" for name in names.split()]
+    return qualify(Client=names)
 
 
 COMPACT = ["View", "ViewTransaction", "ViewAtomic", "ViewWatch", "ViewLease"]
@@ -39,13 +39,35 @@ GROUPS = {
     "views": ["Client.view", "View", "ViewEntry", "ViewItem", *COMPACT[1:]],
     "status": ["Client.status"],
 }
+BRIEF = qualify(
+    Atomic="get put delete expire persist cas incr append swap",
+    Transaction="put delete",
+    Watch="close aclose",
+    Election="resign leader",
+)
+IMPLIED = [
+    # The section "Conventions" states these once.
+    r" timeout: Seconds (allowed|to wait|to wait for the nodes), or `None` for the client's default\.$",
+    r" timeout: Seconds to wait(, from 0 up)?\. `None` waits without limit\.$",
+    r" ttl: Seconds until (the|each) key expires[^.]*\. `None` (and `math.inf` remove|removes) any TTL\.$",
+    r" (keep_ttl|if_version): ",
+    r" ConditionFailed: The key's version is not `if_version`\.$",
+    r"^Client.put value: ",
+    # So do the entry of `Client`, and the introduction to bulk operations.
+    r" BadRequest: (`\w+`[^.]* is out of range|`keys` is a single key instead of an iterable of keys)\.$",
+    r"^Client.\w+_many timeout: ",
+    # The signature and the first sentence say as much.
+    r"^Client.(swap|incr|append|atomic|lock|semaphore|lease|view) Returns: ",
+    r": The (bytes to add|bytes that the keys start with|key that is to expire)\.$",
+    r"^Client.put_many items: ",
+]
 ERRORS = [error.__name__ for error in (PaxosKVError, *all_errors())]
 DESCRIBED_BY_HAND = dict.fromkeys(["Data", "Value", "Seconds", "__version__"], "#conventions")
 
 
 def asyncio_reference(groups=GROUPS):
     elsewhere = DESCRIBED_BY_HAND | {name: f"errors.md{anchor(name)}" for name in ERRORS}
-    return Reference("paxoskv", groups, elsewhere, compact=COMPACT)
+    return Reference("paxoskv", groups, elsewhere, compact=COMPACT, implied=IMPLIED, brief=BRIEF)
 
 
 def hierarchy_rows(error, stem="", branch=""):

@@ -3,98 +3,78 @@
 import re
 
 import pytest
-from harness.api_reference import Reference, format_signature, section_items
-from harness.manual import assert_generated, code_blocks
+from harness.api_reference import Reference, qualify
+from harness.manual import REPOSITORY, assert_generated, code_blocks, read_page
 
 PAGE = "docs/reference/check-api.md"
 
 GROUPS = {
     "record": ["Recorder", "Call"],
     "check": ["check", "assert_linearizable", "BUDGET", "NotLinearizable", "HistoryWarning"],
-    "verdict": ["Result", "KeyVerdict", "Verdict", "Way", "Counterexample"],
-    "model": ["Model", "ModelOperation", "FrozenMap", "ModelError"],
+    "verdict": ["Result", "Verdict", "Way"],
+    "model": ["Model", "ModelOperation.may_return", "FrozenMap", "ModelError"],
     "record-model": ["ModelRecorder", "ModelCall"],
     "record-transactions": ["TransactionRecorder", "TransactionCall"],
-    "isolation": ["check_transactions", "assert_consistent", "TransactionResult", "Anomaly", "Edge", "NotConsistent"],
+    "isolation": ["check_transactions", "assert_consistent", "TransactionResult", "NotConsistent"],
     "files": ["read", "read_transactions", "write", "write_jsonl", "write_html", "Unreadable"],
-    "histories": ["History", "Operation", "ModelHistory", "TransactionHistory", "Transaction", "Fault", "Keying"],
 }
-
-
-# Only the checker creates these, so their attributes are all that a reader needs.
-RESULTS = {"Result", "KeyVerdict", "Counterexample", "TransactionResult", "Anomaly", "Edge", "Keying"}
-# The page's introduction states these once.
-GENERAL_ERRORS = r"- `(TypeError`: .* has the wrong type|RuntimeError`: This was called outside the call's block)\."
+# The page gives one line to each of these, and links to its source.
+DATA_CLASSES = ["KeyVerdict", "Counterexample", "Anomaly", "Edge", "History", "Operation", "ModelHistory"]
+DATA_CLASSES += ["ModelOperation", "TransactionHistory", "Transaction", "Fault", "Keying"]
+BRIEF = qualify(
+    Recorder="initially history now fault",
+    Model="initial validate partition is_read_only describe_operation describe_state",
+    ModelRecorder="call",
+    ModelCall="returned failed",
+    TransactionRecorder="transaction initially",
+    TransactionCall="read append write transfer committed failed",
+)
+# These work like the methods of `Recorder` or `dict`.
+OMITTED = qualify(
+    ModelRecorder="history now fault", TransactionRecorder="history now fault", FrozenMap="get keys values items"
+)
+IMPLIED = [
+    # The page's own text states these once.
+    r" (TypeError|RuntimeError|OSError|ModelError|client|clock): ",
+    r"^(?!Model\.|assert_|check_)\S+ ValueError: ",
+    r" Returns: A context manager\.",
+    r"^assert_\w+ (history|budget|timeout|jobs|consistency|overdrafts): ",
+    r"^assert_consistent directory: ",
+    r"^check_transactions consistency: ",
+    r"^read\w* (format|keys|order|nil_reads|ignore_fields|Returns): ",
+    r"^read_transactions (source|progress|model): ",
+    # The signature and the first sentence say as much.
+    r" (\w+): The \1( to \w+| that was checked)?\.$",
+    r"^Transaction\S+ (key|source|target): ",
+    r"^(ModelRecorder model|Recorder.fault (node|text)|ModelOperation.may_return value|write_html result): ",
+    r"^(Model.initial|check_transactions) Returns: ",
+]
 
 
 class CheckReference(Reference):
-    """Describes what several names share only once, and adds the fixtures of the pytest plugin."""
+    """Leaves the data classes to their docstrings."""
 
-    def find(self, name):
-        return self.module[name] if name.startswith("pytest_plugin.") else super().find(name)
+    def __init__(self):
+        elsewhere = dict.fromkeys(("Data", "Scalar"), "#checker-api") | dict.fromkeys(DATA_CLASSES, "#data-classes")
+        super().__init__("paxoskv.check", GROUPS, elsewhere, implied=IMPLIED, brief=BRIEF)
 
     def methods(self, name):
-        """Leave out the methods that all recorders inherit, except for the first recorder."""
-        shared = ("now", "fault") if name in ("ModelRecorder", "TransactionRecorder") else ()
-        return [each for each in super().methods(name) if each.partition(".")[2] not in shared]
+        return [each for each in super().methods(name) if each not in OMITTED]
 
     def format_declaration(self, name):
-        return f"class {name}" if name in RESULTS else super().format_declaration(name)
+        """Only the checker creates results, so their constructors are left out."""
+        return f"class {name}" if name.endswith("Result") else super().format_declaration(name)
 
-    def format_attribute(self, owner, attribute, text):
-        if re.search(rf"[ (]{attribute.name}: ", self.format_declaration(owner)):  # The signature has its type.
-            return self.wrap(f"- `{attribute.name}`: {text}", owner, "  ")
-        return super().format_attribute(owner, attribute, text)
-
-    def render_description(self, name):
-        blocks = iter(super().render_description(name))
-        for block in blocks:
-            if block not in ("**Arguments:**", "**Raises:**"):
-                yield block
-                continue
-            entries = re.split(r"\n(?=- )", next(blocks))
-            if block == "**Arguments:**":
-                entries = self.shorten_arguments(name, entries)
-            if entries := [each for each in entries if not re.fullmatch(GENERAL_ERRORS, each)]:
-                yield from (block, "\n".join(entries))
-
-    def shorten_arguments(self, name, entries):
-        """Drop descriptions that only repeat the name, and link to an earlier entry that has the same one."""
-        own, repeated = [], {}
-        for entry, argument in zip(entries, section_items(self.find(name), "parameters"), strict=True):
-            if re.fullmatch(rf"The {argument.name}( to \w+)?\.", argument.description):
-                continue
-            first = next(each for each in (*self.headings, name) if self.describes(each, argument))
-            if first == name or len(argument.description.split()) < 8:
-                own.append(entry)
-            else:
-                repeated.setdefault(first, []).append(f"`{argument.name}`")
-        return own + [
-            f"- {', '.join(names)}: See [`{first}`]({self.links[first]})." for first, names in repeated.items()
-        ]
-
-    def describes(self, name, argument):
-        return any(
-            (each.name, each.description.split()) == (argument.name, argument.description.split())
-            for each in section_items(self.find(name), "parameters")
-        )
-
-    def render_fixtures(self):
-        plugin = self.module["pytest_plugin"]
-        for function in plugin.functions.values():
-            for name in re.findall(r"fixture\(name='(\w+)'", " ".join(str(each.value) for each in function.decorators)):
-                yield f"### `{name}` fixture"
-                assert function.docstring, name
-                yield from self.render_description(f"pytest_plugin.{function.name}")
-                if name.startswith("assert_"):
-                    call = f"pytest_plugin.{function.returns}.__call__"
-                    assert not list(self.find_problems(call))
-                    yield f"```python\n{format_signature(f'def {name}', self.find(call), self.links)}\n```"
+    def format_data_class(self, name):
+        item = self.find(name)
+        source = item.filepath.relative_to(REPOSITORY).as_posix()
+        summary = re.split(r"(?<=\.)\s", item.docstring.value)[0]
+        return self.wrap(f"- [`{name}`](../../{source}): {summary}", name, "  ")
 
 
 @pytest.fixture(scope="module")
 def reference():
-    return CheckReference("paxoskv.check", GROUPS, elsewhere=dict.fromkeys(("Data", "Scalar"), "#checker-api"))
+    return CheckReference()
 
 
 @pytest.mark.parametrize("group", GROUPS)
@@ -102,8 +82,19 @@ def test_the_page_matches_the_docstrings(reference, group):
     assert_generated(PAGE, group, reference.render(group))
 
 
-def test_the_page_matches_the_fixtures(reference):
-    assert_generated(PAGE, "fixtures", "\n\n".join(reference.render_fixtures()))
+def test_the_page_lists_the_data_classes(reference):
+    assert_generated(PAGE, "data", "\n".join(map(reference.format_data_class, DATA_CLASSES)))
+
+
+def test_what_the_page_leaves_to_docstrings_is_described_there(reference):
+    names = [each for name in DATA_CLASSES for each in (name, *reference.methods(name))] + OMITTED
+    assert [(name, problem) for name in names for problem in reference.find_problems(name)] == []
+
+
+def test_the_page_lists_the_fixtures(reference):
+    fixtures = re.findall(r'fixture\(name="(\w+)"', reference.module["pytest_plugin"].source)
+    section = read_page(PAGE).partition("## pytest fixtures")[2]
+    assert set(re.findall(r"^\| `(\w+)` \|", section, re.M)) == set(fixtures) != set()
 
 
 def test_the_example_prints_what_its_comments_say(capsys):

@@ -20,9 +20,7 @@ WIDTH = 120
 CODE_WIDTH = 88
 SECTIONS = {"parameters": "Arguments", "returns": "Returns", "yields": "Yields", "raises": "Raises"}
 # Descriptions of arguments that help in a docstring, but that a page would repeat for method after method.
-OBVIOUS = re.compile(
-    r"(Seconds allowed, or `None` for the client's default|The keys? to \w+|The new value|One or more node numbers)\."
-)
+OBVIOUS = r": (The keys? to \w+|The new value|One or more node numbers)\.$"
 
 
 class ApiFinder(griffe.ModuleFinder):
@@ -46,6 +44,11 @@ def resolve(member):
 
 def anchor(name):
     return "#" + name.lower().replace(".", "")
+
+
+def qualify(**members):
+    """`qualify(Lock="acquire release")` is `["Lock.acquire", "Lock.release"]`."""
+    return [f"{owner}.{name}" for owner, names in members.items() for name in names.split()]
 
 
 def parse_docstring(item):
@@ -162,10 +165,13 @@ class Reference:
             appears by name in signatures; any other is expanded.
         level: The level of the headings.
         compact: Classes whose methods mirror others. The methods are listed, and get no headings.
+        implied: Patterns for descriptions that the signature or the page's own text makes needless. They are searched
+            in lines such as "Client.put ttl: Seconds until ...", with an argument, an error or "Returns" as the label.
+        brief: Methods that get one list item in the entry of their class, instead of a heading.
     """
 
-    def __init__(self, module, groups, elsewhere=None, level=3, compact=()):
-        self.compact = compact
+    def __init__(self, module, groups, elsewhere=None, level=3, compact=(), implied=(), brief=()):
+        self.compact, self.implied, self.brief = compact, implied, brief
         self.module = load_package()[module.partition(".")[2]] if "." in module else load_package()
         self.level = level
         listed = [name for names in groups.values() for name in names]
@@ -183,6 +189,7 @@ class Reference:
         anchors = [anchor(name) for name in headings]
         assert len(set(anchors)) == len(anchors), f"duplicate anchors: { {a for a in anchors if anchors.count(a) > 1} }"
         self.links = {name: anchor(name) for name in headings} | (elsewhere or {})
+        self.links |= {name: anchor(name.partition(".")[0]) for name in brief}
         for name in headings:
             for attribute in self.attributes(self.find(name)):
                 self.links.setdefault(f"{name}.{attribute}", anchor(name))
@@ -217,7 +224,8 @@ class Reference:
         """The Markdown of one group. Fails with a list of everything in it that lacks a description."""
         problems = [f"{name}: {problem}" for name in self.groups[group] for problem in self.find_problems(name)]
         assert not problems, "\n".join(problems)
-        return "\n\n".join(block for name in self.groups[group] for block in self.render_entry(name))
+        names = [name for name in self.groups[group] if name not in self.brief]
+        return "\n\n".join(block for name in names for block in self.render_entry(name))
 
     def find_problems(self, name):
         item = self.find(name)
@@ -243,10 +251,28 @@ class Reference:
 
     def render_entry(self, name):
         yield f"{'#' * self.level} `{name}`"
-        yield f"```python\n{self.format_declaration(name)}\n```"
+        if (declaration := self.format_declaration(name)) != f"class {name}":
+            yield f"```python\n{declaration}\n```"
         yield from self.render_description(name)
         if name in self.compact:
             yield from self.render_members(name)
+        if methods := [each for each in self.brief if each.startswith(f"{name}.")]:
+            yield "**Methods:**" if len(methods) == len(self.methods(name)) else "**Methods,** besides those below:"
+            yield "\n".join(map(self.format_brief, methods))
+
+    def format_brief(self, name):
+        """One list item with a method's arguments and defaults, and all of its description, but without types."""
+        method, arguments = self.find(name), []
+        for each in parameters(method):
+            if each.kind is griffe.ParameterKind.keyword_only and "*" not in arguments:
+                arguments.append("*")
+            arguments.append(re.sub(r":[^=]*| ", "", format_parameter(each, self.links)))
+        text = "\n".join(self.render_description(name))
+        text = re.sub(r"\*\*Returns:\*\* (The|Any|One)?", lambda match: f"Returns {(match[1] or '').lower()}", text)
+        text = re.sub(r"\*\*Raises:\*\*", "Raises", text)
+        text = re.sub(r"\*\*Arguments:\*\*|^- ", "", text, flags=re.M)
+        call = f"{'await ' * ('async' in method.labels)}{method.name}({', '.join(arguments)})"
+        return self.wrap(f"- `{call}`: {text}", name, "  ")
 
     def render_members(self, name):
         """Name the members that only refer to their originals, and give a line to each of the others."""
@@ -288,11 +314,12 @@ class Reference:
             if kind == "text":
                 yield self.link(section.value, name)
             elif kind in ("returns", "yields"):
-                yield self.wrap(f"**{SECTIONS[kind]}:** {section_text(item, SECTIONS[kind])}", name)
+                text = section_text(item, SECTIONS[kind])
+                if not self.is_implied(name, SECTIONS[kind], text):
+                    yield self.wrap(f"**{SECTIONS[kind]}:** {text}", name)
             elif kind in ("parameters", "raises"):
-                items = [each for each in section.value if not OBVIOUS.fullmatch(each.description)]
-                labels = [each.name if kind == "parameters" else each.annotation for each in items]
-                entries = zip(labels, items, strict=True)
+                entries = [(each.name if kind == "parameters" else each.annotation, each) for each in section.value]
+                entries = [(key, each) for key, each in entries if not self.is_implied(name, key, each.description)]
                 if lines := [self.wrap(f"- `{label}`: {each.description}", name, "  ") for label, each in entries]:
                     yield f"**{SECTIONS[kind]}:**"
                     yield "\n".join(lines)
@@ -301,6 +328,11 @@ class Reference:
         if name not in self.compact and (attributes := self.attributes(item)):
             yield "**Attributes:**"
             yield "\n".join(self.format_attribute(name, *each) for each in attributes.values())
+
+    def is_implied(self, name, label, text):
+        """Whether the page leaves out this description of an argument, a result or an error."""
+        line = f"{name} {label}: {' '.join(text.split())}"
+        return any(re.search(pattern, line) for pattern in (OBVIOUS, *self.implied))
 
     def format_attribute(self, owner, attribute, text):
         annotation = f" (`{format_type(attribute.annotation, self.links)}`)" if attribute.annotation else ""
@@ -322,7 +354,7 @@ class Reference:
             if word is None or not (call or "." in word or word[0].isupper()):
                 return match[0]
             target = (call and self.links.get(f"{owner}.{word}")) or self.links.get(word)
-            return match[0] if target in (None, anchor(name)) else f"[{match[0]}]({target})"
+            return match[0] if target in (None, self.links.get(name)) else f"[{match[0]}]({target})"
 
         return re.sub(
             r"(?s:```.*?```)|\[[^]`]*(`[^`]*`[^]`]*)*\]\(|`(?P<word>[\w.]+)(?P<call>\(\))?`|`[^`]*`", replace, text
