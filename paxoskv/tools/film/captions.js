@@ -4,8 +4,10 @@ const NOTES = {
   Prepare: "Ballots order the proposers of a key: ballot 3.2 is round 3 of node 2. A higher ballot preempts a lower one.",
   Promised: "An acceptor promises to reject all lower ballots. It replies only after the promise is durable.",
   Accept: "A proposer with promises from a majority may propose a value. It must build on the newest value that any of them has accepted.",
+  TakeOver: "A take-over is Prepare and Accept in one request: only its sender has promised so far. An acceptor grants it if it can promise the ballot and has no vote newer than the sender's.",
+  Reserved: "A node reserves ballots on disk in advance, so that a take-over need not wait for its own promise to be durable.",
   Accepted: "An acceptor replies only after the value is durable, so a crash cannot undo its vote.",
-  Refused: "The acceptor has promised a higher ballot and returns that ballot in its rejection.",
+  Refused: "An acceptor refuses a ballot below its promise, and a take-over that builds on an outdated value. It returns the ballot to exceed.",
   Read: "A read asks a majority for their accepted version. It needs no disk write.",
   Version: "If a majority reports the same version, no newer write completed before the read began.",
   Fetch: "Read replies carry only versions. A node fetches the value only if it lacks it.",
@@ -45,6 +47,9 @@ const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 const ballotAndKey = (message) => `ballot ${message.ballot}${message.key === undefined ? "" : ` for key ${shown(message.key)}`}`;
 const valueOf = (message) => (message.value === null ? "“absent”" : quoted(message.value)) + guardOf(message);
 const plainBallot = (version) => String(version).split("/")[0];
+// A trace records a take-over as an Accept with a base.
+const messageKind = (message) => (message.kind === "Accept" && message.base !== undefined ? "TakeOver" : message.kind);
+const takeOverOf = (message) => `promise ballot ${plainBallot(message.ballot)} and accept ${valueOf(message)} for key ${shown(message.key)} in one step`;
 
 function keysOf(message) {
   if (message.key !== undefined) return `key ${shown(message.key)}`;
@@ -63,6 +68,8 @@ const MESSAGE_SENTENCES = {
     `${who} promises ${whom} ${m.ballot ? ballotAndKey(m) : "the requested ballot"}` +
     (m.accepted && m.accepted !== "-" ? `, and says that it has accepted ${m.accepted}` : ", and has accepted nothing yet"),
   Accept: (m, who, whom) => `${who} asks ${whom} to accept ${valueOf(m)} for key ${shown(m.key)} under ballot ${plainBallot(m.ballot)}`,
+  TakeOver: (m, who, whom) => `${who} asks ${whom} to ${takeOverOf(m)}`,
+  Reserved: (m, who, whom) => `${who} tells ${whom} that it has reserved the ballots below ${m.ballot} for take-overs`,
   Accepted: (m, who, whom) =>
     m.ballot ? `${who} tells ${whom} that it has accepted ${m.ballot} for ${keysOf(m)}` : `${who} tells ${whom} that it has accepted ${keysOf(m) || "the proposal"}`,
   Refused: (m, who, whom) => `${who} refuses ${whom} for key ${shown(m.key)}: it has promised ballot ${m.promised}`,
@@ -118,13 +125,13 @@ function entriesOf(message) {
 function noteKind(message) {
   if (message.kind === "Append" && !message.entries.length) return "heartbeat";
   if (message.kind === "VoteRequest" && message.trial) return "trial";
-  return message.kind;
+  return messageKind(message);
 }
 
 const noteOf = (frame) => (frame.messages.length ? NOTES[noteKind(frame.messages[0])] : "");
 
 function sentenceOf(message, who, whom) {
-  const words = MESSAGE_SENTENCES[message.kind];
+  const words = MESSAGE_SENTENCES[messageKind(message)];
   return words ? words(message, who, whom) : `${who} sends ${message.kind} to ${whom}`;
 }
 
@@ -251,6 +258,8 @@ const RECEIVED = {
   Prepare: (m) => `the request to promise ${ballotAndKey(m)}`,
   Promised: (m) => `the promise of ${m.ballot ? ballotAndKey(m) : "its ballot"}`,
   Accept: (m) => `the request to accept ${valueOf(m)} for key ${shown(m.key)} under ballot ${plainBallot(m.ballot)}`,
+  TakeOver: (m) => `the request to ${takeOverOf(m)}`,
+  Reserved: (m) => `its reservation of the ballots below ${m.ballot}`,
   Accepted: (m) => `the acceptance of ${m.ballot ?? "its proposal"}${keysOf(m) ? ` for ${keysOf(m)}` : ""}`,
   Refused: (m) => `the refusal: ballot ${m.promised} was promised for key ${shown(m.key)}`,
   Read: (m) => `a request for its version of key ${shown(m.key)}`,
@@ -281,7 +290,7 @@ const RECEIVED = {
 
 function receivedSentence(frame) {
   const first = frame.messages[0];
-  const what = first ? (RECEIVED[first.kind]?.(first) ?? `a ${first.kind}`) : "a frame";
+  const what = first ? (RECEIVED[messageKind(first)]?.(first) ?? `a ${first.kind}`) : "a frame";
   const more = frame.messages.length > 1 ? `, and ${frame.messages.length - 1} more` : "";
   return `Node ${frame.target} receives from node ${frame.source} ${what}${more}`;
 }

@@ -309,7 +309,7 @@ def _configuration(seed: int, mode: str) -> Configuration:
     """Return a configuration with a fast network and no random faults."""
     return replace(
         draw(seed, mode, nodes=_NODES, operations=1, faults=False),
-        keys=1,
+        keys=2,
         wire=Wire(0.42 * MS, 0.52 * MS, straggle=0.0, straggle_times=1.0, loss=0.0, duplicate=0.0, in_order=True),
         commit_s_min=0.24 * MS,
         commit_s_max=0.32 * MS,

@@ -5,7 +5,7 @@ const LABELS_MAX = 16;
 const LABELS = {
   Prepare: (m) => `prepare ${m.ballot}`,
   Promised: (m) => (m.ballot ? `promise ${m.ballot}` : "promise"),
-  Accept: (m) => `accept ${m.value === null ? "absent" : shown(m.value, 12)}`,
+  Accept: (m) => `${messageKind(m) === "TakeOver" ? "take over:" : "accept"} ${m.value === null ? "absent" : shown(m.value, 12)}`,
   Accepted: () => "accepted",
   Refused: (m) => `no: ${m.promised}`,
   Read: (m) => `version of ${shown(m.key, 8)}?`,

@@ -290,8 +290,8 @@ class _Packer:
             for key in keys:
                 self._count(key)
             said.append(self._intern(message))
-        # A frame is labelled by its first message, so put the Accept before any Evaluated.
-        said.sort(key=lambda index: self._reel.messages[index]["kind"] == "Evaluated")
+        # A frame is labelled by its first message, so put proposals before the notices that accompany them.
+        said.sort(key=lambda index: self._reel.messages[index]["kind"] in ("Evaluated", "Reserved"))
         if len(parts) > _MESSAGES_MAX:
             said.append(self._intern({"kind": "more", "count": len(parts) - _MESSAGES_MAX}))
         if not self._silent and (concerns or (said and self._reel.begin["mode"] != "paxos")):

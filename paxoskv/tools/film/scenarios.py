@@ -1,4 +1,4 @@
-"""Five scripted scenarios that demonstrate the protocols on the production engines."""
+"""Scripted scenarios that demonstrate the protocols on the production engines."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,6 +23,16 @@ class Scenario:
     """Raft: the initial leader."""
     seed: int = 1
     """Random seed, which determines for example whether an in-flight journal row survives a crash."""
+
+
+def _one_round(cluster: ScriptedCluster) -> None:
+    def second() -> None:
+        cluster.ask(1, 1, operations.PUT, b"b", b"coffee", then=lambda: cluster.at(0.8, read))
+
+    def read() -> None:
+        cluster.ask(2, 2, operations.GET, b"b")
+
+    cluster.at(0.3, lambda: cluster.ask(1, 1, operations.PUT, b"a", b"tea", then=lambda: cluster.at(0.8, second)))
 
 
 def _duel(cluster: ScriptedCluster) -> None:
@@ -164,6 +174,19 @@ SCENARIOS: Final[dict[str, Scenario]] = {
                 "so many clients share one message per peer and one journal row per node.",
             },
             _hot_key,
+        ),
+        Scenario(
+            "one-round",
+            "Taking a key over in one round",
+            "A node writes two new keys; in Paxos mode, the second write is a take-over and needs one round trip.",
+            {
+                "paxos": "Node 1's first write runs both phases, and reserves a range of ballots on disk. For key b "
+                "it sends Prepare and Accept as one request, a take-over. It votes last, once a peer has confirmed "
+                "that it has no newer value.",
+                "raft": "Node 1 is the leader. Its election was phase 1 for all keys, so each write takes one round "
+                "trip.",
+            },
+            _one_round,
         ),
     )
 }

@@ -91,6 +91,18 @@ def test_scenario_has_title_description_and_captions(page: Page, show: Show, nam
         assert "NaN" not in text
 
 
+def test_a_take_over_is_not_captioned_as_having_promises_from_a_majority(page: Page, show: Show) -> None:
+    show(scenario("one-round"))
+    captions = page.run(
+        "Array.from(film.reels[0].groups).map((start, at, all) =>"
+        " caption(film.reels[0], start, all[at + 1] ?? film.reels[0].length))"
+    )
+    [ordinary] = {each["note"] for each in captions if "accept “tea”" in each["text"]}
+    [take_over] = {each["note"] for each in captions if "accept “coffee”" in each["text"]}
+    assert "promises from a majority" in ordinary
+    assert "only its sender has promised" in take_over
+
+
 def test_a_simulation_with_transactions_has_complete_captions(page: Page, show: Show) -> None:
     show(simulated_reel(0, "raft", operations=10, transactions=True))
     captions = page.run(

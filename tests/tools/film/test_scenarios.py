@@ -58,6 +58,16 @@ def test_partial_write_is_completed_after_a_crash(mode: str) -> None:
     assert sum(event["e"] == "crash" for event in events) == 1
 
 
+def test_the_second_new_key_is_taken_over_without_a_prepare_and_its_sender_votes_last() -> None:
+    events = perform("one-round", "paxos")
+    sent = [said for event in events if event["e"] == "send" for said in event["messages"]]
+    assert {said["key"] for said in sent if said["kind"] == "Prepare"} == {"a"}
+    assert {said["key"] for said in sent if "base" in said} == {"b"}
+    voters = [event["node"] for event in events if event["e"] == "state" and event["value"] == "coffee"]
+    assert voters.index(1) > max(voters.index(2), voters.index(3))
+    assert answers(events)[-1] == ("get", None, "ok", "coffee")
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_a_minority_waits_and_the_majority_keeps_serving(mode: str) -> None:
     events = perform("minority", mode)
