@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from paxoskv.cli.streams import ignore_output_errors, output_errors, repair_standard_streams, say
+from paxoskv.cli.suggestions import suggest_commands
 from paxoskv.core.build import COMPILED
 from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, PaxosKVError
 from paxoskv.core.text import value_fields
@@ -185,6 +186,8 @@ class _Group(click.Group):
             report(error, as_json)
             raise SystemExit(exit_code(error)) from None
         except click.UsageError as error:
+            if isinstance(error, click.NoSuchCommand):
+                suggest_commands(error)
             if as_json:
                 _print_error("bad-usage", error.format_message())
             raise
