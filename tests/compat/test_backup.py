@@ -188,7 +188,7 @@ def test_released_nodes_respect_an_abandon_through_the_one_upgraded_node(release
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
 def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release, mode, tmp_path):
     with release.running(new_cluster(tmp_path / "cluster", mode)) as cluster:
         for node in (1, 2):
@@ -208,7 +208,9 @@ def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release,
         assert int(run(cluster, "put", "kept", "newer").stdout) > expected[b"kept"][1]
 
 
-@pytest.mark.parametrize(("commit", "feature"), [(SECOND, "transactions"), (THIRD, "take-over")])
+@pytest.mark.parametrize(
+    ("commit", "feature"), [(SECOND, "transactions"), (THIRD, "take-over"), (FOURTH, "write-digests")]
+)
 def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature, tmp_path):
     def assert_refused():
         assert cluster.stop(1) == 0

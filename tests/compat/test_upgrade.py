@@ -21,20 +21,26 @@ SHARDED_SECURE = {"nodes": 4, "replicas": 3, "secure": True}
 
 
 @contextlib.contextmanager
-def checked_load(release, cluster, folder, outage):
-    """Run the released client. Yield a function that waits for all its workers to progress, then check the history."""
+def running_load(arguments, environment):
+    """Run a program that must succeed. Yield a function that waits for all its workers to progress."""
 
     def wait_for_progress():
         print("progress", file=load.stdin, flush=True)
         assert load.stdout.readline() == "progress\n", "a client failed; see the captured standard error"
 
-    history = folder / "history.jsonl"
-    arguments = command("record_load", history, outage, *cluster.endpoints)
-    with started(arguments, env=release.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
+    with started(arguments, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
         wait_for_progress()
         yield wait_for_progress
         load.stdin.close()
         assert load.wait() == 0
+
+
+@contextlib.contextmanager
+def checked_load(release, cluster, folder, outage):
+    """Like `running_load` for the released client's reads and writes, whose history must be linearizable."""
+    history = folder / "history.jsonl"
+    with running_load(command("record_load", history, outage, *cluster.endpoints), release.environment) as wait:
+        yield wait
     with history.open("rb") as file:
         check.assert_linearizable(check.read(file), folder)
 
@@ -156,6 +162,30 @@ def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit,
             wait_for_progress()
             assert holder("(lock.wait_lost(timeout=0), lock.release())") == [False, True]
         assert {node["cluster_id"] for node in wait_until_connected(cluster)} == {cluster_id}
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+def test_transactions_locks_and_watches_get_no_error_during_a_rolling_upgrade(release, mode, tmp_path):
+    def wait_for_progress():
+        released()
+        current()
+
+    with release.running(new_cluster(tmp_path, mode)) as cluster:
+        eventually(lambda: all("transactions" in each["features"] for each in wait_until_connected(cluster)))
+        with (
+            running_load(command("coordinate_load", "released", *cluster.endpoints), release.environment) as released,
+            running_load(command("coordinate_load", "current", *cluster.endpoints), None) as current,
+        ):
+            for node in cluster.config.nodes:
+                assert cluster.stop(node) == 0
+                wait_for_progress()
+                cluster.start(node)
+                cluster.wait_ready(node)
+                wait_until_connected(cluster)
+                wait_for_progress()
+            eventually(lambda: all({*features.ALL} <= {*each["features"]} for each in wait_until_connected(cluster)))
+            wait_for_progress()
 
 
 def accepts_login(endpoint):

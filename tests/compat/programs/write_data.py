@@ -6,7 +6,7 @@ Each kind of key exists twice: checkpointed into SQLite, and only in the journal
   deleted values.
 - locked: like killed, with committed transactions and a backup of format 2. Afterwards, one transaction has committed
   but not released its keys, and another has locked its keys but not committed. From 0.3.0 on, it also has
-  grouped transactions and an export.
+  grouped transactions, an export and, in Paxos mode, keys that were written by take-overs.
 - secure: like killed, with TLS and users. Node 3 has missed the second user.
 - sharded: a fifth node has joined four with three replicas.
 - moving: a fourth node has been admitted, but has copied nothing.
