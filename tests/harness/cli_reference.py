@@ -113,7 +113,14 @@ def _option_row(option: click.Option, command: click.Command) -> str:
         description = re.sub(rf"(^|\. ){choice}(?=[ :])", rf"\1`{choice}`", description)
     if option.envvar and not re.search(r"Every option .*has an\s+environment variable", command.help):
         description += f" Variable: `{option.envvar}`."
-    return f"| {names} | {_type(option)} | {_default(option)} | {description} |"
+    # A placeholder such as FILE or N already shows the type, so only choices and bounds are stated.
+    if isinstance(option.type, click.Choice):
+        names += f" ({_type(option)})"
+    elif bounds := _type(option).partition(", ")[2]:
+        names += f" ({bounds})"
+    if default := _default(option):
+        description += " Required." if option.required else f" Default: {default.removesuffix('.')}."
+    return f"- {names}: {description}"
 
 
 def _options(command: click.Command) -> list[click.Option]:
@@ -128,8 +135,8 @@ def _flags(rows: list[str]) -> str:
     return ", ".join(f"`{re.search(r'--[a-z-]+', row)[0]}`" for row in rows)
 
 
-def _table(rows: list[str]) -> str:
-    return "\n".join(["| Option | Type | Default | Description |", "| --- | --- | --- | --- |", *rows])
+def _list(rows: list[str]) -> str:
+    return "\n".join(rows)
 
 
 def _argument(argument: click.Argument) -> str:
@@ -146,20 +153,20 @@ def _anchor(heading: str) -> str:
 
 def _command(name: str, command: click.Command, shared: dict[str, list[str]]) -> Iterator[str]:
     yield f"{'#' * (name.count(' ') + 2)} `{name}`"
-    if not isinstance(command, click.Group):
-        yield _fenced("text", " ".join([name, *command.collect_usage_pieces(click.Context(command))]))
-    yield from _description(command)
+    arguments = [each for each in command.params if isinstance(each, click.Argument)]
+    if arguments:
+        pieces = [each for each in command.collect_usage_pieces(click.Context(command)) if each != "[OPTIONS]"]
+        yield f"`{' '.join([name, *pieces])}`"
+    # An example that is only the command's name would repeat the heading.
+    yield from (part for part in _description(command) if part != _fenced("sh", name))
     if isinstance(command, click.Group):
-        links = [f"[`{path.split()[-1]}`]({_anchor(path)})" for path, _ in commands(command, name)]
-        yield _wrap(f"Subcommands: {', '.join(links)}.")
         return
     # The usage line already says all there is to say about text and paths.
-    arguments = [each for each in command.params if isinstance(each, click.Argument)]
     if typed := [_argument(each) for each in arguments if _type(each) not in ("text", "file", "directory", "path")]:
         yield _wrap(f"Arguments: {', '.join(typed)}.")
     rows = _option_rows(command)
     if own := [row for row in rows if not any(row in each for each in shared.values())]:
-        yield _table(own)
+        yield _list(own)
     notes = []
     if all(row in rows for row in shared[_WORKLOAD]):
         notes.append(f"It also takes all [workload options]({_anchor(_WORKLOAD)}).")
@@ -204,13 +211,13 @@ def render() -> str:
     parts = [
         "## Shared options",
         f"### {_CONNECTION}",
-        _table(connection),
+        _list(connection),
         _takers(connection, by_name),
         f"### {_COMMON}",
         "Each command below says which of these it takes.",
-        _table(common),
+        _list(common),
         f"### {_WORKLOAD}",
-        _table(workload),
+        _list(workload),
     ]
     for title, names in _SECTIONS.items():
         parts.append(f"## {title}")

@@ -203,7 +203,7 @@ def set_replicas(replicas: int, endpoints: str, timeout: float, yes: bool, dry_r
 def set_routing(
     routing: Literal["preferred", "spread"], endpoints: str, timeout: float, dry_run: bool, as_json: bool
 ) -> None:
-    """Send writes to one node of each replica set ("preferred", the default), or to all by key hash ("spread").
+    """Send writes to one node of each shard ("preferred", the default), or to all by key hash ("spread").
 
     "preferred" keeps a client's calls in one batch, which costs less CPU. Use "spread" if the preferred node is
     saturated. No data moves, and running clients follow the change. In Raft mode, the setting applies only to reads.
