@@ -3,6 +3,10 @@
 The samples after the warm-up are split into four equal windows. A window's level is its lower quartile, which ignores
 the peaks before checkpoints and during faults, and also the brief dips when connections are cut. A quantity grows if
 the last window's level exceeds the first one's by more than its allowance.
+
+By default, about 47,000 activities run between those windows, and each Paxos node coordinates a fifth of them. The
+count of Python blocks therefore catches one object left behind by two of every three activities. Raft mode needs a
+longer warm-up, because its tables that deduplicate writes take ten minutes to fill.
 """
 
 import statistics

@@ -17,6 +17,7 @@ OTHER_PAGES = (
     "README.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
+    "SECURITY.md",
     "bench/README.md",
     "bench/soak/README.md",
     "comparison/README.md",
