@@ -50,7 +50,7 @@ def test_the_expire_load_sets_ttls_on_large_values(tmp_path):
             SCENARIOS["large-values"].run(trial)
         with sync.connect(system.endpoints([1])) as kv:
             assert len(kv.get("bench/0").value) == 256 << 10
-            assert kv.get("bench/0").ttl > 0
+            assert 0 < kv.ttl("bench/0") < 4000
     finally:
         system.stop()
 
