@@ -67,8 +67,8 @@ THROUGHPUT: Final = (
 _SLOW_LINKS: Final = {"case": large_values.SLOW_LINKS}
 CASES: Final = (
     Figure("Transactions/s on ten hot keys", "transfer", {"op": "rmw", "accounts": 10}),
-    Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}, _MODES),
-    Figure("Uncached reads/s", "workloads", {"workload": workloads.UNCACHED_READS}, _MODES),
+    Figure("Uncached overwrites/s", "workloads", {"workload": workloads.BEYOND_CACHE}),
+    Figure("Uncached reads/s", "workloads", {"workload": workloads.UNCACHED_READS}),
     Figure("`expire` calls/s on large values", "large-values", {"case": large_values.EXPIRE}, _MODES),
     Figure("Large puts/s on slow links", "large-values", _SLOW_LINKS),
     Figure("The same with `spread`", "large-values", _SLOW_LINKS, (SPREAD, RAFT, ETCD)),
@@ -90,7 +90,7 @@ FAULT_DETAILS: Final = tuple(
 )
 SCALE_OUT: Final = (
     Figure("3 nodes", "more-nodes", {"nodes": 3}, (PAXOS, SPREAD, RAFT, RAFT_SPREAD), "estimated_ops_per_s"),
-    Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, (SPREAD,), "estimated_ops_per_s"),
+    Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, (PAXOS, SPREAD), "estimated_ops_per_s"),
     Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, (RAFT, RAFT_SPREAD), "separate_ops_per_s"),
 )
 _ALL: Final = (*_MAIN, "zookeeper", "gryadka", "pysyncobj", "redis")
