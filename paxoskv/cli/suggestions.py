@@ -33,8 +33,10 @@ def suggest_commands(error: click.NoSuchCommand) -> None:
     from difflib import get_close_matches
 
     context, typed = error.ctx, error.command_name.lower()
-    assert context is not None and isinstance(context.command, click.Group)
+    assert context is not None
+    assert isinstance(context.command, click.Group)
     commands = context.command.list_commands(context)
     flags = [flag for parameter in context.command.get_params(context) for flag in parameter.opts]
     meant = [name for name in commands + flags if typed in (name, *_OTHER_NAMES.get(name, ()))]
-    error.possibilities = meant or get_close_matches(typed, commands, cutoff=0.65)
+    # The constructor would filter these by their spelling.
+    error.possibilities = meant or get_close_matches(typed, commands, cutoff=0.65)  # type: ignore[misc]

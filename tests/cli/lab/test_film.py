@@ -31,7 +31,7 @@ def test_a_scenario_becomes_one_file(tmp_path: Path, mode: str) -> None:
 def test_list_describes_each_scenario() -> None:
     done = call("film", "--list")
     names = ["duel", "takeover", "minority", "lost-ack", "hot-key", "one-round"]
-    assert [line.split()[0] for line in done.stdout.splitlines()[:5]] == names
+    assert [line.split()[0] for line in done.stdout.splitlines()[: len(names)]] == names
     assert [each["name"] for each in json.loads(call("film", "--list", "--json").stdout)["scenarios"]] == names
 
 
