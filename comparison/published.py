@@ -18,7 +18,7 @@ PAXOS: Final = "leaderless-compiled"
 SPREAD: Final = "leaderless-spread-compiled"
 INTERPRETED: Final = "leaderless"
 RAFT: Final = "raft-compiled"
-RAFT_SPREAD: Final = "raft-spread-compiled"
+RAFT_ROUTINGS: Final = (RAFT, "raft-spread-compiled", "raft-followers-compiled")
 ETCD: Final = "etcd"
 TUNED_ETCD: Final = "etcd-tuned"
 _MODES: Final = (PAXOS, RAFT)
@@ -83,15 +83,18 @@ FAULTS: Final = (
     _fault("Killed: outage, ms", "failure", {"fault": "kill"}, "nobody_ms"),
     _fault("Throttled: p99 latency, ms", "throttled", {"rate": 1000}, "p99_ms"),
 )
-FAULT_DETAILS: Final = tuple(
-    _fault(f"{state}: {title}", "failure", {"fault": fault}, key)
-    for title, key in (("slowest call, ms", "slowest_ms"), ("failed calls", "errors_count"))
-    for state, fault in (("Frozen", "pause"), ("Killed", "kill"))
+FAULT_DETAILS: Final = (
+    _fault("Throttled: p90 latency, ms", "throttled", {"rate": 1000}, "p90_ms"),
+    *(
+        _fault(f"{state}: {title}", "failure", {"fault": fault}, key)
+        for title, key in (("slowest call, ms", "slowest_ms"), ("failed calls", "errors_count"))
+        for state, fault in (("Frozen", "pause"), ("Killed", "kill"))
+    ),
 )
 SCALE_OUT: Final = (
-    Figure("3 nodes", "more-nodes", {"nodes": 3}, (PAXOS, SPREAD, RAFT, RAFT_SPREAD), "estimated_ops_per_s"),
+    Figure("3 nodes", "more-nodes", {"nodes": 3}, (PAXOS, SPREAD, *RAFT_ROUTINGS), "estimated_ops_per_s"),
     Figure("9 nodes, three shards", "more-nodes", {"nodes": 9}, (PAXOS, SPREAD), "estimated_ops_per_s"),
-    Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, (RAFT, RAFT_SPREAD), "separate_ops_per_s"),
+    Figure("9 nodes, three separate clusters", "more-nodes", {"nodes": 3}, RAFT_ROUTINGS, "separate_ops_per_s"),
 )
 _ALL: Final = (*_MAIN, "zookeeper", "gryadka", "pysyncobj", "redis")
 _WRITES: Final = {"mix": "writes", "connections": "shared"}

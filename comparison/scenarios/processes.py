@@ -1,4 +1,4 @@
-"""Throughput from several client processes. One is Paxos mode's best case: a key keeps a receipt per recent writer."""
+"""Throughput from several client processes. A single one is the best case, because its batches are the largest."""
 
 from dataclasses import replace
 from typing import Final

@@ -33,7 +33,7 @@ class Workloads(Scenario):
     method = (
         "Threads share one `paxoskv.sync` client and overwrite keys; other systems get as many goroutines on one "
         f"client. In the other columns, {_LOAD.clients} tasks share a client. Inserts write keys that did not exist. "
-        f"Beyond the cache, they overwrite or read {_LARGE_KEYS:,} keys, and paxoskv has `--cache-bytes "
+        f"Beyond the cache, four processes overwrite or read {_LARGE_KEYS:,} keys, and paxoskv has `--cache-bytes "
         f"{_SMALL_CACHE}`, about a seventh of what those need. The files fit the page cache, and the memory of other "
         f"systems is not limited. These overwrites run {_LONGER} times as long, to include checkpoints."
     )
@@ -54,7 +54,7 @@ class Workloads(Scenario):
         trial.start(Layout(trial.folders(), cache_bytes=cache))
         trial.warm_up(Load(keys=keys, fill=True), 0.1)
         longer = replace(trial, pace=replace(trial.pace, seconds=_LONGER * trial.pace.seconds))
-        load = replace(_LOAD, keys=keys, warmup_s=trial.pace.seconds / 2)
+        load = replace(_LOAD, keys=keys, processes=4, warmup_s=trial.pace.seconds / 2)
         longer.sample({"workload": BEYOND_CACHE}, load)
         # The same seed would draw the keys that the overwrites left in the cache.
         trial.sample({"workload": UNCACHED_READS}, replace(load, read_ratio=1.0, seed=load.seed + 1))

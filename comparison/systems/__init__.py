@@ -5,6 +5,7 @@ from typing import Final
 from comparison.systems.etcd import Etcd, KeepaliveEtcd, TunedEtcd
 from comparison.systems.gryadka import Gryadka
 from comparison.systems.paxoskv import (
+    CompiledFollowerRaft,
     CompiledLeaderless,
     CompiledRaft,
     CompiledSpread,
@@ -38,5 +39,6 @@ ALL: Final[dict[str, type[System]]] = {
         CompiledSpread,
         SpreadRaft,
         CompiledSpreadRaft,
+        CompiledFollowerRaft,
     )
 }

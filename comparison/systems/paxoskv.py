@@ -89,3 +89,14 @@ class CompiledSpread(_Compiled, Spread):
 class CompiledSpreadRaft(_Compiled, SpreadRaft):
     name = "raft-spread-compiled"
     title = "Raft mode, all nodes, compiled"
+
+
+class CompiledFollowerRaft(_Compiled, SpreadRaft):
+    """The leader, which is the busiest node, serves no client."""
+
+    name = "raft-followers-compiled"
+    title = "Raft mode, followers, compiled"
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        leader = self.require_leader()
+        return super().load_command(load, [number for number in numbers if number != leader] or numbers)
