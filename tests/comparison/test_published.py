@@ -62,9 +62,10 @@ def record_fault(self, trial, fault, inject, after_s=0.0):
 
 def record_wanted(self, trial):
     """Record the wanted samples among those that the scenario declares."""
+    figures = [table.columns[0].figure for table in self.tables(None)]
     for column in self.tables(None)[-1].columns:
         if trial.wants(column.point):
-            trial.record(column.point, {column.figure: RATES.get(trial.system.name, 1)})
+            trial.record(column.point, dict.fromkeys(figures, RATES.get(trial.system.name, 1)))
 
 
 def record_regions(trial, kind, leader):

@@ -49,6 +49,8 @@ def add(results, scenario, point, figure, paxos, raft, **data):
         ("ops_per_s", [90, 200, 210], [100, 101, 102], None),
         ("ops_per_s", [105, 106, 107], [100, 101, 102], None),
         ("ops_per_s", [60, 120, 240], [100, 200, 400], "raft"),
+        ("ops_per_s", [105, 200, 200], [100] * 3, None),
+        ("ops_per_s", [105] + [200] * 4, [100] * 5, "paxos"),
         ("ops_per_s", [200] * 7 + [90], [100] * 8, "paxos"),
         ("ops_per_s", [200] * 6 + [90] * 2, [100] * 8, None),
         ("ops_per_s", [200, 201], [100, 101], None),

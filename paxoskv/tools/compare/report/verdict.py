@@ -15,12 +15,15 @@ from paxoskv.tools.compare.tables import Cell, format_number
 
 _RATIO_MIN: Final = 1.1
 _ROUNDS_MIN: Final = 3
+# Fewer rounds agree by chance too often, so each of them must be beyond the margin.
+_ROUNDS_FOR_MEDIAN: Final = 5
 # Without exceptions, more rounds would decide less. Seven of eight are about as rare by chance as five of five.
 _ROUNDS_PER_EXCEPTION: Final = 8
 RULE: Final = (
     "Each ratio divides Paxos mode's figure by the other system's in the same round. Paxos mode wins or loses if the "
     f"median is beyond a factor of {_RATIO_MIN:g} and all rounds agree, with one exception allowed per "
-    f"{_ROUNDS_PER_EXCEPTION} rounds. It ties if every round is within that factor or the measurement's resolution. "
+    f"{_ROUNDS_PER_EXCEPTION} rounds. With fewer than {_ROUNDS_FOR_MEDIAN} rounds, each must be beyond that factor. "
+    "It ties if every round is within that factor or the measurement's resolution. "
     f"Anything else is undecided, as are fewer than {_ROUNDS_MIN} rounds. By chance alone, three rounds agree one time "
     "in 4, and five one time in 16."
 )
@@ -78,10 +81,11 @@ def compare(
 
 
 def _first_is_higher(pairs: Sequence[tuple[float, float]], resolution: float) -> bool:
+    ratios = [first / second if second else math.inf for first, second in pairs]
     return (
         sum(first <= second for first, second in pairs) <= len(pairs) // _ROUNDS_PER_EXCEPTION
         and statistics.median(first - second for first, second in pairs) > resolution
-        and statistics.median(first / second if second else math.inf for first, second in pairs) > _RATIO_MIN
+        and (statistics.median(ratios) if len(pairs) >= _ROUNDS_FOR_MEDIAN else min(ratios)) > _RATIO_MIN
     )
 
 
