@@ -136,7 +136,7 @@ def _title(results: Results, system: str) -> str:
 
 def _version(results: Results, system: str) -> str:
     """Return the system's own version, which precedes those of its runtime and client."""
-    return str(next(iter(results.about["systems"][system]["versions"].values())))
+    return str(next(iter(results.about["systems"][system]["versions"].values()))).removesuffix(" (compiled)")
 
 
 def _median(results: Results, figure: Figure, system: str) -> str:

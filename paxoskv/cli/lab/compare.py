@@ -39,7 +39,10 @@ _PARTIAL: Final = 1
     help="Run only this scenario. May be repeated.",
 )
 @click.option(
-    "--repeat", type=click.IntRange(1, 99), metavar="N", help="Number of rounds. A verdict needs three.  [default: 3; 1 with --quick]"
+    "--repeat",
+    type=click.IntRange(1, 99),
+    metavar="N",
+    help="Number of rounds. A verdict needs three.  [default: 3; 1 with --quick]",
 )
 @click.option(
     "--duration", type=Seconds(0.1, 3600), metavar="SECONDS", help="Length of one sample.  [default: 3; 1 with --quick]"
