@@ -49,7 +49,7 @@ ALWAYS_IN_CI = (
     r"tools/verify/test_verify.py::test_the_history_under_all_faults",
     r"storage/test_power_cut.py::test_nothing_is_lost_by_a_power_cut",
     r"server/lifecycle/test_restart.py",
-    r"cli/lab/test_demo.py::test_the_demo_ends_as_the_readme_shows",
+    r"cli/lab/test_demo.py::test_the_demo_ends_with_its_summary",
     # The package's structure, and this plugin.
     r"test_(layers|import_cycles|tiers).py",
 )
