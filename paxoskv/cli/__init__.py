@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from paxoskv.cli.streams import ignore_output_errors, output_errors, repair_standard_streams, say
-from paxoskv.cli.suggestions import suggest_commands
 from paxoskv.core.build import COMPILED
 from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, PaxosKVError
 from paxoskv.core.text import value_fields
@@ -187,6 +186,8 @@ class _Group(click.Group):
             raise SystemExit(exit_code(error)) from None
         except click.UsageError as error:
             if isinstance(error, click.NoSuchCommand):
+                from paxoskv.cli.suggestions import suggest_commands
+
                 suggest_commands(error)
             if as_json:
                 _print_error("bad-usage", error.format_message())

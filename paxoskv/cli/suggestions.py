@@ -1,5 +1,6 @@
 """Suggests a command for a name that is misspelt, or that Redis, etcdctl or a shell uses for the same thing."""
 
+from difflib import get_close_matches
 from typing import Final
 
 import click
@@ -30,8 +31,6 @@ _OTHER_NAMES: Final = {
 
 def suggest_commands(error: click.NoSuchCommand) -> None:
     """Replace click's suggestions, which omit commands that load on demand and would offer `get` for `set`."""
-    from difflib import get_close_matches
-
     context, typed = error.ctx, error.command_name.lower()
     assert context is not None
     assert isinstance(context.command, click.Group)
