@@ -77,7 +77,7 @@ def test_with_too_few_cores_the_shards_are_loaded_alone_and_their_sum_is_labelle
     for text in (console.file.getvalue(), page.render(results, sections)):
         assert all(each in text for each in results.records[0]["data"]["estimate_assumes"])
         assert "Estimated capacity of 9 nodes over 3: Paxos mode 3; Raft mode 1.09." in text
-        assert "over 3 separate clusters (Raft mode), each with its best routing in this run: 0.909." in text
+        assert "over 3 separate clusters (Raft mode), with one routing each: 0.909." in text
         assert "gain comes from sharding" in text
         assert "Failed calls in all rounds: Paxos mode 5, Raft mode 2." in text
         assert "Measured" not in text

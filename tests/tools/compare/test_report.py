@@ -80,7 +80,7 @@ def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner)
 )
 def test_the_summary_pairs_rounds_and_respects_zeros_and_the_resolution(results, paxos, raft, text):
     sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", paxos, raft)
-    assert verdict.summary(sections).rows == [["Node failure: outage in ms", "node paused", text]]
+    assert verdict.summary(sections).rows == [["Node failure: outage in ms (lower is better)", "node paused", text]]
     assert "Raft mode 0.4 to 0.8 s" in sections[0].notes[0]
 
 

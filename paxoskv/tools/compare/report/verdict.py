@@ -95,6 +95,7 @@ class _Case(NamedTuple):
     scenario: str
     figure: str
     label: str
+    better: Literal["higher", "lower"]
     against: dict[str, Comparison]
 
 
@@ -111,7 +112,7 @@ def _cases(sections: Iterable[Section], paxos: str, rivals: Iterable[str]) -> It
                     if (found := compare(figures.get(paxos, {}), figures.get(name, {}), table.better, table.resolution))
                 }
                 if against:
-                    yield _Case(section.scenario.title, table.title, column.label, against)
+                    yield _Case(section.scenario.title, table.title, column.label, table.better, against)
 
 
 class Finding(NamedTuple):
@@ -130,7 +131,7 @@ class Finding(NamedTuple):
 def findings(sections: Iterable[Section]) -> list[Finding]:
     """Compare the modes in every column that counts and has both."""
     found = []
-    for scenario, figure, label, against in _cases(sections, Leaderless.name, [Raft.name]):
+    for scenario, figure, label, _, against in _cases(sections, Leaderless.name, [Raft.name]):
         each = against[Raft.name]
         winner = {"wins": Leaderless.mode, "loses": Raft.mode}.get(each.outcome)
         ratio = each.ratio._asdict() if each.ratio else None
@@ -156,8 +157,8 @@ def summary(
     titles = {row.system: row.title for section in sections for filled in section.tables for row in filled.rows}
     measured = [name for name in rivals if any(name in case.against for case in cases)]
     rows, previous = [], ""
-    for scenario, figure, label, against in cases:
-        subject = f"{scenario}: {figure[0].lower()}{figure[1:]}"
+    for scenario, figure, label, better, against in cases:
+        subject = f"{scenario}: {figure[0].lower()}{figure[1:]}" + (" (lower is better)" if better == "lower" else "")
         rows.append(["" if subject == previous else subject, label, *[str(against.get(name, "")) for name in measured]])
         previous = subject
     rounds = max(each.rounds for case in cases for each in case.against.values())

@@ -155,9 +155,11 @@ class MoreNodes(Scenario):
         for paxos_variants, raft_variants in _modes_by_build(results):
             paxos, raft = best(paxos_variants, largest), best(raft_variants, _SHARD_NODES)
             if found := ratio(by_round(paxos, largest), by_round(raft, _SHARD_NODES, _SEPARATE)):
+                has_choice = any(len(set(each) & gains.keys()) > 1 for each in (paxos_variants, raft_variants))
+                routing = "each with its best routing in this run" if has_choice else "with one routing each"
                 notes.append(
                     f"{largest} nodes ({results.title(paxos)}) over {clusters} separate clusters "
-                    f"({results.title(raft)}), each with its best routing in this run: {found}."
+                    f"({results.title(raft)}), {routing}: {found}."
                 )
         return notes
 
