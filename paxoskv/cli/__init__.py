@@ -169,6 +169,8 @@ class _Group(click.Group):
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:
+            if isinstance(error, click.NoSuchOption) and not error.possibilities:
+                error.message += " Put a command's options after its name."
             if ctx.meta[_AS_JSON]:
                 _print_error("bad-usage", error.format_message())
             raise

@@ -13,6 +13,7 @@ _OTHER_NAMES: Final = {
     "incr": ("decr", "decrby", "increment"),
     "swap": ("getset",),
     "txn": ("multi", "mget", "mset", "transaction"),
+    "lock": ("lease",),
     "status": ("info", "endpoint"),
     "health": ("ping",),
     "backup": ("snapshot", "save"),

@@ -29,3 +29,9 @@ def test_an_unknown_command_suggests_the_right_one(typed, meant):
     assert result.exit_code == 2
     assert expected in result.stderr
     assert json.loads(result.stdout)["message"] == expected
+
+
+def test_an_option_before_the_command_is_told_where_it_goes():
+    result = CliRunner().invoke(main, ["--endpoints=127.0.0.1:1", "get", "key"])
+    assert result.exit_code == 2
+    assert "options after its name" in result.stderr

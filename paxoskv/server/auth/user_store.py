@@ -145,7 +145,7 @@ class UserStore:
             access.valid_until = context.uptime_s() + VALID_S
             if not self._is_unconfirmed:
                 self._is_unconfirmed = True
-                context.log.warning("serving with the last known users", reason="their replica set has no quorum")
+                context.log.warning("serving with the last known users", reason="their shard has no quorum")
 
     def _install(self, table: UserTable | None) -> None:
         self._access.install(table)

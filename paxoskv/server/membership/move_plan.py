@@ -219,7 +219,7 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
             down = [node for node in nodes if node not in available]
             if not is_majority(nodes, available):
                 raise NoQuorum(
-                    f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
+                    f"the shard on nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
                     "restore the unreachable nodes first, or "
                     + ("remove or replace them" if nodes != each.old else "see `paxoskv salvage` if they are lost")
                 )
@@ -232,7 +232,7 @@ def _check_independent_of_newcomers(nodes: Nodes, joining: Nodes, available: Col
     down = [node for node in nodes if node not in available]
     if down and not is_majority(nodes, set(available).difference(joining)):
         raise NoQuorum(
-            f"node {down[0]} is unreachable, so the replica set of nodes {named(nodes)} would lose its quorum if the "
+            f"node {down[0]} is unreachable, so the shard on nodes {named(nodes)} would lose its quorum if the "
             f"new node failed; restore node {down[0]} first or, if it is lost, join with `--replace {down[0]}`"
         )
 

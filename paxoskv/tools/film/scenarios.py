@@ -123,7 +123,8 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         Scenario(
             "takeover",
             "A node crashes during a write",
-            "A coordinator crashes after its write has reached only one peer; another node completes the write.",
+            "A coordinator crashes after its write has reached only one peer; another node completes the write. "
+            "For a take-over in one round trip, see one-round.",
             {
                 "paxos": "Node 1 crashes after one peer has accepted its write, so its client gets no result. The next "
                 "read, through node 3, finds the partial write and completes it before replying. The next "
