@@ -48,7 +48,7 @@ def check_round_trip(cluster, path, run_command):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
 def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
     with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
 
@@ -59,7 +59,7 @@ def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize(("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), (THIRD, (1,))])
+@pytest.mark.parametrize(("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), (THIRD, (1,)), (FOURTH, (1,))])
 def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, tmp_path):
     with release.running(LocalCluster(prepare(tmp_path / "cluster", 3, free_base_port(3), mode))) as cluster:
         for node in upgraded:

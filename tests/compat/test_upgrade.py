@@ -57,7 +57,7 @@ def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, t
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
 def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
     with running_cluster(tmp_path, mode=mode) as cluster:
         assert "storage.commits" in release.run(command("use_client", *cluster.endpoints)).split()
