@@ -170,7 +170,7 @@ class _Group(click.Group):
             return super().parse_args(ctx, args)
         except click.UsageError as error:
             if isinstance(error, click.NoSuchOption) and not error.possibilities:
-                error.message += " Put a command's options after its name."
+                error.message += " Put a command's options after its name."  # type: ignore[misc]
             if ctx.meta[_AS_JSON]:
                 _print_error("bad-usage", error.format_message())
             raise
