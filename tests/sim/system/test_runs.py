@@ -24,7 +24,7 @@ both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SEEDS_MAX = 250
 # These seeds reach every rare branch between them. Trying them first saves time, and the search goes on if they do not.
 FIRST_SEEDS = {
-    ("paxos", "--no-transactions"): (40, 1, 60, 34, 7, 32, 9, 13, 20, 66, 12),
+    ("paxos", "--no-transactions"): (40, 1, 60, 34, 7, 32, 9, 13, 20, 66, 2, 3, 18, 27, 29, 42, 57),
     ("paxos", "--transactions"): (338, 15, 4, 1, 12, 8, 18, 28),
     ("raft", "--no-transactions"): (10, 13, 17, 1, 40, 51, 14, 20, 8, 65, 66),
     ("raft", "--transactions"): (7, 12, 14, 11, 18),
