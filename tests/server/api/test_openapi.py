@@ -40,6 +40,7 @@ def before_call(context, case, kwargs):
 """
 CLIENT = """
 import io, sys
+sys.path.insert(0, ".")  # The compiled build's tests set PYTHONSAFEPATH.
 from generated import Client
 from generated.api.default import get, id, put, txn
 from generated.models import Action, Op
