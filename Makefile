@@ -4,7 +4,8 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 # Which engine demo, sim and verify run: paxos or raft.
 MODE ?= paxos
-# Only the runtime dependencies, and then the development tools too.
+# An empty environment, then with the runtime dependencies, and then with the development tools too.
+ENVIRONMENT := $(VENV)/.prepared
 RUNTIME := $(VENV)/.runtime-installed
 INSTALLED := $(VENV)/.installed
 # The compiled wheel is rebuilt when a source changes. Its own virtual environment keeps it from shadowing edits.
@@ -17,10 +18,25 @@ COMPILED_PYTHON = $(if $(wildcard $(BIN)/python),$(BIN)/python,$(PYTHON))
 SOURCES = find paxoskv -type f ! -name '*.pyc'
 WHEEL_IDENTITY = $(COMPILED_PYTHON) -c 'import os, sys; print(sys.base_prefix, sys.version, os.getenv("MYPYC_OPT_LEVEL", "2"), sys.argv[1])' \
 	"$$($(SOURCES) | LC_ALL=C sort | cksum)"
-# Takes a Python and a directory. Starts clean, because files from another Python version would otherwise remain.
-CREATE_VENV = $(1) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11")' \
-	&& { $(1) -m venv $(if $(wildcard $(2)/pyvenv.cfg),--clear) $(2) \
-	|| { echo "python3 cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }; }
+# Make marks the environments that it creates, and empties or removes no others. The mark is a line in pyvenv.cfg, so
+# running `python -m venv` on the same directory makes the environment the user's.
+OWN_MARK := created-by = paxoskv Makefile
+IS_OWN = grep -qsx '$(OWN_MARK)' $(1)/pyvenv.cfg
+IS_SUPPORTED = $(1) -c 'import sys; sys.exit(sys.version_info < (3, 11))'
+IDENTIFY = $(1) -c 'import sys; print(sys.base_prefix, sys.version)' 2>/dev/null
+# Takes a Python and a directory. An existing environment is used as it is, unless make created it for another Python.
+PREPARE_VENV = if [ -f $(2)/pyvenv.cfg ] && ! $(call IS_OWN,$(2)); then \
+		$(call IS_SUPPORTED,$(2)/bin/python) && $(2)/bin/python -c 'import pip' 2>/dev/null \
+		|| { echo "$(2) needs Python 3.11 or later, and pip; remove it, or choose another directory, as in make VENV=.build/venv"; exit 1; }; \
+		echo "using the existing environment $(2)"; \
+	elif [ ! -f $(2)/pyvenv.cfg ] || [ "$$($(call IDENTIFY,$(1)))" != "$$($(call IDENTIFY,$(2)/bin/python))" ]; then \
+		$(call IS_SUPPORTED,$(1)) || { echo "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11"; exit 1; }; \
+		[ ! -f $(2)/pyvenv.cfg ] || { echo "replacing $(2), which make created with another Python"; rm -rf $(2); }; \
+		[ -z "$$(ls -A $(2) 2>/dev/null)" ] || { echo "$(2) is neither empty nor a virtual environment"; exit 1; }; \
+		trap 'rm -rf $(2); exit 130' INT TERM; \
+		$(1) -m venv $(2) && echo '$(OWN_MARK)' >>$(2)/pyvenv.cfg \
+		|| { rm -rf $(2); echo "$(1) cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }; \
+	fi
 
 # Install by path. The setuptools import finder ranks below the working directory, where a clone named paxoskv
 # would shadow the package.
@@ -47,7 +63,7 @@ help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
 	@echo "make demo          run three nodes under load, pause one, kill one, and check that nothing is lost"
 	@echo "make test          run lint, type checks and the quick tests in parallel"
-	@echo "make test-ci       run CI's longer tests: processes, engine mutants and stored data (also: test-extended)"
+	@echo "make test-ci       run CI's longer tests: each guarantee, the safety rules and stored data (also: test-extended)"
 	@echo "make test-slow     run the tests that CI leaves to a release, such as the long searches"
 	@echo "make test-long     run test-ci and test-slow together; TESTS=PATH narrows any of these targets"
 	@echo "make test-all      run test and test-long"
@@ -70,11 +86,16 @@ help:
 	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
 	@echo "make wheel         build the wheel for deployments into $(DIST)/, with the hot modules compiled; needs a C compiler"
 	@echo "make compiled      install that wheel into $(COMPILED_VENV)"
-	@echo "make clean         remove the virtual environments, the site and caches"
+	@echo "make clean         remove the virtual environments that make created, the site and caches"
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
-$(RUNTIME): pyproject.toml
-	@$(call CREATE_VENV,$(PYTHON),$(VENV))
+$(ENVIRONMENT): pyproject.toml
+	@$(call PREPARE_VENV,$(PYTHON),$(VENV))
+	@touch $@
+
+# `pip install .` replaces the editable install with a copy, which would hide later edits from the make targets.
+.PHONY: not-editable
+$(RUNTIME): $(ENVIRONMENT) $(if $(wildcard $(VENV)/lib/*/site-packages/__editable__.paxoskv-*.pth),,not-editable)
 	@echo "installing paxoskv into $(VENV) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) .
 	@touch $@
@@ -147,7 +168,7 @@ test-newest: has-newest-python
 	PIP_ONLY_BINARY=:all: $(MAKE) --no-print-directory test PYTHON=$(NEWEST_PYTHON) VENV=.build/python$(NEWEST_VERSION)
 
 # These programs are checked first, because a test that needs one may come an hour into the run.
-RELEASE_PROGRAMS := curl haproxy jq nginx node prometheus promtool redis-cli redis-server systemd-analyze
+RELEASE_PROGRAMS := curl haproxy jq nginx node prometheus promtool redis-cli redis-server strace systemd-analyze
 test-release: $(INSTALLED) $(if $(STAGES),,has-release-tools)
 	@$(BIN)/python tests/release_stages.py $(STAGES)
 
@@ -181,9 +202,11 @@ verify: $(RUNTIME)
 soak: bytecode
 	$(BIN)/python -m bench.soak
 
-$(DOCS_INSTALLED): $(INSTALLED)
+# The site is built from Markdown, so it needs neither paxoskv nor its dependencies.
+$(DOCS_INSTALLED): $(ENVIRONMENT)
 	@echo "installing Sphinx into $(VENV) ..."
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile $(EDITABLE) '.[docs]'
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile \
+		$$($(BIN)/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]["docs"])')
 	@touch $@
 
 docs: $(DOCS_INSTALLED)
@@ -191,7 +214,7 @@ docs: $(DOCS_INSTALLED)
 	$(BIN)/python docs/build.py site
 	@echo "open site/index.html"
 
-test-docs: docs
+test-docs: $(INSTALLED) docs
 	PAXOSKV_SITE=site $(BIN)/python -m pytest tests/docs/site
 
 fuzz: $(INSTALLED)
@@ -225,7 +248,7 @@ $(WHEEL): pyproject.toml setup.py Makefile $(shell $(SOURCES))
 	@$(MAKE) --no-print-directory can-compile
 	@rm -rf build $@ $(DIST)/paxoskv-*.whl
 	@echo "installing mypyc into build/venv ..."
-	@$(call CREATE_VENV,$(COMPILED_PYTHON),build/venv)
+	@$(call PREPARE_VENV,$(COMPILED_PYTHON),build/venv)
 	@$(WHEEL_IDENTITY) >build/stamp
 	@build/venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client
 	@echo "building the wheel, which takes a few minutes ..."
@@ -238,7 +261,8 @@ compiled: wheel
 
 $(COMPILED): $(WHEEL)
 	@echo "installing the wheel into $(COMPILED_VENV) ..."
-	@$(call CREATE_VENV,$(COMPILED_PYTHON),$(COMPILED_VENV))
+	@$(call PREPARE_VENV,$(COMPILED_PYTHON),$(COMPILED_VENV))
+	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps $(DIST)/paxoskv-*.whl
 	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check "$$(ls $(DIST)/paxoskv-*.whl)[dev]"
 	@touch $@
 	@$(COMPILED_VENV)/bin/paxoskv --version
@@ -257,4 +281,7 @@ test-compiled: test-compiled-short
 		tests/cli/data/test_ttl_and_scan.py -m "not interpreted"
 
 clean:
-	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/python3.* build dist site *.egg-info
+	@for each in $(wildcard $(VENV) $(COMPILED_VENV)); do \
+		if $(call IS_OWN,$$each); then rm -rf $$each; else echo "keeping $$each, which may be your own; to remove it: rm -r $$each"; fi; \
+	done
+	rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .build/release .build/python3.* build dist site *.egg-info
