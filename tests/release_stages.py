@@ -2,6 +2,9 @@
 
 A stage that passes leaves a stamp: a digest of its command, the Python version and the files that it tests. A failed
 stage does not stop the others, so one run finds every failure, and the next repeats only what a fix has touched.
+
+Publishing figures and recording test times come last in a release. A long stage therefore depends on a page or a
+file of figures only if its tests name that file, and it runs its folder whole, whatever the tiers.
 """
 
 import argparse
@@ -17,13 +20,19 @@ from typing import NamedTuple
 
 STAMPS = Path(".build/release")
 _PACKAGE = ("paxoskv/", "pyproject.toml", "setup.py", "MANIFEST.in", "Makefile")
-# Tests in most folders run examples from the manual.
-_TESTED = (*_PACKAGE, "README.md", "docs/", "deploy/", "bench/", "comparison/")
-# Each of these takes minutes. The first match applies, and the last has the rest.
+_TESTED = (*_PACKAGE, "docs/", "deploy/", "bench/", "comparison/")
+_TOP_LEVEL = "tests/test_"
+# Each of these is a stage. The first match applies, and the last has the rest.
 _FOLDERS = ("tests/sim/system/", "tests/sim/", "tests/check/", "tests/server/", "tests/client/", "tests/cli/")
-_FOLDERS += ("tests/compat/", "tests/tools/", "tests/")
+_FOLDERS += ("tests/compat/", "tests/tools/", "tests/docs/", "tests/comparison/", "tests/deploy/", _TOP_LEVEL, "tests/")
+# No stage runs these.
+_NEED_ROOT = ("tests/hosts/", "tests/machine/")
 _COMPILED_TESTS = ("tests/compiled/", "tests/server/", "tests/storage/", "tests/wire/", "tests/core/cluster/")
 _COMPILED_TESTS += ("tests/tools/local/", "tests/cli/data/")
+# Prose and figures, as opposed to code and test data.
+_DOCUMENT = re.compile(r".*\.md|docs/.*\.(svg|png|gif)|comparison/results/.*|tests/long_cases\.json")
+# These tests check the whole tree, such as its links and published figures.
+_READ_EVERYTHING = ("tests/docs/", "tests/comparison/", _TOP_LEVEL)
 
 
 class Stage(NamedTuple):
@@ -38,12 +47,38 @@ def list_files():
     return sorted(filter(os.path.isfile, set(subprocess.check_output(command, text=True).split("\0"))))
 
 
-def _shared_test_files(files):
-    """Return what any test may use: helpers, data, and the test modules that other modules import."""
-    tests = [Path(name) for name in files if name.startswith("tests/")]
-    source = "\n".join(path.read_text() for path in tests if path.suffix == ".py")
-    imported = set(re.findall(r"\w+", " ".join(re.findall(r"^ *(?:from|import) (?:.*\([^)]*|.*)", source, re.M))))
-    return [str(path) for path in tests if not path.match("test_*.py") or path.stem in imported]
+def _imported_words(source):
+    """Return the words of all import statements, which include the name of every imported module."""
+    return set(re.findall(r"\w+", " ".join(re.findall(r"^ *(?:from|import) (?:.*\([^)]*|.*)", source, re.M))))
+
+
+class _Tests:
+    """Finds the files that tests depend on, from their source."""
+
+    def __init__(self, files):
+        self._files = files
+        self._sources = {name: Path(name).read_text() for name in files if re.fullmatch(r"tests/.*\.py", name)}
+        self._imports = {name: _imported_words(source) for name, source in self._sources.items()}
+
+    def shared_files(self):
+        """Return what any test may use: helpers, data, and the test modules that other modules import."""
+        imported = set().union(*self._imports.values())
+        tests = [Path(name) for name in self._files if name.startswith("tests/")]
+        return [str(path) for path in tests if not path.match("test_*.py") or path.stem in imported]
+
+    def documents_read_by(self, tests):
+        """Return the documents whose file name ends a string in these tests, or in a helper that they import."""
+        parts = {name: set(Path(name).with_suffix("").parts[1:]) for name in self._sources}
+        reached = [name for name in tests if name in parts and Path(name).stem.startswith(("test_", "conftest"))]
+        for name in reached:  # The list grows. A relative import omits the folders that both modules are in.
+            words = self._imports[name] | set(Path(name).parent.parts)
+            reached += [other for other in parts if parts[other] <= words and other not in reached]
+        source = "\n".join(self._sources[name] for name in reached)
+        names = set(re.findall(r'([\w-]+\.\w+)"(?!")', source))
+        # A computed name, as in f"docs/guides/{name}.md" or "*.md", may be any page below the string's fixed start.
+        folders = tuple(re.findall(r'"([\w/]*)[{*][^"\n]*\.md"', source))
+        documents = filter(_DOCUMENT.fullmatch, self._files)
+        return [name for name in documents if Path(name).name in names or name.startswith(folders)]
 
 
 def list_stages(files):
@@ -55,23 +90,29 @@ def list_stages(files):
     def make(target, tested):
         return Stage(target, ["make", "--no-print-directory", target], tested)
 
-    common = under(*_TESTED) + _shared_test_files(files)
+    def inputs_of(own):
+        if any(name.startswith(_READ_EVERYTHING) for name in own):
+            return files
+        return [name for name in common + own if not _DOCUMENT.fullmatch(name)] + tests.documents_read_by(own)
+
+    tests = _Tests(files)
+    common = under(*_TESTED) + tests.shared_files()
     stages = [
         make("lint-js", under("paxoskv/server/monitoring/static/", "tests/eslint/", "Makefile")),
         make("test", files),
         make("test-docs", files),  # The site has a page for every file that the manual links to.
         make("test-lowest", under(*_PACKAGE, "tests/lowest_versions.py")),
-        make("test-newest", under(*_TESTED, "tests/")),
+        make("test-newest", files),
     ]
     for index, folder in enumerate(_FOLDERS):
         others = tuple(each for each in _FOLDERS[:index] if each.startswith(folder))
-        own = [name for name in under(folder) if not name.startswith(others)]
-        selection = " ".join([folder, *[f"--ignore={each}" for each in others]])
-        command = ["make", "--no-print-directory", "test-long", f"TESTS={selection}"]
-        # The rest includes the checks of the whole tree, such as its links.
-        name, tested = (Path(folder).name, common + own) if folder != "tests/" else ("rest", files)
-        stages.append(Stage(f"test-long-{name}", command, tested))
-    return [*stages, make("test-compiled", common + under(*_COMPILED_TESTS))]
+        own = [name for name in under(folder) if not name.startswith((*others, *_NEED_ROOT))]
+        # The empty marker expression selects every tier.
+        paths = own if folder == _TOP_LEVEL else [folder, *[f"--ignore-glob='{each}*'" for each in others]]
+        command = ["make", "--no-print-directory", "test-long", f"TESTS=-m '' {' '.join(paths)}"]
+        name = {_TOP_LEVEL: "tree", "tests/": "rest"}.get(folder, Path(folder).name)
+        stages.append(Stage(f"test-long-{name}", command, inputs_of(own)))
+    return [*stages, make("test-compiled", inputs_of(under(*_COMPILED_TESTS)))]
 
 
 def compute_stamp(stage):

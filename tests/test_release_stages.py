@@ -40,6 +40,11 @@ def test_a_stage_does_not_count_if_its_files_change_before_the_run_ends():
     ("changed", "repeated"),
     [
         ("CHANGELOG.md", set()),
+        ("tests/long_cases.json", set()),
+        ("docs/unread.md", set()),
+        ("docs/read.md", {"system", "cli"}),
+        ("docs/guides/any.md", {"sim"}),
+        ("docs/examples/service.py", {"sim", "system", "cli"}),
         ("tests/sim/test_own.py", {"sim"}),
         ("tests/sim/system/test_importer.py", {"system"}),
         ("tests/cli/test_imported.py", {"sim", "system", "cli"}),
@@ -55,7 +60,18 @@ def test_a_change_outdates_the_stages_that_can_see_it(changed, repeated):
         stages = release_stages.list_stages([str(path) for path in Path().rglob("*.*")])
         return {stage.name.removeprefix("test-long-"): release_stages.compute_stamp(stage) for stage in stages}
 
+    write("tests/harness/page.py", 'PAGE = read_page("docs/read.md")\n')
+    write("tests/cli/test_imported.py", "from harness.page import PAGE\n")
+    write("tests/sim/test_guides.py", 'read_page(f"docs/guides/{name}.md")\n')
     before = write("tests/sim/system/test_importer.py", "from cli import (\n    test_imported,\n)\n")
     after = write(changed, "# changed\n")
     assert {name for name in ("sim", "system", "cli") if before[name] != after[name]} == repeated
     assert before["test"] != after["test"]
+
+
+def test_publishing_figures_repeats_only_the_stages_that_check_them(monkeypatch):
+    monkeypatch.chdir(Path(__file__).parents[1])
+    published = ["README.md", "docs/benchmarks.md", "docs/guarantees.md", "comparison/results/results.json"]
+    stages = release_stages.list_stages([*published, *map(str, Path("tests").rglob("*.py"))])
+    repeated = {stage.name.removeprefix("test-long-") for stage in stages if set(published) & set(stage.files)}
+    assert repeated == {"test", "test-docs", "test-newest", "docs", "comparison", "tree"}
