@@ -1,4 +1,4 @@
-"""Recorded times decide the tiers, and each tier keeps what CONTRIBUTING.md promises."""
+"""Risk and recorded times decide the tiers, and each tier keeps what CONTRIBUTING.md promises."""
 
 import json
 import os
@@ -38,6 +38,9 @@ def test_long_spawn():
     worker = multiprocessing.get_context("spawn").Process(target=int)
     worker.start()
     worker.join()
+@pytest.mark.skip
+def test_long_where_it_is_not_skipped(): pass
+def test_long_where_it_does_not_skip_itself(): pytest.skip()
 def test_short(): pass
 """
 
@@ -70,7 +73,7 @@ def test_a_new_case_is_quick_until_its_time_is_recorded(run_pytest, tmp_path):
         "tests/test_sample.py": sorted(re.findall(r"test_long\w+", SAMPLE))
     }
     run_pytest(SAMPLE, "--record-times", "tests/test_sample.py::test_short")
-    assert "1 passed, 7 deselected" in run_pytest(SAMPLE, "-m", "quick")
+    assert "1 passed, 9 deselected" in run_pytest(SAMPLE, "-m", "quick")
 
 
 def test_a_run_over_its_budget_says_so_and_passes(run_pytest):
@@ -97,6 +100,7 @@ def test_a_search_that_crashes_prints_its_seed(run_pytest):
         (2.0, Cost(2.8, has_passed=True), 2.0),
         (2.0, Cost(4.0, has_passed=True), 4.0),
         (2.0, Cost(0.0), 2.0),
+        (2.0, Cost(was_skipped=True), 2.0),
     ],
 )
 def test_only_a_clear_change_in_a_passing_case_changes_the_list(old, cost, new):
@@ -106,8 +110,36 @@ def test_only_a_clear_change_in_a_passing_case_changes_the_list(old, cost, new):
 def test_every_pattern_matches_a_case():
     """A renamed test would otherwise leave its tier unnoticed."""
     names = [name.removeprefix("tests/") for name in long_cases.load(ROOT)]
-    for pattern in (*tiers.ALWAYS_QUICK, *tiers.ALWAYS_IN_CI, *tiers.RELEASE_ONLY):
-        assert any(map(re.compile(pattern).match, names)), pattern
+    selecting = (*tiers.ALWAYS_QUICK, *tiers.ALWAYS_IN_CI, *tiers.SAFETY_CRITICAL)
+    assert not [pattern for pattern in selecting if "|" in pattern]
+    patterns = (*selecting, *tiers.NOT_SAFETY_CRITICAL, *tiers.RELEASE_ONLY)
+    assert not [pattern for pattern in patterns if not any(map(re.compile(pattern).match, names))]
+
+
+def test_ci_collects_a_case_of_every_test_that_a_guarantee_cites():
+    """This asks pytest, because the cheapest case in the list may no longer exist."""
+    cited = tiers.cited_tests()
+    files = sorted({name.partition("::")[0] for name in cited})
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-pno:cacheprovider", "-mnot slow", *files]
+    collected = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    assert not cited - {name.partition("[")[0] for name in collected}
+
+
+def test_a_budget_drops_no_ordinary_case_of_a_safety_critical_test():
+    def assign(file):
+        costs = {"partition": 3.0, "restart": 3.0, "search": 60.0}
+        return [*tiers.assign({f"tests/{file}::test[{case}]": cost for case, cost in costs.items()}).values()]
+
+    assert assign("sim/system/test_newly_named.py") == [tiers.EXTENDED, tiers.EXTENDED, tiers.SLOW]
+    assert assign("cli/test_output.py") == [tiers.EXTENDED, tiers.SLOW, tiers.SLOW]
+
+
+def test_a_skipped_case_is_not_quick_until_it_is_measured():
+    name = "tests/sim/system/test_no_stall.py::test"
+    listed = long_cases.merge({}, {name: Cost(was_skipped=True)})
+    assert tiers.assign(listed) == {name: tiers.EXTENDED}
+    assert long_cases.merge(listed, {name: Cost(0.01, has_passed=True)}) == {}
+    assert long_cases.merge(listed, {name: Cost(0.01, is_heavy=True, has_passed=True)}) == {name: 0.1}
 
 
 def test_ci_has_a_raft_case_of_each_front_end():

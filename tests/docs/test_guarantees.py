@@ -3,9 +3,9 @@
 import re
 
 from harness.manual import read_page
+from harness.tiers import CITATION
 
 PAGE = "tests/GUARANTEES.md"
-CITATION = re.compile(r"\[`(test_\w+)`\]\(([\w/]+\.py)\)")
 
 
 def test_every_cited_test_is_defined_in_the_linked_file():

@@ -33,6 +33,7 @@ class Cost:
     total_cpu_s: float = 0.0
     """All that was used during the case."""
     has_passed: bool = False
+    was_skipped: bool = False
 
 
 COSTS = pytest.StashKey[dict[str, Cost]]()
@@ -111,6 +112,7 @@ class _Summary:
         cost = self._costs[report.nodeid]
         vars(cost).update(getattr(report, "cost", {}))
         cost.has_passed = report.passed and (report.when == "call" or cost.has_passed)
+        cost.was_skipped |= report.skipped and not hasattr(report, "wasxfail")
 
     def pytest_terminal_summary(self, terminalreporter):
         if not self._path:

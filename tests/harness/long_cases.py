@@ -5,6 +5,8 @@ from collections import defaultdict
 from pathlib import Path
 
 FILE = Path("tests/long_cases.json")
+# The entry of a case that has only been skipped. It may take any time on a machine that has what it needs.
+UNMEASURED = 0.0
 _QUICK_CPU_S = 0.1
 _QUICK_WALL_S = 1.0
 # Measurements vary. An entry stays as it is unless it is wrong by this factor, so that cases do not change tiers.
@@ -27,11 +29,13 @@ def merge(listed, costs):
     merged = dict(listed)
     for name, cost in costs.items():
         old, new = listed.get(name), max(round(cost.cpu_s, 1), _QUICK_CPU_S)
+        if cost.was_skipped:
+            merged.setdefault(name, UNMEASURED)
         if not cost.has_passed:
             continue
         if not is_long(cost, 1.0 if old is None else 1 / _TOLERANCE):
             merged.pop(name, None)
-        elif old is None or abs(new - old) > (_TOLERANCE - 1) * min(old, new) + _QUICK_CPU_S:
+        elif old in (None, UNMEASURED) or abs(new - old) > (_TOLERANCE - 1) * min(old, new) + _QUICK_CPU_S:
             merged[name] = new
     return merged
 

@@ -1,17 +1,21 @@
-"""A pytest plugin that puts each case into one tier, by its recorded time and the tables below.
+"""A pytest plugin that puts each case into one tier: by what it protects first, and by its recorded time second.
 
 | Marker | Run by | Cases |
 | --- | --- | --- |
 | `quick` | `make test` | Those that `long_cases.json` does not list, and `ALWAYS_QUICK` |
-| `extended` | `make test-ci` | `ALWAYS_IN_CI`, and the cases of every other test that fit its budget |
+| `extended` | `make test-ci` | The cheapest case of each test that GUARANTEES.md cites, and `ALWAYS_IN_CI` |
+| | | Every case of ordinary cost in `SAFETY_CRITICAL` |
+| | | The cases of every other test that fit its budget |
 | `slow` | `make test-release` | The rest |
 
-A pattern matches the start of a case's id, without "tests/".
+A pattern matches the start of a case's id, without "tests/". tests/test_tiers.py fails if a pattern matches nothing.
+A pattern that selects cases has no alternatives, because one that still matched would hide the renaming of another.
 """
 
 import math
 import re
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -25,33 +29,84 @@ QUICK_BUDGET_S = 140
 ALWAYS_QUICK = {
     r"sim/system/test_no_stall.py::(?!.*\[transact-)": math.inf,
     r"sim/test_mutants.py::test_the_simulator_catches": 0.2,
-    r"sim/test_simulation.py::test_regression_seeds_pass\[(paxos-305|raft-73318)\]": math.inf,
-    r"compat/test_data.py::test_released_(data_keeps.*killed|transactions)": math.inf,
-    r"test_(layers|import_cycles).py": 3,
+    r"sim/test_simulation.py::test_regression_seeds_pass\[paxos-305\]": math.inf,
+    r"sim/test_simulation.py::test_regression_seeds_pass\[raft-73318\]": math.inf,
+    r"compat/test_data.py::test_released_data_keeps.*killed": math.inf,
+    r"compat/test_data.py::test_released_transactions": math.inf,
+    r"test_layers.py": 3,
+    r"test_import_cycles.py": 3,
     # One real cluster in each mode.
     r"server/test_cluster.py::test_sigterm_drains": math.inf,
     r"docs/test_examples.py::test_the_readme_commands": math.inf,
 }
+# These decide who may vote, what is stored, when a node is safe to stop, and what the checker calls correct. Cases of
+# one test often catch different bugs, so CI runs all that cost up to ORDINARY_CASE_S. Whole folders are named where
+# possible, so that a new or renamed file is included.
+SAFETY_CRITICAL = (
+    r"backup/",
+    r"check/",
+    r"core/",
+    r"paxos/",
+    r"raft/",
+    r"server/auth/test_rejoin.py",
+    r"server/lifecycle/",
+    r"server/membership/",
+    r"server/monitoring/test_health.py",
+    r"server/peers/",
+    r"server/test_cluster.py",
+    r"server/test_raft.py",
+    r"sim/",
+    r"storage/",
+    r"transactions/",
+    r"wire/",
+)
+# The files in those folders that test presentation or latency, or whose cases are further samples of one search.
+NOT_SAFETY_CRITICAL = (
+    r"check/report/",
+    r"check/test_pytest_plugin.py",
+    r"sim/system/test_(coordination_guide|hot_transactions|idle_cost|runs|slow_or_dead|watches).py",
+    r"sim/test_(explore|simulation).py",
+)
+ORDINARY_CASE_S = 5.0
+# Whatever they cost.
 ALWAYS_IN_CI = (
     # Every engine mutant.
+    r"sim/test_mutants.py::test_the_simulator_catches_each_paxos",
+    r"sim/test_mutants.py::test_the_simulator_catches_each_raft",
     r"sim/test_\w+.py::test_the_(engine_)?simulator_catches",
-    r"scenarios/|(paxos|raft|transactions)/.*(mutant|test_breaking)",
+    r"scenarios/",
+    r"paxos/.*mutant",
+    r"paxos/.*test_breaking",
+    r"raft/.*mutant",
+    r"transactions/.*mutant",
+    # When a node may give up its copies.
+    r"sim/system/test_handover.py",
+    # A wrong verdict at one isolation level can take hundreds of seeds to appear.
+    r"check/transactions/test_agreement.py::test_the_checker_agrees_with_exhaustive_search",
     # All stored data, the released interface, and a rolling upgrade from the last release.
-    r"compat/test_(data|interface|key_filter).py",
+    r"compat/test_data.py",
+    r"compat/test_interface.py",
+    r"compat/test_key_filter.py",
     r"compat/test_upgrade.py::test_a_rolling_upgrade.*\[48a5a3c1-paxos\]",
     # Short searches.
-    r"sim/test_simulation.py::test_(regression|random_runs_violate_no_property\[0-)",
+    r"sim/test_simulation.py::test_regression",
+    r"sim/test_simulation.py::test_random_runs_violate_no_property\[0-",
     r"sim/test_transactions.py::test_random_runs_pass.*\[paxos",
-    r"sim/system/test_runs.py::test_(a_run_passes|runs_with_only_transactions)",
-    r"sim/system/test_(no_stall|busy_keys).py",
-    r"sim/system/test_runs.py::.*\[(busy-fault|overload)-paxos",
+    r"sim/system/test_runs.py::test_a_run_passes",
+    r"sim/system/test_runs.py::test_runs_with_only_transactions",
+    r"sim/system/test_no_stall.py",
+    r"sim/system/test_busy_keys.py",
+    r"sim/system/test_runs.py::.*\[busy-fault-paxos",
+    r"sim/system/test_runs.py::.*\[overload-paxos",
     # Real processes under faults.
     r"tools/verify/test_verify.py::test_the_history_under_all_faults",
     r"storage/test_power_cut.py::test_nothing_is_lost_by_a_power_cut",
     r"server/lifecycle/test_restart.py",
     r"cli/lab/test_demo.py::test_the_demo_ends_with_its_summary",
     # The package's structure, and this plugin.
-    r"test_(layers|import_cycles|tiers).py",
+    r"test_layers.py",
+    r"test_import_cycles.py",
+    r"test_tiers.py",
 )
 RELEASE_ONLY = (
     # The benchmarks' own tests.
@@ -75,12 +130,15 @@ FRONT_ENDS = (
     r"server/monitoring/",
     r"server/redis/",
 )
-# CI runs a test's cases in each mode, the cheapest first, up to a total that is lower for simulations and searches.
-# Very cheap cases always run.
-SEARCHES = (r"sim/", r"check/", r"raft/test_schedules")
+# Of any other test, CI runs the cases in each mode, the cheapest first, up to a total that is lower for simulations and
+# searches. Very cheap cases always run.
+SEARCHES = (r"sim/", r"check/")
 CI_TEST_S = 4.0
 CI_SEARCH_S = 1.5
 CI_CHEAP_CASE_S = 0.2
+
+GUARANTEES = Path(__file__).parents[1] / "GUARANTEES.md"
+CITATION = re.compile(r"\[`(test_\w+)`\]\(([\w/]+\.py)\)")
 
 _LISTED = pytest.StashKey[dict[str, float]]()
 _GONE = pytest.StashKey[list[str]]()
@@ -98,20 +156,43 @@ def is_raft_variant(name):
     return bool(re.search(r"\[.*\braft\b", name))
 
 
+def is_safety_critical(name):
+    return matches(name, *SAFETY_CRITICAL) and not matches(name, *NOT_SAFETY_CRITICAL)
+
+
+def cited_tests():
+    """Return the ids, without parameters, of the tests that are the evidence for the guarantees."""
+    return {f"tests/{path}::{name}" for name, path in CITATION.findall(GUARANTEES.read_text(encoding="utf-8"))}
+
+
+def _cheapest_cited_cases(listed):
+    """Return the cheapest measured case of each cited test. If several cost the same, all are included."""
+    cited, lowest_s, cases = cited_tests(), {}, set()
+    for name in sorted(listed, key=listed.get):
+        test, seconds = name.partition("[")[0], listed[name]
+        if test in cited and (seconds == long_cases.UNMEASURED or lowest_s.setdefault(test, seconds) == seconds):
+            cases.add(name)
+    return cases
+
+
 def assign(listed):
     """Return the tier of each listed case. It does not depend on which tests a run collects."""
     tiers, spent_s, files_with_raft = {}, Counter(), set()
+    evidence = _cheapest_cited_cases(listed)
     for name in sorted(listed, key=lambda name: (listed[name], name)):
         seconds, file = listed[name], name.partition("::")[0]
         test = name.partition("[")[0], is_raft_variant(name)
         spent_s[test] += seconds
-        if any(seconds <= limit_s and matches(name, pattern) for pattern, limit_s in ALWAYS_QUICK.items()):
+        quick_patterns = [pattern for pattern, limit_s in ALWAYS_QUICK.items() if seconds <= limit_s]
+        if seconds != long_cases.UNMEASURED and matches(name, *quick_patterns):
             tiers[name] = QUICK
-        elif matches(name, *ALWAYS_IN_CI):
+        elif name in evidence or matches(name, *ALWAYS_IN_CI):
             tiers[name] = EXTENDED
         elif matches(name, *RELEASE_ONLY):
             tiers[name] = SLOW
             spent_s[test] -= seconds
+        elif seconds <= ORDINARY_CASE_S and is_safety_critical(name):
+            tiers[name] = EXTENDED
         elif seconds > CI_CHEAP_CASE_S and spent_s[test] > (CI_SEARCH_S if matches(name, *SEARCHES) else CI_TEST_S):
             tiers[name] = SLOW
         elif is_raft_variant(name) and matches(name, *FRONT_ENDS):
