@@ -11,6 +11,8 @@ class Condition(Struct):
     disk: Annotated[str, Meta(pattern=r"\A[a-z]{1,16}\Z")] = "ok"
     disk_size_bytes: int | None = None
     disk_available_bytes: int | None = None
+    scrubbed_at: float | None = None
+    """When it last finished verifying its journal, index and rows, in seconds since the Unix epoch."""
     release: str | None = None
     certificate_expires_at: float | None = None
     """Seconds since the Unix epoch."""
