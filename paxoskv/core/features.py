@@ -4,6 +4,7 @@ from typing import Final
 
 CLUSTER_MAP: Final = "cluster-map"
 GROUPED_RESENDS: Final = "grouped-resends"
+REPLICA_CHECKSUMS: Final = "replica-checksums"
 RETRYABLE_WRITES: Final = "retryable-writes"
 SCRIPT_RIGHTS: Final = "script-rights"
 TAKE_OVER: Final = "take-over"
@@ -15,7 +16,7 @@ WRITE_DIGESTS: Final = "write-digests"
 
 BASELINE: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
 """The features of the oldest release that can be a peer."""
-ALL: Final = (*BASELINE, GROUPED_RESENDS, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS, WRITE_DIGESTS)
+ALL: Final = (*BASELINE, GROUPED_RESENDS, REPLICA_CHECKSUMS, TAKE_OVER, TRANSACTION_GROUPS, TRANSACTIONS, WRITE_DIGESTS)
 """The features that turn on by themselves."""
 ON_DEMAND: Final = (SCRIPT_RIGHTS,)
 """These turn on at their first use, so that a cluster that never uses them can go back to an earlier release."""

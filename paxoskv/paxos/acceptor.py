@@ -51,6 +51,8 @@ class Acceptor:
         """This node takes keys over only at lower ballots. It is the promise floor of the next incarnation (P5)."""
         self.promise_floor = 0
         """A ballot that counts as promised for every key, in place of the promises that a crash may have lost."""
+        self.conflicts = 0
+        """How many steps have contradicted a stored one, which takes a damaged disk or link (I2)."""
 
     def prepare(
         self, keys: Sequence[bytes], prepared: Sequence[int], known: Sequence[int], promise_floor: int = 0
@@ -149,6 +151,11 @@ class Acceptor:
         for key, version, register in zip(keys, versions, registers, strict=True):
             record = resident[key]
             ballot = version >> ballots.STEP_BITS
+            if version == record.accepted and register != record.register:
+                # (I2) Either copy may be the damaged one, so neither replaces the other, and neither node stops.
+                self.conflicts += 1
+                refusals.append(Refusal(record.key, record.promised, False))
+                continue
             if ballot < record.promised:
                 if version <= record.accepted and ballot == ballots.ballot_of(record.accepted) and not begin:
                     # A retransmission of a step accepted before the promise is still acknowledged.
@@ -162,7 +169,6 @@ class Acceptor:
                 continue
             if version <= record.accepted:
                 # The record already includes this step of the same ballot, but may not be durable yet (B10).
-                assert version != record.accepted or register == record.register, "(A3)"
                 if record.sequence > sequence:
                     sequence = record.sequence
                 continue
@@ -217,13 +223,20 @@ class Acceptor:
             and is_tombstone(record.register)
         )
 
+    def _has_lost_tombstone(self, record: Record, version: int) -> bool:
+        """Whether the disk has returned an older record in place of a tombstone that this replica confirmed (I4).
+
+        That record must go too. Once the others have dropped the tombstone, it would be the key's highest vote.
+        """
+        return 0 < record.accepted < version and record.promised <= ballots.ballot_of(version) and not record.busy
+
     def forget(self, keys: Sequence[bytes], versions: Sequence[int]) -> list[int]:
         """Drop tombstones that all replicas confirmed, if still collectable. Returns the dropped indexes."""
         resident = self.records.resident
         dropped = [
             index
             for index, (key, version) in enumerate(zip(keys, versions, strict=True))
-            if self._is_collectable(resident[key], version)
+            if self._is_collectable(resident[key], version) or self._has_lost_tombstone(resident[key], version)
         ]
         for index in dropped:
             record = resident[keys[index]]

@@ -6,7 +6,7 @@
     Reads        Versions                     quorum read, or ping
     Fetches      Registers                    fetch values for a read
     Forwards     ForwardReplies               forward writes to a key's owner
-    Pages        Page                         scans and anti-entropy
+    Pages        Page                         scans, catching up and anti-entropy, which can add checksums
     GcRequest    GcReply                      tombstone collection
     SyncRequest  SyncPage                     sync and bootstrap
     FindOwners   Owners                       find where a non-replica can forward writes
@@ -37,7 +37,10 @@ Timestamp = Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX)]
 
 
 class Refusal(Fields):
-    """One key of a batch was refused because of ballot `promised`: a promise, the floor or the promise floor."""
+    """One key of a batch was refused because of ballot `promised`: a promise, the floor or the promise floor.
+
+    An Accept that is refused with its own ballot conflicts with a stored step of that ballot (I2).
+    """
 
     key: Key
     promised: BallotOrZero
@@ -252,6 +255,16 @@ class Page(Fields, tag=11):
     registers: dict[Key, bytes] = {}
 
 
+class ChecksumPages(Pages, tag=39):
+    """Requests a `ChecksumPage`. It needs the feature `replica-checksums`."""
+
+
+class ChecksumPage(Page, tag=40):
+    """A page with the CRC-32 of each key's register."""
+
+    checksums: tuple[Number, ...] = ()
+
+
 class GcRequest(Fields, tag=12):
     """Asks whether these tombstones are durable or, with `drop`, to drop them.
 
@@ -397,7 +410,7 @@ def compatible_form(message: SyncPage | Metadata) -> object:
 
 
 EPOCH_CHECKED: frozenset[type] = frozenset(
-    (Proposals, TakeOver, Reads, Fetches, Pages, GcRequest, SyncRequest, Missed, FindOwners)
+    (Proposals, TakeOver, Reads, Fetches, Pages, ChecksumPages, GcRequest, SyncRequest, Missed, FindOwners)
 )
 """The requests that are valid only in their own epoch."""
 
@@ -433,4 +446,6 @@ Message = (
     | Hints
     | TakeOver
     | Reserved
+    | ChecksumPages
+    | ChecksumPage
 )

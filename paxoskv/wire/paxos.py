@@ -74,6 +74,8 @@ def _versions_of_keys(message: messages.Page | messages.GcRequest) -> messages.P
 
 def _page(message: messages.Page) -> messages.Page:
     _versions_of_keys(message)
+    if isinstance(message, messages.ChecksumPage) and len(message.checksums) != len(message.keys):
+        raise ValueError(_UNEQUAL)
     check([register for register in message.registers.values() if len(register) != HEAD_BYTES])
     return message
 
@@ -106,6 +108,7 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
         messages.ForwardReplies: _results,
         messages.Evaluations: _results,
         messages.Page: _page,
+        messages.ChecksumPage: _page,
         messages.MapStatus: _map,
         messages.MapState: _map,
         messages.GcRequest: _versions_of_keys,

@@ -13,6 +13,8 @@ class Condition(Struct):
     disk_available_bytes: int | None = None
     scrubbed_at: float | None = None
     """When it last finished verifying its journal, index and rows, in seconds since the Unix epoch."""
+    differing: tuple[int, ...] = ()
+    """Paxos: the replicas that may have the wrong contents for a version of some key, possibly including itself."""
     release: str | None = None
     certificate_expires_at: float | None = None
     """Seconds since the Unix epoch."""

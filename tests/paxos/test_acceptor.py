@@ -2,7 +2,6 @@
 
 import itertools
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -92,8 +91,8 @@ def test_a_repeated_prepare_is_answered_once_the_promise_is_durable() -> None:
 def test_a_version_carries_one_register() -> None:
     voter = acceptor()
     voter.accept([KEY], [version(1, 1, 1)], [value(b"one")])
-    with pytest.raises(AssertionError, match=r"\(A3\)"):
-        voter.accept([KEY], [version(1, 1, 1)], [value(b"another")])
+    [refusal], _ = voter.accept([KEY], [version(1, 1, 1)], [value(b"another")])
+    assert (refusal.key, voter.conflicts, voter.records.resident[KEY].register) == (KEY, 1, value(b"one"))
 
 
 def test_reads_return_durable_state() -> None:

@@ -114,7 +114,7 @@ def test_a_write_is_sized_by_its_stored_record(read_last: bytes) -> None:
     asked = [Operation(APPEND, key, b"x") for key in [*KEYS, b"small"]]
     cluster.submit(1, *asked)
     cluster.load(1)
-    assert {key for packet in cluster.of(1, 2, Proposals) for key in packet.message.accept_keys} == {
+    assert {key for packet in cluster.of(1, 2, Proposals) for key in packet.message.prepare_keys} == {
         *KEYS[:3],
         b"small",
     }

@@ -130,6 +130,8 @@ any_message: st.SearchStrategy[Message] = st.one_of(
             )
         ),
     ),
+    st.builds(messages.ChecksumPages, numbers, keys, st.none() | keys),
+    st.just(messages.ChecksumPage(1, b"", (b"k",), (7,), None, checksums=(2**32 - 1,))),
     st.builds(messages.Pages, numbers, keys, st.none() | keys, st.none() | st.integers(1, 2**60), st.booleans()),
     st.lists(st.tuples(keys, st.integers(0, 2**60)), max_size=4).flatmap(
         lambda found: st.builds(

@@ -69,7 +69,8 @@ def health(endpoints: str, timeout: float, strict: bool, without: tuple[str, ...
     else:
         for member in verdict.members:
             state = member.problem or ("catching up" if member.lagging else None)
-            problems = [each for each in (state, member.clock_problem) if each]
+            difference = "data differs" if member.node in view.differing() else None
+            problems = [each for each in (state, difference, member.clock_problem) if each]
             zone = f" (zone {zones[member.node]})" if zones.get(member.node) else ""
             click.echo(f"node {member.node}: {', '.join(problems) or 'ok'}{zone}")
         print_findings(given + discovered, verdict)

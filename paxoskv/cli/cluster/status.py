@@ -59,6 +59,11 @@ def _certificate_end(status: Status) -> object:
     return end and time.strftime("%Y-%m-%d", time.gmtime(end))
 
 
+def _last_scrub(status: Status) -> object:
+    end = status.get("scrubbed_at")
+    return end and time.strftime("%m-%d %H:%M:%S", time.gmtime(end))
+
+
 def _routing(status: Status) -> object:
     """Return the routing in effect. Clients spread their calls until the feature is on."""
     if features.TAKE_OVER not in status.get("features", ()):
@@ -99,6 +104,7 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("operations per batch", _field("batches", "operations_per_turn")),
     ("disk", _field("disk")),
     ("disk free (MiB)", _free_space),
+    ("last scrub (UTC)", _last_scrub),
     ("write stalls (s)", _field("write_stall_s")),
     ("journal rows", _field("storage", "journal_rows")),
     ("commit p50 (ms)", _field("storage", "commit_p50_ms")),
@@ -109,6 +115,7 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("forwards sent", _field("engine", "relays_sent")),
     ("unknown outcomes", _field("engine", "unknown_outcomes")),
     ("dropped peer frames", _dropped),
+    ("corrupt peer frames", _field("corrupt_frames")),
 ]
 
 

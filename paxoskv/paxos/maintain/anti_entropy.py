@@ -1,19 +1,23 @@
-"""Anti-entropy: compares versions with the other replicas in the background (protocol.md section 9).
+"""Anti-entropy: walks over the keys in the background, and repairs the peers that lack some (protocol.md section 9).
 
-Handoff entries are bounded and lost on restart, so a write can stay on a bare majority until it is read. Each node
-therefore pages through its keys after a link is lost or returns, after dropping entries, and periodically. Hinted
-handoff repairs the differences. A replica that knows of its own outage does not wait for these passes; see `catch_up`.
+Handoff entries are bounded and lost on restart, so a write can stay on a bare majority until it is read. A pass sends
+such writes to the replicas that lack them, which needs nothing of those replicas but their pages, in any release. A
+replica that knows of its own outage does not wait for this; see `catch_up`.
+
+A *triggered* pass follows an event that may have lost entries, and reads only versions. A *periodic* pass also compares
+checksums, for which every replica must read its values. That takes much longer if they are large, so each kind of pass
+keeps its own position, and neither waits for the other.
 """
 
 from typing import Final
 
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.maintain.differences import Differences
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
-from paxoskv.paxos.messages import Page, Pages
-from paxoskv.paxos.read.scanner import Scanner
+from paxoskv.paxos.maintain.walk import Comparison, Walk
+from paxoskv.paxos.messages import ChecksumPages, Pages
 from paxoskv.paxos.register import is_tombstone
-from paxoskv.paxos.transit import Transit
 
 # Delay after a reconnect, since links often return together.
 _CALM_S: Final = 5.0
@@ -26,7 +30,6 @@ _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
 # Delay after a page without differences while the CPU budget is spent.
 _YIELD_S: Final = 0.25
-_TIMEOUT_S: Final = 10.0
 # Interval between checks for an overdue page.
 _POLL_S: Final = 0.5
 _KEYS_MAX: Final = 256
@@ -35,164 +38,130 @@ _BEHIND_MAX: Final = 4096
 _NEVER: Final = float("inf")
 
 
-class AntiEntropy(Component):
-    """Runs comparison passes, one page at a time."""
+class _Pass:
+    """The position and schedule of one kind of pass."""
 
-    def __init__(
-        self,
-        context: Context,
-        scanner: Scanner,
-        handoff: HintedHandoff,
-        transit: Transit,
-        pace: float,
-    ) -> None:
-        """`pace` scales all intervals."""
+    def __init__(self) -> None:
+        self.start: bytes | None = None
+        """Where the next page begins, or None between two passes."""
+        self.due_at = _NEVER
+        """When the next pass may begin."""
+        self.page_at = 0.0
+        """When the next page of a running pass may be requested."""
+        self.pages = 0
+        """How many pages this pass has compared."""
+
+    @property
+    def next_at(self) -> float:
+        return self.due_at if self.start is None else self.page_at
+
+
+class AntiEntropy(Component):
+    """Runs comparison passes, one page at a time. `pace` scales all intervals."""
+
+    def __init__(self, context: Context, walk: Walk, handoff: HintedHandoff, pace: float) -> None:
         self.counters = {"audited_keys": 0, "audits": 0}
+        self.walk = walk
+        self.differences = Differences(context)
+        self.compares_checksums = False
+        """All members understand the request for checksums."""
         self._context = context
-        self._scanner = scanner
         self._handoff = handoff
-        self._transit = transit
         self._pace = pace
-        self._start: bytes | None = None
-        """Where the next page begins, None between two passes."""
-        self._began = 0.0
-        self._due_at = _NEVER
-        """When the next pass starts; 0.0 if one has been triggered."""
-        self._number = 0
-        """Request number of the current page."""
-        self._own: dict[bytes, int] = {}
-        """Local versions in the current page."""
-        self._deleted: set[bytes] = set()
-        """Local tombstones in the current page."""
-        self._ends: list[bytes] = []
-        """End keys of the pages that stop before the end of the key space."""
-        self._theirs: dict[int, dict[bytes, int] | None] = {}
-        """Each peer's versions; None until it replies."""
-        self._overdue_mark = 0
-        """The `Transit` mark at which the current page timed out, or 0."""
+        self._triggered, self._periodic = _Pass(), _Pass()
         self._lost_entries = 0
-        self._wake = 0.0
+        self._poll_at = 0.0
+        """When to look at the page in progress again."""
 
     def peer_up(self, peer: int) -> None:
-        """Trigger a pass, since the peer may have missed writes."""
-        self._trigger_pass()
+        """Trigger a pass, since the peer may have missed writes. Its copy may also decide a difference."""
+        self._trigger_pass(_CALM_S)
+        if self.differences.by_key:
+            self.compare_checksums_now()
 
     def peer_lost(self, peer: int) -> None:
         """Trigger a pass, since the peer's last writes may have reached only some replicas."""
-        self._trigger_pass()
-
-    def _trigger_pass(self) -> None:
-        if self._start is None and self._due_at:
-            self._wake = self._context.now + _CALM_S * self._pace
-        self._due_at = 0.0
+        self._trigger_pass(_CALM_S)
 
     def map_changed(self) -> None:
         """Start a new pass after a change of map. It fills in replicas that missed the move."""
-        self._start, self._number, self._due_at = None, 0, _NEVER
-        self._trigger_pass()
+        self.walk.current, self._triggered = None, _Pass()
+        self.differences.map_changed()
+        self._trigger_pass(_CALM_S)
 
-    def _peers(self) -> list[int]:
-        """Return the reachable nodes that share slots with this one. None during a move, which copies the same keys."""
-        context = self._context
-        if context.placement.map.move is not None or not context.serving:
-            return []
-        shared = [group.nodes for group in context.placement.groups if context.node in group.nodes]
-        return sorted({node for nodes in shared for node in nodes if node in context.up})
+    def _trigger_pass(self, delay_s: float) -> None:
+        now, periodic = self._context.now, self._periodic
+        self._triggered.due_at = min(self._triggered.due_at, now + delay_s * self._pace)
+        if periodic.next_at == _NEVER:  # The first peer has connected.
+            periodic.due_at = now + _REST_S * self._pace
+
+    def compare_checksums_now(self) -> None:
+        """Begin the next periodic pass without its rest."""
+        self._periodic.due_at = self._context.now
+        self._context.wake_by(self._context.now)
 
     def tick(self) -> None:
         """Request the next page when it is due."""
-        context = self._context
-        if self._wake > context.now:
-            return
+        context, walk = self._context, self.walk
         if self._handoff.lost_entries != self._lost_entries:
             self._lost_entries = self._handoff.lost_entries
-            self._due_at = 0.0
-        if (self._start is None and self._due_at > context.now) or not (peers := self._peers()):
+            self._trigger_pass(0.0)
+        if self._next_at() > context.now or not walk.can_compare():
             return
-        if self._start is None:
-            self._start, self._began, self._due_at = b"", context.now, _NEVER
-        if max(map(self._handoff.behind, peers)) > _BEHIND_MAX:
-            self._wake = context.now + _PAGE_S * self._pace
+        self._poll_at = context.now + context.timeout(_POLL_S)
+        if walk.current is not None:
+            walk.retry(walk.current)
             return
-        if self._awaits_page(peers):
-            self._wake = context.now + context.timeout(_POLL_S)
-            return
-        self._wake = context.now + context.timeout(_TIMEOUT_S)
-        self._theirs, self._overdue_mark = {}, 0
-        number = self._number = context.next_batch()
-        start = self._start
+        due = self._triggered if self._triggered.next_at <= self._periodic.next_at else self._periodic
+        if due.start is None:
+            due.start, due.due_at, due.pages = b"", _NEVER, 0
+        due.page_at = context.now + _PAGE_S * self._pace
+        if max(map(self._handoff.behind, walk.peers())) <= _BEHIND_MAX:
+            kind = ChecksumPages if due is self._periodic and self.compares_checksums else Pages
+            request = kind(context.next_batch(), due.start, None, _KEYS_MAX, kind is Pages, context.epoch)
+            walk.request(request, walk.peers(), lambda comparison: self._compare(due, comparison))
 
-        def found(versions: dict[bytes, int], registers: dict[bytes, bytes], following: bytes | None) -> None:
-            # Ask peers after the local read, so that Accepts in flight have reached them too.
-            if self._number == number:
-                self._own = versions
-                self._deleted = {key for key, register in registers.items() if is_tombstone(register)}
-                self._ends = [] if following is None else [following]
-                self._theirs = dict.fromkeys(peers)
-                for peer in peers:
-                    context.send(peer, Pages(number, start, None, _KEYS_MAX, True, context.epoch))
-
-        self._scanner.read(start, None, _KEYS_MAX, True, found)
-
-    def _awaits_page(self, peers: list[int]) -> bool:
-        """Whether an overdue page may still arrive. On a thin link it waits behind repairs, and so would the next."""
-        late = [peer for peer in peers if self._number and self._theirs.get(peer, ()) is None]
-        if late and not self._overdue_mark:
-            self._overdue_mark = self._transit.mark()
-        late = [peer for peer in late if not self._transit.is_settled(peer, self._overdue_mark)]
-        for peer in late:
-            self._transit.ping(peer)
-        return bool(late)
-
-    def on_page(self, sender: int, message: Page) -> bool:
-        """Handle a peer's page. Returns False if it answers another request."""
-        if message.number != self._number:
-            return False
-        if sender in self._theirs:
-            self._theirs[sender] = dict(zip(message.keys, message.versions, strict=True))
-            if message.following is not None:
-                self._ends.append(message.following)
-            if None not in self._theirs.values():
-                self._compare()
-        return True
-
-    def _compare(self) -> None:
-        end = min(self._ends, default=None)
-        own = [(key, version) for key, version in self._own.items() if end is None or key < end]
-        now = self._context.now
-        pages = {peer: theirs or {} for peer, theirs in self._theirs.items()}
-        pause = _YIELD_S if self._context.scan_budget.is_spent else _PAGE_S
-        for peer, theirs in pages.items():
-            lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]
-            self._handoff.add(peer, lacking)
-            if len(lacking) >= _BUSY_KEYS:
-                pause = _BUSY_S
-            elif lacking:
-                pause = min(pause, _PAGE_S)
+    def _compare(self, current: _Pass, comparison: Comparison) -> None:
+        context = self._context
+        own, own_page = comparison.versions(context.node), comparison.pages[context.node]
+        pause = _YIELD_S if context.scan_budget.is_spent else _PAGE_S
+        for peer, page in comparison.pages.items():
+            if page != own_page and (lacking := self._find_lacking(peer, own, comparison)):
+                self._handoff.add(peer, lacking)
+                pause = min(pause, _BUSY_S if len(lacking) >= _BUSY_KEYS else _PAGE_S)
+        if type(comparison.request) is ChecksumPages:
+            self.differences.compare(comparison)
         self.counters["audited_keys"] += len(own)
-        self._number = 0
-        self._own, self._deleted, self._theirs = {}, set(), {}
-        self._start = end
-        self._wake = now + pause * self._pace
-        self._began += max(pause - _PAGE_S, 0.0) * self._pace  # Yielding must not lengthen the rest between passes.
-        if end is None:
+        current.start, current.page_at = comparison.end, context.now + pause * self._pace
+        current.pages += 1
+        if current.start is None:
             self.counters["audits"] += 1
-            self._due_at = min(self._due_at, now + max(_REST_S * self._pace, _REST_TIMES * (now - self._began)))
+            if current is self._periodic:
+                # The pages measure the pass, so that neither yielding nor an outage lengthens the rest.
+                rest_s = max(_REST_S, _REST_TIMES * current.pages * _PAGE_S)
+                current.due_at = min(current.due_at, context.now + rest_s * self._pace)
 
-    def _lacks(self, peer: int, key: bytes, version: int, theirs: int | None) -> bool:
-        if theirs is not None:
-            return 0 < theirs < version  # 0 means that the peer's version is unknown.
-        if peer not in self._context.placement.replicas(key).nodes:
-            return False
-        # A peer may already have collected the tombstone, but the key's home must be the last to drop it.
-        return key not in self._deleted or self._context.placement.home(key) == peer
+    def _find_lacking(self, peer: int, own: dict[bytes, int], comparison: Comparison) -> list[bytes]:
+        placement, theirs, lacking = self._context.placement, comparison.versions(peer), []
+        for key, version in own.items():
+            if key in theirs:
+                is_lacking = 0 < theirs[key] < version
+            elif is_tombstone(comparison.own_registers[key]):
+                # A peer may already have collected the tombstone, but the key's home must be the last to drop it.
+                is_lacking = placement.home(key) == peer
+            else:
+                is_lacking = peer in placement.replicas(key).nodes
+            if is_lacking:
+                lacking.append(key)
+        return lacking
 
     def status(self) -> dict[str, int]:
         """Counters."""
         return self.counters
 
+    def _next_at(self) -> float:
+        return min(self._triggered.next_at, self._periodic.next_at) if self.walk.current is None else self._poll_at
+
     def deadline(self) -> float:
         """Return when the next tick is needed."""
-        if not self._peers():
-            return _NEVER
-        return self._wake if self._start is not None else max(self._wake, self._due_at)
+        return self._next_at() if self.walk.can_compare() else _NEVER

@@ -5,7 +5,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally
-from paxoskv.core.lost_votes import LostVotes
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
@@ -27,11 +26,6 @@ _NEVER: Final = float("inf")
 
 Asked = dict[int, tuple[KeyState, int]]
 """The key state and ballot of each general-path Prepare, by index in its batch."""
-
-
-def lost_writes(key: bytes) -> LostVotes:
-    """Build the error for a node that finds steps of its own ballot of which it has no record."""
-    return LostVotes(f"this node's disk has lost writes to key {key[:64]!r} that other replicas have")
 
 
 class FastAccepts:
@@ -127,8 +121,7 @@ class Outbox:
         assert ballot & NODE_MAX == node, "(A3) a node proposes only at its own ballots"
         if record is not None:
             assert record.promised <= ballot, "(A3) the ballot is not preempted"
-            if record.accepted >= version:  # A reader has written back a step that this node had forgotten.
-                raise lost_writes(key)
+            assert record.accepted < version, "(A3) the step is new"
         self.keys.append(key)
         self.versions.append(version)
         self.registers.append(register)

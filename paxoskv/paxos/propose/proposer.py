@@ -388,11 +388,12 @@ class Proposer(Component):
         if state.is_drained():
             self.close(state)
             return
-        if record is not None and record.promised > state.ballot:
-            self.on_preempted(state, record.promised, False)
-            return
         draft = state.draft
         assert draft is not None
+        # A stored step that this owner has not sent means that some disk has forgotten an earlier use of the ballot.
+        if record is not None and (record.promised > state.ballot or record.accepted > draft.version):
+            self.on_preempted(state, record.promised, False)
+            return
         if not self._ensure_capacity(state, draft):
             return
         step = draft.step

@@ -17,14 +17,7 @@ from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Accepted, Missed, Promised, Proposals, Refusal, Refused
-from paxoskv.paxos.propose.batch import (
-    LARGE_BYTES,
-    PARALLEL,
-    UNLOADED,
-    Outbox,
-    ProposalBatch,
-    lost_writes,
-)
+from paxoskv.paxos.propose.batch import LARGE_BYTES, PARALLEL, UNLOADED, Outbox, ProposalBatch
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 from paxoskv.paxos.propose.take_over import TakeOvers
 from paxoskv.paxos.records import Record, Records
@@ -239,10 +232,9 @@ class Rounds:
             self._host.fast_path.demote((record,))
         accept = batch.accept(refusal.key)
         if accept is not None and (holding := accept.state) is not None:
-            if refusal.promised > holding.ballot or refusal.by_floor or batch.is_take_over:
+            # An equal ballot means a conflicting step (I2). Phase 1 at a higher ballot then finds a base again.
+            if refusal.promised >= holding.ballot or refusal.by_floor or batch.is_take_over:
                 self._host.on_preempted(holding, refusal.promised, refusal.by_floor)
-            elif refusal.promised == holding.ballot:
-                raise lost_writes(holding.key)
         elif (asked := batch.prepared(refusal.key)) is not None:
             state, ballot = asked
             if not state.is_preparing(ballot):

@@ -14,6 +14,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from typing import Any
+from zlib import crc32
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
@@ -26,7 +27,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.intake import Intake
 from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
-from paxoskv.paxos.messages import Page, Pages, Reads, Versions
+from paxoskv.paxos.messages import ChecksumPage, ChecksumPages, Page, Pages, Reads, Versions
 from paxoskv.paxos.read.fastest_quorum import FastestQuorum
 from paxoskv.paxos.records import head, parse
 from paxoskv.paxos.transit import Transit
@@ -206,7 +207,7 @@ class Scanner(Component):
             if self._restarts.get(sender, 0) != generation:
                 # The peer's new incarnation may reuse this number for a later scan (B9).
                 return
-            page = Page(message.number, message.start, tuple(versions), tuple(versions.values()), following)
+            page = build_page(message, versions, own, following)
             if message.with_registers:
                 replicas = self._context.placement.replicas
                 page.registers = {key: own[key] for key in own if own[key] and sender not in replicas(key).nodes}
@@ -338,6 +339,14 @@ class Scanner(Component):
     def status(self) -> dict[str, Any]:
         """Counters."""
         return dict(self.counters)
+
+
+def build_page(request: Pages, versions: dict[bytes, int], own: dict[bytes, bytes], following: bytes | None) -> Page:
+    """Turn the result of `Scanner.read` into the reply to a request."""
+    fields = (request.number, request.start, tuple(versions), tuple(versions.values()), following)
+    if type(request) is ChecksumPages:
+        return ChecksumPage(*fields, checksums=tuple(map(crc32, own.values())))
+    return Page(*fields)
 
 
 def _slots_of(groups: list[ReplicaSet], cluster_map: ClusterMap) -> int:

@@ -83,6 +83,12 @@ KINDS: Final = {
         "The node's peers refuse it",
         "Follow the advice in the node's log. Finish any upgrade. Replace the node only if it has lost its data.",
     ),
+    "replica-differs": Kind(
+        CRITICAL,
+        "Paxos replicas have different contents for one version of a key, and the node's is not that of a majority",
+        "Replace the node if it has stopped itself. If no majority agrees, several nodes are named and keep running: "
+        "start any that are down, or write the keys in the log event `replicas differ` again.",
+    ),
     "disk-full": Kind(
         CRITICAL, "The disk is full, so the node does not vote, or soon will not", "Free space or grow the volume."
     ),
@@ -236,6 +242,8 @@ def list_findings(view: View, working: Collection[int], lacks_quorum: bool) -> l
     """Return all findings, the most serious first. `working` are the members that count towards quorums."""
     found = [*_check_cluster(view, working, lacks_quorum), *_check_links(view), *_check_load(view)]
     found += [*_check_lag(view), *_check_layout(view), *_check_node_ids(view)]
+    for node in view.differing():
+        found.append(finding("replica-differs", node, f"the data of node {node} differs from another replica's"))
     for report in view.reports:
         found += _check_state(report)
         # A node that is cut off cannot know the time, but its clock is not the cause.

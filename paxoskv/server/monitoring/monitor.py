@@ -4,16 +4,18 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from paxoskv.core import features
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError
+from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.clients.port import Clients
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.monitoring.damage import DifferenceWatch, probe_disk
 from paxoskv.server.monitoring.findings import CPU_WINDOW_S, CRITICAL, DAY_S, check_expiry
 from paxoskv.server.monitoring.lag import LagTracker, PaxosLag, RaftLag
 from paxoskv.server.peers.peers import Peers
@@ -66,6 +68,8 @@ class Monitor:
             if context.config.mode == "raft"
             else PaxosLag(context, storage, driver, peers)
         )
+        sweeps = cast(PaxosEngine, driver.engine).sweeps if context.config.mode == "paxos" else None
+        self._differences = sweeps and DifferenceWatch(context, driver, peers, sweeps.anti_entropy)
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
@@ -77,6 +81,7 @@ class Monitor:
 
     async def run(self) -> None:
         """Run all checks periodically until cancelled."""
+        self._context.spawn(probe_disk(self._storage))
         while True:
             slept_at = self._context.machine.monotonic()
             await asyncio.sleep(_INTERVAL_S)
@@ -84,6 +89,8 @@ class Monitor:
             if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
                 self._check_disk()
             self._lag.sample()
+            if self._differences is not None:
+                self._differences.check()
             self._sample_cpu()
             self._update_vitals()
             self._warn_of_expiry()

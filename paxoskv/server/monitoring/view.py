@@ -114,6 +114,11 @@ class View(Struct, frozen=True):
         named |= {each.node for each in self.reports if each.condition and each.condition.lacks_keys}
         return {each.node for each in self.reports if each.node in named and each.problem is None}
 
+    def differing(self) -> set[int]:
+        """Return the members that may hold wrong contents, by any node's comparison of checksums."""
+        named = {node for each in self.reports if each.condition for node in each.condition.differing}
+        return {each.node for each in self.reports if each.node in named}
+
     def lag_keys(self, node: int) -> int | None:
         """Estimate the keys that a lagging Paxos replica has yet to compare or receive. None if nobody knows."""
         return _largest_for(node, [each.condition.lag_keys for each in self.reports if each.condition])
@@ -131,7 +136,8 @@ class View(Struct, frozen=True):
         unheard = {each.node for each in self.reports if each.is_indirect and each.condition is None}
         ends = {each.node: each.condition.certificate_expires_at for each in self.reports if each.condition}
         expired = {node for node, end in ends.items() if end is not None and end <= self.now_s}
-        return expired | unheard | self.lagging() | {each.node for each in self.reports if each.is_out_of_space}
+        full = {each.node for each in self.reports if each.is_out_of_space}
+        return expired | unheard | full | self.lagging() | self.differing()
 
     def unable_to_return(self) -> set[int]:
         """Return the working members whose peers would refuse their certificate files after a restart."""

@@ -308,6 +308,7 @@ def test_a_ballot_from_before_the_senders_restart_is_refused(has_voted):
     [reply] = cluster.of(3, 2) or [None]
     assert reply is not None
     assert reply.message.exceptions
+    assert not cluster.engine(3).acceptor.conflicts, "this happens without any damage"
 
 
 def test_a_repeated_take_over_is_acknowledged():

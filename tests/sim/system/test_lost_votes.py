@@ -13,7 +13,7 @@ from msgspec import structs
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.paxos.propose.batch import lost_writes
+from paxoskv.core.lost_votes import LostVotes
 from paxoskv.server.monitoring.health import check_stop
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.quarantine import HOLD_S_MAX
@@ -237,7 +237,7 @@ def test_a_raft_log_that_lacks_acknowledged_entries_is_evidence_before_any_heart
 
 async def engine_evidence(stage, _):
     def find_own_forgotten_write(*_):
-        raise lost_writes(b"k")
+        raise LostVotes("this node's disk has lost writes to key b'k'")
 
     server = stage.server(2)
     server.drive.is_restored = True
