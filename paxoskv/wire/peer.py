@@ -4,6 +4,8 @@ A connection carries messages in one direction. The dialing node sends ``[PEER_H
 *PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``, which `pack_goodbye` may extend. Every later
 frame is a `Frame`, a `Heartbeat`, `Padding`, `Notes`, or a message of `lock_queue` or `scan_cursor`. Only a `Receipt`
 or GOODBYE travels the other way. Versions before 10 had no negotiation and are refused.
+
+`checksums` describes how these frames are protected against damage in transit.
 """
 
 from collections.abc import Callable
@@ -17,7 +19,7 @@ from paxoskv.core import features
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.transactions.notes import Notes
-from paxoskv.wire import framing
+from paxoskv.wire import checksums, framing
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.lock_queue import Ask, Place
@@ -237,18 +239,20 @@ _DECODER: Final[msgspec.msgpack.Decoder[Body]] = msgspec.msgpack.Decoder(Body)
 
 def pack_hello(hello: PeerHello) -> bytes:
     """Encode the first frame of either side."""
-    return framing.pack((PEER_HELLO, VERSIONS.newest, VERSIONS.oldest, *msgspec.structs.astuple(hello)))
+    return checksums.pack_sealed((PEER_HELLO, VERSIONS.newest, VERSIONS.oldest, *msgspec.structs.astuple(hello)))
 
 
 def pack_goodbye(error: ProtocolError, witness: PeerHello | None = None) -> bytes:
     """Encode ``[GOODBYE, reason]``, or for the refusal of a disk ``[GOODBYE, reason, is_id_taken, PeerHello]``."""
     if witness is None:
-        return framing.pack((GOODBYE, str(error)))
-    return framing.pack((GOODBYE, str(error), isinstance(error, IdTaken), witness))
+        return checksums.pack_sealed((GOODBYE, str(error)))
+    return checksums.pack_sealed((GOODBYE, str(error), isinstance(error, IdTaken), witness))
 
 
-def _parse_goodbye(body: tuple[Any, ...]) -> Refused:
+def _parse_goodbye(body: tuple[Any, ...]) -> ProtocolError:
     reason = body[1][:_REASON_CHARACTERS_MAX]
+    if reason == checksums.MISMATCH:
+        return ProtocolError(reason)  # The peer has nothing against this node.
     if reason.startswith("the peer speaks version"):
         reason = f"{reason}; {_UPGRADE}"  # Nodes without negotiation name no remedy.
     refused = IdTaken(reason) if body[2:3] == (True,) else Refused(reason)

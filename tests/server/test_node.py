@@ -40,6 +40,7 @@ from paxoskv.tools.local.launcher import free_base_port
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire import peer as peer_wire
+from paxoskv.wire.checksums import add_checksum
 from paxoskv.wire.net.output_backlog import OutputBacklog, OutputBudget
 
 
@@ -460,7 +461,7 @@ async def test_receipts_show_progress_while_the_kernel_takes_nothing(
     outgoing.pause_writing()
     for number in range(1, 10):
         now += 0.9 * peer_outgoing._BLOCKED_S_MAX
-        outgoing.data_received(peer_wire.pack_receipt(number))
+        outgoing.data_received(add_checksum(peer_wire.pack_receipt(number)))
         link.send([a_write(number)])
     assert (link.dropped_frames, outgoing.stalled_s()) == (0, 0)
     link._connection = None
@@ -472,9 +473,9 @@ async def test_an_invalid_receipt_breaks_the_connection(
 ) -> None:
     outgoing = node.peers.links[2]._new_connection()
     outgoing.connection_made(transport)
-    outgoing.data_received(peer_wire.pack_hello(node.peers.hello()) + peer_wire.pack_receipt(1))
+    outgoing.data_received(peer_wire.pack_hello(node.peers.hello()) + add_checksum(peer_wire.pack_receipt(1)))
     assert not transport.is_aborted
-    outgoing.data_received(framing.pack((peer_wire.RECEIPT, *fields)))
+    outgoing.data_received(add_checksum(framing.pack((peer_wire.RECEIPT, *fields))))
     assert transport.is_aborted
 
 

@@ -35,6 +35,9 @@ class PeerHost(Protocol):
     def on_refused(self, node: int, refusal: peer.Refused) -> None:
         """A peer with a valid certificate answered a handshake with GOODBYE."""
 
+    def on_corrupt_frame(self, node: int) -> None:
+        """A damaged frame arrived on an outgoing connection."""
+
     def on_id_taken(self) -> None:
         """A peer knows this node's id with another data directory."""
 

@@ -26,7 +26,7 @@ from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.server.peers.outgoing import Outgoing
 from paxoskv.server.peers.path_mtu import PathMtu
-from paxoskv.wire import peer
+from paxoskv.wire import checksums, peer
 from paxoskv.wire.net.names import Name
 
 _BACKOFF_S_MIN: Final = 0.05
@@ -87,6 +87,8 @@ class PeerLink:
         self.dropped_frames = 0
         self.sent_frames = 0
         self.reason = "not connected yet"
+        self._is_damage_repeated = False
+        """Whether one of a series of damaged frames ended the last connection. Reconnecting is then not logged."""
         self.refusal = ""
         """The peer's reason, if it refused the latest handshake."""
         self.attempted = asyncio.Event()
@@ -235,7 +237,7 @@ class PeerLink:
                 self._spare.transport.abort()
 
     async def _stay_connected(self) -> None:
-        backoff, failures = _BACKOFF_S_MIN, Repeats()
+        backoff, failures, damage = _BACKOFF_S_MIN, Repeats(), Repeats()
         while True:
             self._wakeup.clear()
             reason = refusal = ""
@@ -268,7 +270,11 @@ class PeerLink:
             if was_up:
                 self._host.on_unreachable(self.target.id)
             previous, self.reason = self.reason, reason
-            if failures.record_failure(str(self.target.peer), reason, self._context.now()) and reason != previous:
+            is_damage = reason == checksums.MISMATCH
+            repeats = damage if is_damage else failures
+            is_new = repeats.record_failure(str(self.target.peer), reason, self._context.now())
+            self._is_damage_repeated = is_damage and not is_new
+            if is_new and reason != previous:
                 self._context.log.warning(
                     "peer lost" if was_up else "peer not connected",
                     peer=self.target.id,
@@ -362,7 +368,8 @@ class PeerLink:
         else:
             self.silent_checks = 0
             self.reason = ""
-            self._context.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
+            if not self._is_damage_repeated:
+                self._context.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
         self._host.on_connected(hello)
 
     def close(self) -> None:

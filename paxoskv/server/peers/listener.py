@@ -3,12 +3,15 @@
 import asyncio
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
+from paxoskv.wire.checksums import CHECKSUMS, MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import keep_alive
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
 
@@ -28,11 +31,14 @@ class PeerListener:
     def __init__(self, context: NodeContext, host: PeerHost) -> None:
         self.stale_frames = 0
         """Frames dropped because they were addressed to an earlier incarnation of this node."""
+        self.corrupt_frames = 0
+        """Frames that arrived damaged, on incoming and outgoing connections."""
         self._context = context
         self._host = host
         self._connections: dict[PeerConnection, None] = {}
         self._pending: list[PeerConnection] = []
         self._refusals = Repeats()
+        self._damage = Repeats()
 
     def accept(self) -> "PeerConnection":
         """Create the protocol for a new connection."""
@@ -61,6 +67,12 @@ class PeerListener:
         """Log a refused connection, unless the sender keeps being refused for this reason."""
         if self._refusals.record_failure(sender, reason, self._context.now()):
             self._context.log.warning("peer refused", peer=sender, reason=reason)
+
+    def record_corrupt_frame(self, sender: str) -> None:
+        """Count a damaged frame, and log it unless the sender's frames keep arriving damaged."""
+        self.corrupt_frames += 1
+        if self._damage.record_failure(sender, MISMATCH, self._context.now()):
+            self._context.log.warning("corrupt frame", peer=sender, reason=MISMATCH)
 
     def forget_refusals(self, node: int, host: str) -> None:
         """Record that a peer works, so that its next refusal is logged."""
@@ -91,7 +103,13 @@ class PeerConnection(asyncio.Protocol):
         self._context = context
         self._host = host
         self._listener = listener
+        self._first_frame = FirstFrame(context.config.limits.frame_bytes_max)
         self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
+        self._checked_frames: CheckedFrameBuffer | None = None
+        """Takes the place of `_frames` if both nodes support checksums."""
+        self._unconfirmed_commits = 0
+        """The figure in the last heartbeat without a checksum."""
+        self._is_refused = False
         self._transport: asyncio.Transport | None = None
         self._hello: peer.PeerHello | None = None
         self._claimed_node = 0
@@ -122,7 +140,7 @@ class PeerConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._listener.remove(self)
-        if self._frames and self._hello is None:
+        if self._first_frame.is_partial and not self._is_refused:
             self._log_refusal("the connection ended in the middle of a frame")
         self._transport = None
         if self._timer is not None:
@@ -133,20 +151,28 @@ class PeerConnection(asyncio.Protocol):
             self._host.on_data(self._hello.node)
         self._received_bytes += len(data)
         try:
-            bodies = self._frames.feed(data)
+            if self._hello is None:
+                fields, data = self._first_frame.feed(data)
+                if fields:
+                    self._handshake(peer.parse_hello(fields)[1])
+            if self._hello is None:
+                return
+            checked = self._checked_frames
+            bodies = self._frames.feed(data) if checked is None else checked.feed(data)
             if bodies:
                 self._partial_since, self._is_frame_slow = 0.0, False
-            else:
+            elif data:
                 self._report_partial_frame()
             for body in bodies:
-                if self._hello is None:
-                    self._handshake(body)
-                else:
-                    self._receive(self._hello, body)
+                self._receive(self._hello, body)
         except ProtocolError as error:
             self._refuse(error)
         if self._timer is None and self._wants_receipts:
             self._send_receipt()
+
+    def _write(self, frame: bytes) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(frame if self._checked_frames is None else add_checksum(frame))
 
     def _send_receipt(self) -> None:
         """Report any new bytes now, and those that follow them after an interval."""
@@ -155,7 +181,7 @@ class PeerConnection(asyncio.Protocol):
             # Receipts are cumulative, so none needs to queue for a peer that does not read them.
             if not transport.get_write_buffer_size():
                 self._reported_bytes = self._received_bytes
-                transport.write(peer.pack_receipt(self._received_bytes))
+                self._write(peer.pack_receipt(self._received_bytes))
             self._timer = self._context.loop.call_later(_RECEIPT_S, self._send_receipt)
 
     def _report_partial_frame(self) -> None:
@@ -171,8 +197,7 @@ class PeerConnection(asyncio.Protocol):
                 self._timer = None
             self._is_frame_slow = True
 
-    def _handshake(self, body: bytes) -> None:
-        _, hello = peer.parse_hello(framing.unpack(body))
+    def _handshake(self, hello: peer.PeerHello) -> None:
         assert self._transport is not None
         self._context.check_certificate(self._transport, hello.node)
         self._claimed_node = hello.node
@@ -182,8 +207,10 @@ class PeerConnection(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if not self._transport.is_closing():
-            self._transport.write(peer.pack_hello(self._host.hello_for(hello.node)))
+        own = self._host.hello_for(hello.node)
+        self._write(peer.pack_hello(own))
+        if CHECKSUMS in hello.capabilities and CHECKSUMS in own.capabilities:
+            self._checked_frames = CheckedFrameBuffer(self._context.config.limits.frame_bytes_max)
         self._host.on_accepted(hello)
 
     def _receive(self, hello: peer.PeerHello, body: bytes) -> None:
@@ -192,7 +219,7 @@ class PeerConnection(asyncio.Protocol):
         frame = peer.parse_frame(body)
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
-                self._host.on_heartbeat(hello, frame)
+                self._host.on_heartbeat(hello, self._confirm_commits(frame))
                 if not self._has_heartbeat:  # Until now, either side could still refuse the other.
                     self._has_heartbeat = True
                     self._listener.forget_refusals(hello.node, self._remote_host)
@@ -214,16 +241,26 @@ class PeerConnection(asyncio.Protocol):
             self._valid_header = header
         self._host.on_messages(hello.node, [*map(self._context.codec.decode, frame.messages)])
 
+    def _confirm_commits(self, heartbeat: peer.Heartbeat) -> peer.Heartbeat:
+        """Without checksums, believe only what two heartbeats report: too high a figure would get the sender marked."""
+        if self._checked_frames is not None:
+            return heartbeat
+        previous, self._unconfirmed_commits = self._unconfirmed_commits, heartbeat.commits
+        return replace(heartbeat, commits=min(previous, heartbeat.commits))
+
     def _log_refusal(self, reason: str) -> None:
         self._listener.log_refusal(_name_sender(self._claimed_node, self._remote_host), reason)
 
     def _refuse(self, error: ProtocolError) -> None:
-        self._log_refusal(str(error))
-        self._frames.clear()
+        if isinstance(error, CorruptFrame):
+            self._listener.record_corrupt_frame(_name_sender(self._claimed_node, self._remote_host))
+        else:
+            self._log_refusal(str(error))
+        self._is_refused = True
         if self._transport is not None and not self._transport.is_closing():
             is_about_disk = self._claimed_node and isinstance(error, peer.WrongDisk)
             witness = self._host.hello_for(self._claimed_node) if is_about_disk else None
-            self._transport.write(peer.pack_goodbye(error, witness))
+            self._write(peer.pack_goodbye(error, witness))
             self._transport.close()
 
     def close(self) -> None:

@@ -14,6 +14,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.wire import framing, peer
+from paxoskv.wire.checksums import CHECKSUMS, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import discard_unsent, keep_alive, limit_unsent, set_user_timeout
 
 # Frames are dropped when a peer has read nothing for this long or has this much queued. The engines tolerate loss, and
@@ -40,7 +41,10 @@ class Outgoing(asyncio.Protocol):
         self.handshake_s = 0.0
         """How long the peer took to answer the handshake."""
         self.lost: asyncio.Future[str] = loop.create_future()
-        self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
+        self._first_frame = FirstFrame(context.config.limits.frame_bytes_max)
+        self._frames: framing.FrameBuffer | CheckedFrameBuffer | None = None
+        """Reads what follows the peer's handshake."""
+        self._has_checksums = False
         self._error = ProtocolError("the connection was closed")
         self.has_receipts = False
         """Whether the peer sends receipts."""
@@ -69,6 +73,8 @@ class Outgoing(asyncio.Protocol):
 
     def write(self, frame: bytes) -> None:
         """Send a frame. The transport must not be closing."""
+        if self._has_checksums:
+            frame = add_checksum(frame)
         if self.delivered_bytes == self.written_bytes:
             self._waiting_since = self._context.now()
         self.written_bytes += len(frame)
@@ -104,23 +110,36 @@ class Outgoing(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         try:
+            if self._frames is None:
+                fields, data = self._first_frame.feed(data)
+                if not fields:
+                    return
+                self._frames = self._finish_handshake(*peer.parse_hello(fields))
             for body in map(framing.unpack, self._frames.feed(data)):
                 if body[0] == peer.RECEIPT and self.has_receipts:
                     self._record_receipt(peer.parse_receipt(body))
-                    continue
-                version, hello = peer.parse_hello(body)
-                if not self.handshake.done():
-                    self.handshake_s = self._context.now() - self._waiting_since
-                    self.has_receipts = peer.RECEIPTS in hello.capabilities
-                    self.handshake.set_result((version, hello))
+                else:
+                    peer.parse_hello(body)  # Raises for a GOODBYE. A repeated handshake is ignored.
         except ProtocolError as error:
             self._error = copy.copy(error)  # Without the traceback, which refers to this connection.
-            if isinstance(error, peer.Refused):
+            if isinstance(error, CorruptFrame):
+                self._host.on_corrupt_frame(self._node)
+            elif isinstance(error, peer.Refused):
                 # The certificate is readable only while the connection is open.
                 with contextlib.suppress(ProtocolError):
                     self._context.check_certificate(self.transport, self._node)
                     self._host.on_refused(self._node, error)
             self.transport.abort()
+
+    def _finish_handshake(self, version: int, hello: peer.PeerHello) -> framing.FrameBuffer | CheckedFrameBuffer:
+        """Adopt the peer's capabilities, and return the reader of its later frames."""
+        self.handshake_s = self._context.now() - self._waiting_since
+        self.has_receipts = peer.RECEIPTS in hello.capabilities
+        self._has_checksums = CHECKSUMS in hello.capabilities and CHECKSUMS in self._host.hello().capabilities
+        if not self.handshake.done():
+            self.handshake.set_result((version, hello))
+        bytes_max = self._context.config.limits.frame_bytes_max
+        return CheckedFrameBuffer(bytes_max) if self._has_checksums else framing.FrameBuffer(bytes_max)
 
     def _record_receipt(self, received_bytes: int) -> None:
         if not self.delivered_bytes < received_bytes <= self.written_bytes:

@@ -29,6 +29,7 @@ from paxoskv.server.peers.registry import PeerRegistry
 from paxoskv.storage.contract import Storage
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
+from paxoskv.wire.checksums import CHECKSUMS
 from paxoskv.wire.lock_queue import LOCK_QUEUES, Ask, Place
 from paxoskv.wire.scan_cursor import SCAN_CURSORS, CursorPosition, CursorQuery
 
@@ -90,7 +91,7 @@ class Peers:
             nodes=storage.membership.nodes,
             key_bytes_max=config.limits.key_bytes_max,
             value_bytes_max=config.limits.value_bytes_max,
-            capabilities=(*cluster.capabilities, LOCK_QUEUES, SCAN_CURSORS, peer.RECEIPTS),
+            capabilities=(*cluster.capabilities, LOCK_QUEUES, SCAN_CURSORS, peer.RECEIPTS, CHECKSUMS),
             address=str(config.node(context.id).peer),
             layout=layout_digest(context.cluster_map),
             client_address=str(config.node(context.id).client),
@@ -393,6 +394,10 @@ class Peers:
             loss := evidence.find_loss_in_text(self._context.id, self._starts[-1], str(refusal))
         ):
             self._context.on_lost_votes(f"according to node {node}, {loss}")
+
+    def on_corrupt_frame(self, node: int) -> None:
+        """Count a damaged frame that arrived on an outgoing connection."""
+        self.listener.record_corrupt_frame(str(node))
 
     def on_id_taken(self) -> None:
         """Give up the id if that is allowed and loses no votes."""

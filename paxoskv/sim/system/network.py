@@ -41,6 +41,12 @@ _RETRANSMISSIONS_END_S: Final = 924.6
 _TCP_INFO_FIELDS: Final = struct.Struct("=24xI24xII60xQQ8xI84x")
 
 
+def flip_bit(data: bytes, bit: int) -> bytes:
+    """Return `data` with one bit inverted."""
+    index = bit // 8
+    return data[:index] + bytes([data[index] ^ 1 << bit % 8]) + data[index + 1 :]
+
+
 class Lane:
     """One direction of a host's link, shared by its connections: a first-in, first-out queue with a fixed rate.
 
@@ -93,6 +99,8 @@ class Network:
         self.received_bytes: Counter[str] = Counter()
         self.taps: dict[str, Callable[[asyncio.Transport, bytes], None]] = {}
         """By a host's address: a function that sees everything that its processes write."""
+        self.damage: dict[int, Callable[[Transport, bytes], bytes]] = {}
+        """By a listening port: a function that may change each write of its connections, in both directions."""
         self.links: dict[str, tuple[Lane, Lane]] = {}
         """The outgoing and the incoming lane of each host whose bandwidth is limited."""
         self.marks: Counter[str] = Counter()
@@ -158,6 +166,7 @@ class Network:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         near, far = Transport(self, loop, out, out), Transport(self, listener.loop, back, out)
         near.peer, far.peer = far, near
+        near.port = far.port = port
         listener.loop.call_soon(lambda: far.attach(listener.factory()))
         protocol = factory()
         near.attach(protocol)
@@ -223,6 +232,8 @@ class Transport(asyncio.Transport):
     """
 
     peer: "Transport"
+    port = 0
+    """The port that was dialed."""
 
     def __init__(self, network: Network, loop: ProcessLoop, route: Route, dialed: Route) -> None:
         self._socket = _Socket(self)
@@ -278,6 +289,8 @@ class Transport(asyncio.Transport):
             return
         if self._network.taps and (tap := self._network.taps.get(self._loop.machine.address)):
             tap(self, bytes(data))
+        if self._network.damage and (damage := self._network.damage.get(self.port)):
+            data = damage(self, bytes(data))
         self._buffer += data
         self._flush()
         if len(self._buffer) > self._high_bytes and not self._is_writing_paused:

@@ -1,0 +1,120 @@
+"""A frame that is damaged between two nodes costs a connection, and nothing else."""
+
+import asyncio
+from unittest import mock
+
+import pytest
+from harness.rules import Rules
+from msgspec.structs import replace
+
+from paxoskv.server.peers.peers import Peers
+from paxoskv.sim.system.network import flip_bit
+from paxoskv.sim.system.nodes import PEER_PORT
+from paxoskv.wire import framing, peer
+from paxoskv.wire.checksums import CHECKSUMS
+from sim.system.scripted import run
+
+rules = Rules()
+
+
+def damage_once(stage, text, offset_bits, node=3):
+    """Flip a bit in the next frame to a node that contains `text`, counting from there."""
+
+    def damage(end, data):
+        if end.route[1] != stage.host(node).address or text not in data:
+            return data
+        stage.world.network.damage.clear()
+        return flip_bit(data, 8 * data.index(text) + offset_bits)
+
+    stage.world.network.damage[PEER_PORT] = damage
+
+
+def corrupt_frames(stage):
+    return [server.node.peers.listener.corrupt_frames for server in stage.cluster.servers]
+
+
+def is_connected(stage):
+    return all(server.node and len(server.node.peers.reachable()) == 3 for server in stage.cluster.servers)
+
+
+@rules.catches("checksums", "not offered", "server.peers.peers:Peers.__init__", ", CHECKSUMS)", ")", "paxos")
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_damaged_value_reaches_no_replica(mode):
+    async def script(stage, _):
+        damage_once(stage, b"=100", 11)
+        async with stage.through(1) as first, stage.through(3) as third:
+            await first.put("payment", "amount=100")
+            await asyncio.sleep(1)
+            await third.append("payment", ";sent")
+            assert {(await kv.get("payment")).value for kv in (first, third)} == {b"amount=100;sent"}
+        assert corrupt_frames(stage) == [0, 0, 1]
+
+    run(script, mode)
+
+
+def test_a_damaged_receipt_is_counted_too():
+    async def script(stage, _):
+        damage_once(stage, peer.pack_receipt(1000)[:-2], 60)
+        await asyncio.sleep(1)
+        assert corrupt_frames(stage) == [0, 0, 1]
+        assert is_connected(stage)
+
+    run(script)
+
+
+@pytest.mark.parametrize(
+    ("text", "bit", "within_s"), [(CHECKSUMS.encode(), 0, 0.2), (b"", 8, 2.2)], ids=["capability", "length"]
+)
+def test_a_damaged_handshake_is_repeated(text, bit, within_s):
+    async def script(stage, _):
+        await stage.stop(1)
+        stage.server(1).start()
+        damage_once(stage, text, bit, node=1)
+        await stage.until(lambda: is_connected(stage), within_s)
+        assert not stage.world.network.damage
+        assert all(link._connection._has_checksums for link in stage.server(1).node.peers.links.values())
+
+    run(script)
+
+
+def test_a_link_that_keeps_damaging_frames_is_logged_once():
+    async def script(stage, kv):
+        route = stage.host(1).address, stage.host(3).address
+        stage.world.network.damage[PEER_PORT] = lambda end, data: (
+            flip_bit(data, 100) if end.route == route and CHECKSUMS.encode() not in data else data
+        )
+        before = [len(stage.log(node).splitlines()) for node in (1, 3)]
+        await asyncio.sleep(2)
+        await kv.put("k", "v")
+        assert corrupt_frames(stage)[2] > 20
+        for node, count in zip((1, 3), before, strict=True):
+            assert len(stage.log(node).splitlines()) - count <= 5, stage.log(node)
+        assert "corrupt frame" in stage.log(3)
+
+    run(script)
+
+
+@rules.catches("V3", "one figure is final", "server.peers.listener:PeerConnection._confirm_commits", "min(", "max(")
+def test_one_damaged_heartbeat_of_an_earlier_release_marks_no_node():
+    hello = Peers.hello
+
+    def older_hello(self):
+        own = hello(self)
+        return replace(own, capabilities=tuple(each for each in own.capabilities if (each, own.node) != (CHECKSUMS, 1)))
+
+    async def script(stage, kv):
+        await kv.put("k", "v")
+        await asyncio.sleep(1.5)
+        peers = stage.server(1).node.peers
+        heartbeat = stage.server(3).node.peers.heartbeats[1]
+        assert heartbeat.commits == peers._storage.boundary()
+        peers.links[3].send_if_writable(framing.pack(replace(heartbeat, commits=heartbeat.commits ^ 64)))
+        await asyncio.sleep(0.01)
+        await stage.restart(3)
+        await stage.until(lambda: is_connected(stage))
+
+    with mock.patch.object(Peers, "hello", older_hello):
+        run(script)
+
+
+test_each_mutant_is_caught = rules.mutant_test()
