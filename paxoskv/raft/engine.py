@@ -24,6 +24,7 @@ from paxoskv.raft import messages
 from paxoskv.raft.applier import Applier
 from paxoskv.raft.checkpoint import BASE_KEY, Checkpointer
 from paxoskv.raft.cleanup import Cleanup
+from paxoskv.raft.conflicts import Conflicts
 from paxoskv.raft.context import Context, Timing
 from paxoskv.raft.election import LEADER, Election
 from paxoskv.raft.follower import Follower
@@ -101,6 +102,7 @@ class RaftEngine:
         self.follower = Follower(
             self.context, self.log, self.machine, self.election, self.journal, self.loads, self.origin
         )
+        self.conflicts = Conflicts(node, self.log, self.machine, self.election, self.follower, self.origin)
         self.leader: Leader | None = None
         self.pages = LocalPages(self.records, self._request_scan, capacity)
         self.scanner = Scanner(self.context, self.machine, self.pages, self._get)
@@ -136,7 +138,9 @@ class RaftEngine:
         self._terms_ignored = 0
         """Number of messages dropped because of such a term."""
         self._ticked_at = float("-inf")
-        self._counters = dict.fromkeys(("operations", "terms_led", "preemptions", "stepped_down"), 0)
+        self._counters = dict.fromkeys(
+            ("operations", "terms_led", "preemptions", "stepped_down", "conflicting_messages"), 0
+        )
         self._past: dict[str, int] = {}
         """Counters accumulated in earlier terms as leader."""
         self._handlers: dict[type[Message], Callable[[int, Any], None]] = {
@@ -192,6 +196,9 @@ class RaftEngine:
             kind = type(message)
             if message.term > election.term + TERMS_AHEAD_MAX and not self._confirms_far_term(sender):
                 self._terms_ignored += 1
+                continue
+            if self.conflicts.is_conflicting(sender, message):
+                self._counters["conflicting_messages"] += 1
                 continue
             if message.term > election.term and kind not in _TERM_INDEPENDENT:
                 election.become_follower(message.term, 0)

@@ -104,6 +104,11 @@ class Follower:
             ("ignored_while_disk_hangs", "ignored_while_behind", "chunks_taken", "snapshots_taken"), 0
         )
 
+    @property
+    def verified(self) -> int:
+        """Highest index known to match the current leader's log."""
+        return self._verified
+
     def leader_changed(self) -> None:
         """Discard all knowledge of the previous leader's log."""
         self._verified = self._leader_committed = self._round = self._answered = 0

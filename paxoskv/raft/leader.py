@@ -297,8 +297,6 @@ class Leader:
     def on_appended(self, sender: int, message: Appended) -> None:
         """Handle a follower's acknowledgement."""
         follower = self._heard(sender, message.round)
-        if message.match > self._log.last_index:
-            return
         if follower.probing and follower.flights and message.match <= follower.match:
             # The logs match, but the probe's entries were lost or the follower's disk is behind.
             # Time alone proves nothing on a thin link, where the heartbeats behind the entries share a few replies.
@@ -329,7 +327,7 @@ class Leader:
             if not follower.sender.since <= message.applied < follower.sender.base.index:
                 # The follower restarted from an older state, or delayed entries have made the snapshot unnecessary.
                 follower.sender = None
-                follower.rewind(max(min(message.applied, self._log.last_index), follower.match) + 1)
+                follower.rewind(max(message.applied, follower.match) + 1)
             return
         if follower.probing:
             if message.previous_index != follower.probe:
@@ -339,10 +337,8 @@ class Leader:
         log = self._log
         self.counters["back_offs"] += 1
         last = log.last_with_term_up_to(message.fallback_index, message.fallback_term)
-        if message.applied <= log.last_index:
-            # Applied entries are committed, so they match this log.
-            last = max(last, message.applied)
-        follower.rewind(max(last, follower.match) + 1)
+        # Applied entries are committed, so they match this log.
+        follower.rewind(max(last, message.applied, follower.match) + 1)
 
     def _heard(self, sender: int, round_: int) -> Progress:
         follower = self.followers[sender]

@@ -192,6 +192,18 @@ class Origin:
             # The rest waits until some of these are applied.
             self._waiting = waiting[start:]
 
+    @property
+    def last_batch(self) -> Session:
+        """The newest batch of this node that any log can have."""
+        return Session(self.incarnation, self._number)
+
+    def may_have_sent(self, batch: OperationBatch) -> bool:
+        """Whether an unapplied batch in this node's name is a pending one, or that of an earlier incarnation."""
+        if batch.incarnation != self.incarnation:
+            return batch.incarnation < self.incarnation
+        age = self._number - batch.number
+        return 0 <= age < len(self._pending) and self._pending[-1 - age].batch.encoded == batch.encoded
+
     def on_expected(self, number: int) -> None:
         """Rewind to batch `number`, which the leader reports as missing."""
         # Every batch after a gap triggers this reply, so rewind only once. `tick` handles a lost retransmission.

@@ -113,7 +113,8 @@ class Recovery:
     def _conclude(self, key: bytes, result: Result) -> Result | None:
         if is_error(result):
             return definite(result)
-        assert result.status == OK
+        if result.status != OK:
+            return KEY_BUSY  # A decided lock has this name too, which takes a disk that has lost the first one.
         self._probes.announce_turn(result.expires_at, key)
         return None
 

@@ -179,6 +179,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self._trace = trace
         self.scan_records = 3
+        self.allows_conflicts = False
         self.packets: list[Packet] = []
         self.answers: list[tuple[Operation, Result]] = []
         first_map = ClusterMap.of(range(1, nodes + 1))
@@ -516,6 +517,8 @@ class Cluster:
         assert engine is not None
         log, election = engine.log, engine.election
         term = election.term
+        if engine._counters["conflicting_messages"] and not self.allows_conflicts:
+            raise Unsafe(f"(L20) node {node.number} got a conflicting message, although no disk is damaged")
         leads = election.role == LEADER
         if leads:
             if self.leaders.setdefault(term, node.number) != node.number:

@@ -138,6 +138,7 @@ def test_lost_append_is_retransmitted() -> None:
 
 def test_acknowledgement_beyond_the_log_is_ignored() -> None:
     cluster, leader, term = led_cluster()
+    cluster.allows_conflicts = True
     cluster.inject(2, 1, Appended(term, cluster.engine(1).log.last_index + 5, 0))
     assert leader.followers[2].match <= cluster.engine(1).log.last_index
 
@@ -149,6 +150,7 @@ def test_stale_and_invalid_rejections_do_not_rewind_progress() -> None:
     cluster.inject(2, 1, messages.Rejected(term, 0, 0, 0, 0, 0))
     assert (follower.match, follower.probing) == (match, False), "the rejection is below the match index"
     last = cluster.engine(1).log.last_index
+    cluster.allows_conflicts = True
     cluster.inject(2, 1, messages.Rejected(term, last + 1, last + 10, term, last + 10, 0))
     assert follower.next <= last + 1
 

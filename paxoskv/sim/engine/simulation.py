@@ -115,6 +115,10 @@ class Simulation:
             # Engines must not raise: a real node would crash, possibly again after every restart.
             frame = traceback.extract_tb(error.__traceback__)[-1]
             failure = Failure("exception", f"{type(error).__name__}: {error} ({_location(frame)})")
+        marks = self._coverage(counts_before)
+        # It is no coverage counter, since it should stay at zero. Dropped messages may also explain a lack of progress.
+        if marks.pop("conflicting_messages", 0) and (failure is None or failure.kind == "liveness"):
+            failure = Failure("assertion", "a message conflicts with its receiver's state, although no disk is damaged")
         specification = self._mode.specification
         if failure is None and specification is not None and specification.violation:
             failure = Failure("refinement", specification.violation)
@@ -127,7 +131,7 @@ class Simulation:
             self.timeline.steps,
             self._network.frames,
             sum(replica.crashes for replica in self._members.everybody.values()),
-            self._coverage(counts_before),
+            marks,
         )
 
     def _branch_counts(self) -> dict[str, int]:

@@ -57,6 +57,10 @@ class PaxosWorld(World):
             engine.use_features(features.ALL)
             engine.proposer.take_overs.reserve_beyond(ballots.round_of(engine.acceptor.promise_floor))
 
+    def end_iteration(self, number: int) -> None:
+        super().end_iteration(number)
+        assert not self.nodes[number].engine.acceptor.conflicts, "(A3) a step conflicts with a stored one"
+
     def crash(self, number: int, keeping: int) -> None:
         # Announcements may be lost, and a peer that has one would never test the restarted node's promise floor.
         for node in self.nodes.values():

@@ -67,7 +67,8 @@ _IGNORED: Final[dict[type, str]] = {
     Pending: "is_delivered transit",
     Progress: "sent_at",
     RaftEngine: (
-        "_counters _effects _handlers _past _ticked_at cleanup context loads membership node pages purge scanner"
+        "_counters _effects _handlers _past _ticked_at cleanup conflicts context loads membership node pages purge "
+        "scanner"
     ),
     Record: "used",
     RecordCache: "_clock _flushing _runs _unordered bytes dirty evictions loads order sizes stored writing",

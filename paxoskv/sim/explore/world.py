@@ -80,13 +80,16 @@ class Bounds:
 
 
 class Ignored(dict[str, int]):
-    """Counters that discard updates, so that statistics do not distinguish states."""
+    """Counters that discard updates, so that statistics do not distinguish states.
+
+    No disk is damaged here, so counting a conflict is a violation.
+    """
 
     def __getitem__(self, name: str) -> int:
         return 0
 
     def __setitem__(self, name: str, value: int) -> None:
-        pass
+        assert name != "conflicting_messages", "a message conflicts with its receiver's state"
 
 
 class _First:
