@@ -20,7 +20,7 @@ import msgpack
 from paxoskv.backup.journal_remains import JournalRemains
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import errors
-from paxoskv.storage.database import checksum, schema
+from paxoskv.storage.database import checksum, schema, totals
 from paxoskv.storage.database.listing import SHORT_BYTES_MAX
 from paxoskv.storage.directory import datafile, integrity, migrations
 from paxoskv.storage.journal import journal
@@ -83,9 +83,10 @@ async def rescue(copy: Path, rebuilt: Path, damage: Damage, report: Callable[[st
             # Paxos votes stand alone, but Raft rows cannot be replayed across a gap.
             runs = remains.runs()[:1] if meta["mode"] == "raft" else remains.runs()
             groups, salt = chain.from_iterable(runs), journal.salt_of(meta["uuid"])
+            expected = totals.Totals.from_metadata(meta)
             meta = _restart_meta(meta) | await _write_journal(rebuilt / datafile.JOURNAL, salt, groups)
             try:
-                await _write_database(source, rebuilt / datafile.FILE, meta, damage, report)
+                await _write_database(source, rebuilt / datafile.FILE, meta, expected, damage, report)
             except sqlite3.Error as error:
                 raise OSError(errno.EIO, str(error), str(rebuilt)) from error
     return remains
@@ -116,10 +117,10 @@ def _read_meta(path: Path, source: sqlite3.Connection) -> dict[str, Any]:
 
 
 def _restart_meta(meta: dict[str, Any]) -> dict[str, Any]:
-    """Return the metadata of a clean shutdown, without what refers to the old journal's record ids."""
+    """Return the metadata of a clean shutdown, without what refers to the old rows and journal ids."""
     kept = {name: value for name, value in meta.items() if not name.startswith(migrations.BOUNDARY_PREFIX)}
     incarnation = max(meta["incarnation"], 1)
-    return kept | {"incarnation": incarnation, "closed": incarnation, "trimmed": 0}
+    return kept | {"incarnation": incarnation, "closed": incarnation, "trimmed": 0, totals.KEPT_BY: 0}
 
 
 async def _write_journal(path: Path, salt: int, groups: Iterable[list[bytes]]) -> dict[str, int]:
@@ -141,7 +142,12 @@ async def _write_journal(path: Path, salt: int, groups: Iterable[list[bytes]]) -
 
 
 async def _write_database(
-    source: sqlite3.Connection, path: Path, meta: dict[str, Any], damage: Damage, report: Callable[[str], None]
+    source: sqlite3.Connection,
+    path: Path,
+    meta: dict[str, Any],
+    expected: totals.Totals | None,
+    damage: Damage,
+    report: Callable[[str], None],
 ) -> None:
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, datafile.FILE_MODE))
     with contextlib.closing(sqlite3.connect(schema.uri(path), uri=True, isolation_level=None)) as target:
@@ -154,7 +160,11 @@ async def _write_database(
                 report(f"rescued {rows.copied:,} records")
                 await asyncio.sleep(0)  # Lets a signal cancel the task.
         target.execute("COMMIT")
+        [found] = target.execute("SELECT count(*), ifnull(sum(crc), 0) FROM records")
     damage.keys = rows.lost
+    if expected is not None and not rows.lost:
+        # Every row has a valid checksum, so nothing tells which ones a lost write has left stale.
+        damage.has_unnamed_records |= not expected.matches(totals.Sum(*found))
     damage.has_unnamed_records |= not rows.are_all_named
 
 

@@ -75,7 +75,9 @@ class Survivor(ABC):
         self.cluster_map = (
             ClusterMap.decode(membership.first_map) if membership.pinned else ClusterMap.of(membership.nodes)
         )
-        self.lost_votes = lost_votes.read(directory) or ""
+        mark = lost_votes.read(directory) or ""
+        # Damage that the files do not show was proved by other replicas, so any row may be wrong.
+        self.lost_votes = "" if lost_votes.is_damage(mark) and damage.problems else mark
         """The evidence, if the directory is outdated. It may then hold votes of a history that others never shared."""
         self.recency = (0, 0)
         """Higher for a node that knows a later state of the cluster."""
@@ -284,6 +286,8 @@ async def open_copy(
     def name_original(message: str) -> str:
         return message.replace(f"{copy}/", f"{directory}/").replace(f"{rebuilt}/", f"{directory}/")
 
+    if not skips_damage and lost_votes.is_damage(mark := lost_votes.read(directory)):
+        raise datafile.refusal(directory, f"is marked, because {mark}")
     try:
         damage = _copy_files(directory, copy, skips_damage)
         remains = await rescue(copy, rebuilt, damage, report) if skips_damage else None

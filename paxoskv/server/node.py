@@ -41,6 +41,7 @@ from paxoskv.server.monitoring.logs import Log
 from paxoskv.server.monitoring.monitor import Monitor
 from paxoskv.server.peers.link import PeerLink
 from paxoskv.server.peers.peers import Peers
+from paxoskv.server.scrubber import keep_scrubbing
 from paxoskv.storage.contract import Storage
 from paxoskv.transactions.notes import Notes
 from paxoskv.wire import framing, peer
@@ -112,6 +113,7 @@ class Node:
         self.context.spawn(self.restore.run())
         self.context.spawn(self.monitor.run())
         self.context.spawn(self._reconciler.run())
+        self.context.spawn(keep_scrubbing(self.context, self._storage))
         self.driver.start()
 
     def _release_clients(self) -> None:

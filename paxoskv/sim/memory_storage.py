@@ -5,15 +5,16 @@ A `MemoryDisk` is the durable state. A `MemoryStorage` is one process's use of i
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn
 
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage.contract import Saved
-from paxoskv.storage.database import seal
+from paxoskv.storage.database import seal, totals
 from paxoskv.storage.database.reserved import ReservedKeys
 
 REPLAY_ROWS = 1000
@@ -76,6 +77,50 @@ class MemoryDisk:
         self.peers: dict[int, str] = {}
         self.metadata: dict[str, str] = {}
         self.user: MemoryStorage | None = None
+        self.earlier: dict[bytes, bytes] = {}
+        """What each record was before its last change."""
+        self.is_large = False
+        """Whether to omit the checks that the real storage can afford only in a small database."""
+        self.unreadable: set[bytes] = set()
+        """The keys whose row fails its checksum."""
+        self.bad_journal_row = 0
+        """The position from 1 of a journal row that fails its checksum. A trim makes it harmless."""
+        self.has_stale_rows = False
+        self.has_stale_engine_row = False
+        self.has_hidden_keys = False
+        """These three stand for wrong totals, which no later write corrects."""
+
+    def lose_write(self, keys: Iterable[bytes]) -> None:
+        """Give records their earlier contents, with valid checksums."""
+        for key in keys:
+            self.records[key] = self.earlier.pop(key)
+            self.has_stale_rows = True
+            self.has_stale_engine_row |= key == totals.ENGINE_KEY
+
+    def hide(self, keys: Iterable[bytes]) -> None:
+        """Drop keys from the index."""
+        for key in keys:
+            del self.records[key]
+            self.has_hidden_keys = True
+
+    def verify_rows(self, keys: Iterable[bytes]) -> None:
+        """Raise Damaged if one of these rows is unreadable."""
+        if self.unreadable and (bad := self.unreadable.intersection(keys)):
+            raise Damaged(f"the disk in memory is damaged (the checksum of key {min(bad)!r} is wrong)")
+
+    def verify_index(self) -> None:
+        """Raise Damaged if keys are hidden."""
+        if self.has_hidden_keys:
+            raise Damaged(f"the disk in memory is damaged ({totals.MISMATCH})")
+
+    def verify(self, reads_rows: bool) -> None:
+        """Raise Damaged for what every start finds, and with `reads_rows` for any damage."""
+        if self.bad_journal_row > self.trimmed:
+            raise Damaged(f"the disk in memory is damaged (its record {self.bad_journal_row} cannot be read)")
+        self.verify_index()
+        self.verify_rows(self.records if reads_rows else [totals.ENGINE_KEY])
+        if self.has_stale_engine_row or (reads_rows and self.has_stale_rows):
+            raise Damaged(f"the disk in memory is damaged ({totals.MISMATCH})")
 
     def crash(self, surviving: int = 0) -> None:
         """Drop uncommitted rows, except the oldest `surviving`, which become durable without acknowledgement.
@@ -108,6 +153,7 @@ class MemoryStorage:
         """Open the disk. Raises StorageError if it belongs to another node or is in use."""
         if disk.user is not None:
             raise StorageError("the disk in memory is in use. Close its storage, or crash the disk.")
+        disk.verify(reads_rows=not disk.is_large)
         if disk.identity is None or disk.membership is None:
             disk.membership = Membership.of_new_disk(identity)
         else:
@@ -192,12 +238,18 @@ class MemoryStorage:
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         await self._until(lambda: not self._stalled)
-        records = self._alive().records
-        return {key: records.get(key) for key in keys}
+        disk = self._alive()
+        disk.verify_rows(keys)
+        found = {key: disk.records.get(key) for key in keys}
+        if not disk.is_large and None in found.values():
+            disk.verify_index()
+        return found
 
     def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
         records = self._alive().records
-        return None if self._stalled else {key: records[key] for key in keys if key in records}
+        if self._stalled or not self._alive().unreadable.isdisjoint(keys):
+            return None
+        return {key: records[key] for key in keys if key in records}
 
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         await self._until(lambda: not self._stalled)
@@ -210,6 +262,7 @@ class MemoryStorage:
         records = self._alive().records
         keys = sorted(key for key in records if key and key >= start and (end is None or key < end))
         rows = SCAN_ROWS if limit is None else min(limit, SCAN_ROWS)
+        self._alive().verify_rows(keys[:rows])
         found: list[tuple[bytes, bytes]] = []
         size = 0
         for index, key in enumerate(keys):
@@ -221,6 +274,14 @@ class MemoryStorage:
                 size += len(key) + len(record)
         return found, None
 
+    async def scrub(self, pause: Callable[[], Awaitable[None]]) -> None:
+        await self._until(lambda: not self._stalled)
+        self._alive().verify(reads_rows=True)
+
+    async def verify_index(self) -> None:
+        await self._until(lambda: not self._stalled)
+        self._alive().verify_index()
+
     @property
     def reserved_count(self) -> int:
         return len(self._reserved)
@@ -228,7 +289,11 @@ class MemoryStorage:
     async def write_records(self, records: Sequence[Saved]) -> None:
         disk = await self._writable()
         for key, record in records:
+            disk.unreadable.discard(key)
+            if record is not None and disk.records.get(key, record) != record:
+                disk.earlier[key] = disk.records[key]
             if record is None:
+                disk.earlier.pop(key, None)
                 disk.records.pop(key, None)
                 self._reserved.remove((key,))
             else:

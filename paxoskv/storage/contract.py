@@ -108,6 +108,15 @@ class Storage(Protocol):
         """
         ...
 
+    async def scrub(self, pause: Callable[[], Awaitable[None]]) -> None:
+        """Verify the metadata, the untrimmed journal, the index and the rows, and await `pause` between short steps.
+
+        Like every read, this raises Damaged only for what a repeated read confirms, and otherwise StorageError.
+        """
+
+    async def verify_index(self) -> None:
+        """Raise Damaged if scans would miss a stored key. This reads no records."""
+
     async def write_records(self, records: Sequence[Saved]) -> None:
         """Durably write or delete one slice of a checkpoint's records.
 

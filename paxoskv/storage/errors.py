@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage.database.schema import PAGE_BYTES
 
 RESTORE_OR_REPLACE = (
@@ -19,6 +20,31 @@ RESTORE_OR_REPLACE = (
 
 class NeedsNewerRelease(StorageError):
     """A later release has written the directory. That is not damage, so no tool may skip it or read around it."""
+
+
+class ReadFailed(StorageError):
+    """The device has reported an error. That proves nothing about the data, and a later start may succeed."""
+
+
+class DiskFull(StorageError):
+    """A write needs more space."""
+
+
+class Unopenable(Damaged):
+    """SQLite rejects the database before its files are known to be complete. An unfinished copy looks the same."""
+
+
+def damaged(path: Path, finding: str) -> Damaged:
+    """Return the error for wrong contents. A node acts on it only after `rereading.confirm`."""
+    return Damaged(f"{path} is damaged ({finding}). {RESTORE_OR_REPLACE}")
+
+
+def read_failed(path: Path, cause: object) -> ReadFailed:
+    """Return the error for an I/O error."""
+    return ReadFailed(
+        f"{path} cannot be used ({cause}). Check the disk and the system log, and start again. "
+        "If the error persists, replace this node (docs/guides/scale.md)."
+    )
 
 
 def refusal(path: Path, what: str, remedy: str = RESTORE_OR_REPLACE) -> StorageError:
@@ -33,7 +59,7 @@ def without_remedy(error: StorageError) -> str:
 
 def damaged_row(path: Path, table: str, row: str) -> StorageError:
     """Return the error for a checksum mismatch."""
-    return refusal(path, f"is damaged (the checksum of {row} in its table {table} is wrong)")
+    return damaged(path, f"the checksum of {row} in its table {table} is wrong")
 
 
 def describe_key(key: Any) -> str:
@@ -72,6 +98,18 @@ def is_busy(error: BaseException) -> bool:
     return bool(getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY)
 
 
+def is_shortage(error: BaseException | None) -> bool:
+    """Return whether a read lacked a lock, a file descriptor or memory, which says nothing about the disk."""
+    if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+        return True
+    return error is not None and is_busy(error)
+
+
+def is_corrupt(error: BaseException) -> bool:
+    """Return whether SQLite has rejected a page. It also says so of a page that it could not read."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
 def is_retryable(path: Path, error: BaseException) -> bool:
     """Return whether the cause is transient and the write certainly had no effect."""
     return is_busy(error) or is_disk_full(path, error)
@@ -81,12 +119,16 @@ def refusal_of_error(path: Path, error: BaseException) -> StorageError:
     """Translate an error from SQLite or the operating system."""
     if is_disk_full(path, error):
         name = getattr(error, "sqlite_errorname", "") or getattr(error, "strerror", "")
-        return refusal(path, f"cannot be written, the disk is full ({name})", "Free some space and start again.")
+        return DiskFull(f"{path} cannot be written, the disk is full ({name}). Free some space and start again.")
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorcode", 0)
         name = getattr(error, "sqlite_errorname", "") or type(error).__name__
         primary = code & 0xFF
-        if primary in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+        if is_corrupt(error):
+            return damaged(path, f"{name}: {error}")
+        if primary == sqlite3.SQLITE_IOERR:
+            return read_failed(path, f"{name}: {error}")
+        if primary == sqlite3.SQLITE_ERROR:
             return refusal(path, f"is damaged ({name}: {error})")
         if primary in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM):
             return refusal(
@@ -99,6 +141,8 @@ def refusal_of_error(path: Path, error: BaseException) -> StorageError:
         return refusal(
             path, f"cannot be used ({name}: {error})", "Check the disk and the system log. " + RESTORE_OR_REPLACE
         )
+    if isinstance(error, OSError) and error.errno in (errno.EIO, errno.ETIMEDOUT):
+        return read_failed(path, error.strerror)
     if isinstance(error, PermissionError):
         return refusal(
             path,

@@ -7,12 +7,14 @@ This module opens and closes the files and connects the parts:
 - `maintenance` checkpoints the WAL and resizes the journal.
 
 Each of the last three has its own SQLite connection and thread. So do scans, and the helpers of `lookup`.
+`scrub` shares the connection of `maintenance`.
 """
 
 import asyncio
 import os
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,9 +22,9 @@ from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.scan import prefix_end
 from paxoskv.core.system_keys import SYSTEM_PREFIX
-from paxoskv.storage import errors
+from paxoskv.storage import errors, rereading
 from paxoskv.storage.contract import Saved
-from paxoskv.storage.database import lookup, schema
+from paxoskv.storage.database import checksum, lookup, schema, totals
 from paxoskv.storage.database.compaction import Compaction, remove_copy
 from paxoskv.storage.database.connection import Connection, Gate
 from paxoskv.storage.database.filter_file import FilterFile
@@ -30,12 +32,14 @@ from paxoskv.storage.database.maintenance import Maintenance
 from paxoskv.storage.database.record_reader import RecordReader
 from paxoskv.storage.database.record_writer import CACHED_STATEMENTS, RecordWriter
 from paxoskv.storage.database.reserved import ReservedKeys
+from paxoskv.storage.database.totals import Totals
 from paxoskv.storage.database.write_queue import WriteQueue
-from paxoskv.storage.directory import datafile, formats, integrity, locking, migrations, walfile
+from paxoskv.storage.directory import datafile, formats, integrity, locking, migrations, spare_space, walfile
 from paxoskv.storage.health import Health
 from paxoskv.storage.journal import journal
 from paxoskv.storage.journal.journal import Journal
 from paxoskv.storage.journal.writer import Writer
+from paxoskv.storage.scrub import Scrub
 
 WAL_EXTENT_BYTES = 4 << 20
 """The WAL is preallocated to this size, so that a later start can detect truncation."""
@@ -62,14 +66,21 @@ class SqliteStorage:
         lock = await asyncio.to_thread(locking.lock, directory)
         storage = cls(path, lock, identity, fault_injection)
         try:
-            meta = await asyncio.to_thread(datafile.prepare, path, identity)
-            storage._journal = await asyncio.to_thread(datafile.read_journal, path, meta)
+            prepare = partial(asyncio.to_thread, datafile.prepare, path, identity)
+            meta = await spare_space.use_for(path, partial(rereading.confirm, path, (), prepare, repeats_errors=False))
+            read_journal = partial(asyncio.to_thread, datafile.read_journal, path, meta)
+            storage._journal = await rereading.confirm(path, (), read_journal, repeats_errors=False)
             await asyncio.to_thread(remove_copy, directory)
             storage._journal_file = await asyncio.to_thread(os.open, storage._journal_path, os.O_WRONLY | os.O_CLOEXEC)
-            await storage._start()
+            await storage._start(meta)
         except BaseException as error:
             await storage._close_connections()
             locking.unlock(lock)
+            if isinstance(error, errors.Unopenable):
+                raise StorageError(str(error)) from error
+            if errors.is_corrupt(error):
+                # The checks have passed, and this was a single read.
+                raise errors.read_failed(path, "SQLite could not read a page") from error
             if isinstance(error, (sqlite3.Error, OSError)):
                 raise errors.refusal_of_error(path, error) from error
             raise
@@ -121,10 +132,11 @@ class SqliteStorage:
             # Truncate an oversized WAL when it restarts.
             f"journal_size_limit = {WAL_BYTES_KEPT}",
         ):
-            await connection.run(f"PRAGMA {pragma}")
+            await spare_space.use_for(self._path, partial(connection.run, f"PRAGMA {pragma}"))
         return connection
 
-    async def _start(self) -> None:
+    async def _start(self, meta: dict[str, Any]) -> None:
+        """`meta` holds the verified rows."""
         # Before connecting: closing any descriptor of the file drops the POSIX locks that SQLite holds on it.
         header_format = await asyncio.to_thread(integrity.read_header_format, self._path)
         changes = await self._connect(1.0, 8 << 10, statements=CACHED_STATEMENTS)
@@ -137,6 +149,7 @@ class SqliteStorage:
             )
         if header_format < formats.current():
             await migrations.migrate(self._path, changes, self._journal.last_id)
+            meta = dict(await changes.run("SELECT name, value FROM meta"))
         # Connections close in reverse order, so the helpers outlast the reader's last lookup.
         helpers = [await self._connect(5.0, 1 << 10) for _ in range(lookup.HELPERS)]
         # Room for the interior pages. More would gain little, because every commit empties a reader's cache.
@@ -147,13 +160,13 @@ class SqliteStorage:
         # No busy timeout: a waiting RESTART checkpoint would block reads.
         self._checkpointer = await self._connect(0.0, 1 << 10)
 
-        meta: dict[str, Any] = dict(await changes.run("SELECT name, value FROM meta"))
         self._meta_at_start = meta
         self.uuid = str(meta["uuid"])
         before = int(meta["incarnation"])
         self.peers = {int(node): uuid for node, uuid in schema.section(meta, schema.PEER_PREFIX).items()}
         self.metadata = schema.section(meta, schema.METADATA_PREFIX)
-        [(record_count,)] = await reader.run("SELECT count(*) FROM records")
+        self._reader = RecordReader(self._path, reader, helpers)
+        kept = await self._reader.confirm(partial(self._check_totals, Totals.from_metadata(meta)))
         reserved = await reader.run(
             "SELECT key FROM records WHERE key = x'' OR key >= ? AND key < ?",
             (SYSTEM_PREFIX, prefix_end(SYSTEM_PREFIX)),
@@ -164,17 +177,25 @@ class SqliteStorage:
         await self._extend_wal(changes)
         wal_bytes = min(walfile.size(self._wal_path), WAL_BYTES_KEPT)
         self.membership = Membership.from_metadata(meta).with_file(self.identity)
-        begun = {"incarnation": before + 1, "wal_bytes": wal_bytes, **self._journal.to_metadata()}
-        await changes.run(*schema.upsert_meta({**self.membership.to_metadata(), **begun}))
+        begun: dict[str, int | str] = {
+            "incarnation": before + 1,
+            totals.KEPT_BY: before + 1,
+            "wal_bytes": wal_bytes,
+            **kept.to_metadata(),
+            **self._journal.to_metadata(),
+            **self.membership.to_metadata(),
+        }
+        await spare_space.use_for(self._path, partial(changes.run, *schema.upsert_meta(begun)))
         self.incarnation = before + 1
         # After this checkpoint, the database file itself records that a WAL of that length must exist.
         await self._checkpoint_wal()
-        self.queue = WriteQueue(changes, self._health)
+        await asyncio.to_thread(spare_space.refill_if_roomy, self._path.parent)
+        self.queue = WriteQueue(changes, self._health, meta | begun)
         self.writer = Writer(self._journal_path, self._lock, self._journal, self._gate, self._health)
-        self._reader = RecordReader(self._path, reader, helpers)
         # One page of a scan can take hundreds of disk reads, which loads must not wait for.
         self._scanner = RecordReader(self._path, scanner, ())
-        self._records = RecordWriter(self.queue, record_count, ReservedKeys([key for (key,) in reserved]))
+        self._records = RecordWriter(self._path, self.queue, kept, ReservedKeys([key for (key,) in reserved]))
+        self._scrub = Scrub(self._path, self._checkpointer, self.queue, self._records, self._journal)
         self._filter = FilterFile(self._path.parent, self.queue, meta)
         # In this order, loads continue while a WAL restart waits for a scan.
         read_locks = (self._scanner.lock, self._reader.lock)
@@ -182,6 +203,16 @@ class SqliteStorage:
             self._path, self._journal_file, self._checkpointer, read_locks, self.queue, self.writer, self._health
         )
         self._maintenance_task = asyncio.create_task(self._maintenance.run(), name="storage maintenance")
+
+    async def _check_totals(self, kept: Totals | None) -> Totals:
+        """Verify what is cheap to verify at any size, and return the totals to continue with."""
+        [(rows, record)] = await self._reader.read(
+            "SELECT (SELECT count(*) FROM records), (SELECT CAST(record AS BLOB) FROM records WHERE key = x'')", ()
+        )
+        engine_crc = checksum.of_record(totals.ENGINE_KEY, record or b"")
+        if kept is not None and (kept.rows, kept.engine_crc) != (rows, engine_crc):
+            raise errors.damaged(self._path, totals.MISMATCH)
+        return kept or Totals(rows, None if rows else 0, engine_crc)
 
     async def _checkpoint_wal(self) -> None:
         """Checkpoint the whole WAL during startup. A full disk or a busy database is tolerated."""
@@ -232,7 +263,7 @@ class SqliteStorage:
 
     @property
     def record_count(self) -> int:
-        return self._records.record_count
+        return self._records.totals.rows
 
     @property
     def reserved_count(self) -> int:
@@ -268,12 +299,13 @@ class SqliteStorage:
                     yield chunk
                     chunk, size = [], 0
         except (OSError, ValueError) as error:
-            raise errors.refusal(self._journal_path, f"is damaged ({error})") from error
+            # These records were intact a moment ago. The next start reads them again, and decides.
+            raise errors.read_failed(self._journal_path, error) from error
         if chunk:
             yield chunk
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        return await self._reader.load(keys)
+        return await self._reader.confirm(partial(self._reader.load, keys))
 
     def load_within(self, keys: Sequence[bytes], seconds: float) -> dict[bytes, bytes] | None:
         return self._reader.load_within(keys, seconds)
@@ -284,7 +316,13 @@ class SqliteStorage:
     async def scan(
         self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        return await self._scanner.scan(start, end, record_min, limit, heads)
+        return await self._scanner.confirm(partial(self._scanner.scan, start, end, record_min, limit, heads))
+
+    async def scrub(self, pause: Callable[[], Awaitable[None]]) -> None:
+        await self._scrub.run(pause)
+
+    async def verify_index(self) -> None:
+        await self._scrub.verify_index()
 
     async def write_records(self, records: Sequence[Saved]) -> None:
         await self._records.write(records)
@@ -304,6 +342,8 @@ class SqliteStorage:
         async def step() -> None:
             await self.queue.write_meta({"trimmed": max(boundary, self._journal.trimmed)})
             self._journal.trim(boundary)
+            # The next checkpoint must replace the rows that loads have seen. A cached page would hide a lost write.
+            await self.queue.connection.empty_cache()
 
         await self.queue.submit(step)
         # A commit may have been waiting for a free extent.
@@ -373,6 +413,8 @@ class SqliteStorage:
                 return
             await self._close_connections()
             if self._lock >= 0:
+                # Closing has freed the WAL, whose space the next start needs again.
+                await asyncio.to_thread(spare_space.refill, self._path.parent)
                 locking.unlock(self._lock)
                 self._lock = -1
         except asyncio.CancelledError:

@@ -11,12 +11,17 @@ import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
-from paxoskv.storage import sqlite
+from paxoskv.storage import rereading, sqlite
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
+
+
+@pytest.fixture(autouse=True)
+def reread_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rereading, "PAUSES_S", (0, 0))
 
 
 class Callbacks:

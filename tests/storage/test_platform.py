@@ -61,7 +61,7 @@ async def test_new_data_is_private_whatever_the_umask(sqlite_kit):
     finally:
         os.umask(previous)
     assert stat.S_IMODE(sqlite_kit.folder.stat().st_mode) == 0o700
-    assert [stat.S_IMODE(path.stat().st_mode) for path in sqlite_kit.folder.iterdir()] == [0o600] * 5
+    assert [stat.S_IMODE(path.stat().st_mode) for path in sqlite_kit.folder.iterdir()] == [0o600] * 6
 
 
 async def test_a_fresh_volume_is_used_and_keeps_its_mode(sqlite_kit):

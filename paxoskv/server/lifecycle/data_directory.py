@@ -10,11 +10,12 @@ from typing import TypeVar
 from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity, Membership
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.server.lifecycle import node_files
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.database import schema
 from paxoskv.storage.directory import datafile, locking, lost_votes
-from paxoskv.storage.errors import refusal_of_error
+from paxoskv.storage.errors import ReadFailed, refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
 
 FileT = TypeVar("FileT", bound=Struct)
@@ -76,7 +77,10 @@ class DataDirectory:
         path = self.path / datafile.FILE
         if not os.path.isfile(path) or not path.stat().st_size:
             return False
-        metadata = datafile.read_offline(path)
+        try:
+            metadata = datafile.read_offline(path)
+        except (Damaged, ReadFailed):
+            return False  # Opening it reads again, and decides.
         return Membership.from_metadata(metadata).joining and not schema.section(metadata, schema.PEER_PREFIX)
 
     def set_aside_database(self) -> None:
@@ -88,6 +92,21 @@ class DataDirectory:
                     path.rename(aside / path.name)
         except OSError as error:
             raise refusal_of_error(self.path, error) from error
+
+    def set_aside_damaged(self, name: str) -> Path:
+        """Move a marked database into a subdirectory, and return that. Repeat the call after a crash."""
+        aside = self.path / name
+        try:
+            aside.mkdir(datafile.DIRECTORY_MODE, exist_ok=True)
+            # The mark goes last, so that no crash leaves the database here without it.
+            for pattern in (f"{datafile.FILE}*", datafile.JOURNAL, datafile.KEY_FILTER, lost_votes.FILE):
+                for path in list(self.path.glob(pattern)):
+                    path.rename(aside / path.name)
+                datafile.sync(aside)
+                datafile.sync(self.path)
+        except OSError as error:
+            raise refusal_of_error(self.path, error) from error
+        return aside
 
     async def open_storage(self, identity: Identity, fault_injection: bool = False) -> Storage:
         """Open or create the database."""

@@ -42,7 +42,7 @@ class SavedSettings(Struct, frozen=True):
 
 
 class Ticket(Struct, frozen=True):
-    """Marks an unfinished join. While it exists, no database in the directory has ever voted."""
+    """Marks an unfinished join. While it exists, no database in the directory has ever voted, unless it is marked."""
 
     disk: str
 

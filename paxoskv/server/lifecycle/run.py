@@ -7,7 +7,7 @@ from typing import Any, Final, NoReturn, Protocol
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.core.lost_votes import LostVotes
+from paxoskv.core.lost_votes import Damaged, LostVotes
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.lifecycle import node_files
@@ -24,6 +24,7 @@ from paxoskv.server.monitoring.tracing import TracedNode
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.directory import lost_votes
+from paxoskv.storage.errors import ReadFailed, without_remedy
 from paxoskv.wire.net.machine import current_machine
 
 DRAIN_S_MAX: Final = 10.0
@@ -54,7 +55,7 @@ class Process(Protocol):
 async def serve(startup: Startup, options: Options, ask: join.Ask, process: Process) -> None:
     """Run one node until it is stopped or removed. Raises PaxosKVError."""
     while not process.stop_wanted.is_set():
-        if (evidence := startup.directory.read_lost_votes()) is not None:
+        if not startup.replaces_damaged() and (evidence := startup.directory.read_lost_votes()) is not None:
             raise lost_votes.explain(startup.data, evidence)
         if startup.must_join():
             await _join(startup, ask, process)
@@ -71,6 +72,14 @@ async def serve(startup: Startup, options: Options, ask: join.Ask, process: Proc
         try:
             if isinstance(await _serve_with(log, startup.directory, config, settings, options, process), Removed):
                 break
+        except Damaged as error:
+            evidence = _evidence_of(error)
+            _mark(log, startup.directory, evidence)
+            if not startup.replaces_damaged():
+                raise lost_votes.explain(startup.data, evidence) from error
+            log.error("rejoining", reason=evidence)
+        except ReadFailed as error:
+            _die(process, log, "storage failed, the process ends", error=str(error), path=startup.data)
         finally:
             log.flush()
 
@@ -112,6 +121,8 @@ async def _serve_with(
     storage = await opening
 
     def failed(error: BaseException) -> NoReturn:
+        if isinstance(error, Damaged):
+            _exit_with_lost_votes(process, log, directory, _evidence_of(error))
         # The disk's contents are unknown after a failed commit (D2). Only a restart and recovery are safe.
         _die(process, log, "commit failed, the process ends", error=repr(error), path=own.data)
 
@@ -155,13 +166,22 @@ def _die(process: Process, log: Log, event: str, **fields: Any) -> NoReturn:
     process.exit(EXIT_FAILED_COMMIT)
 
 
-def _exit_with_lost_votes(process: Process, log: Log, directory: DataDirectory, evidence: str) -> NoReturn:
-    """Mark the directory and exit (V3). This blocks the event loop, so that the node sends nothing in between."""
+def _evidence_of(error: Damaged) -> str:
+    return lost_votes.DAMAGE + without_remedy(error)
+
+
+def _mark(log: Log, directory: DataDirectory, evidence: str) -> None:
     try:
         directory.mark_lost_votes(evidence)
     except StorageError as error:
         log.error("directory not marked", error=str(error), effect="nothing but its peers keeps this node from voting")
-    log.error("lost votes, the process ends", error=str(lost_votes.explain(directory.path, evidence)))
+
+
+def _exit_with_lost_votes(process: Process, log: Log, directory: DataDirectory, evidence: str) -> NoReturn:
+    """Mark the directory and exit (V3). This blocks the event loop, so that the node sends nothing in between."""
+    _mark(log, directory, evidence)
+    event = "damaged, the process ends" if lost_votes.is_damage(evidence) else "lost votes, the process ends"
+    log.error(event, error=str(lost_votes.explain(directory.path, evidence)))
     log.flush(_EXIT_LOG_TIMEOUT_S)
     process.exit(EXIT_LOST_VOTES)
 
@@ -200,8 +220,10 @@ async def _serve_from(
             return
         if isinstance(context.get("exception"), LostVotes):
             node.context.on_lost_votes(str(context["exception"]))
+        if isinstance(context.get("exception"), Damaged):
+            node.context.on_lost_votes(_evidence_of(context["exception"]))
         if isinstance(context.get("exception"), StorageError):
-            # A corrupt page in a file that was too large to check at startup.
+            # A read error, which may be gone after a restart.
             _die(process, log, "storage failed, the process ends", error=str(context["exception"]), path=own.data)
         # After a failed assertion or unexpected error the state may be wrong, so stop sending.
         log.traceback(context.get("exception"))

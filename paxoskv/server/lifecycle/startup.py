@@ -15,7 +15,7 @@ from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import file_entry, node_files
 from paxoskv.server.lifecycle.data_directory import DataDirectory
 from paxoskv.server.lifecycle.node_files import SavedSettings
-from paxoskv.storage.directory import datafile
+from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.errors import refusal
 
 
@@ -87,6 +87,10 @@ class Startup:
         """The path of the data directory. Raises ConfigurationError."""
         return self.data_setting.expand().path
 
+    def replaces_damaged(self) -> bool:
+        """Whether the directory is marked as damaged, and the node may take its own place under a new id."""
+        return self.rejoin and lost_votes.is_damage(self.directory.read_lost_votes())
+
     def must_join(self, is_locked: bool = False) -> bool:
         """Whether the node has to be admitted before it can start. Raises StorageError.
 
@@ -94,6 +98,8 @@ class Startup:
         has never met a peer, it is as good as none. Otherwise the node starts, and gives way if its peers refuse it.
         """
         directory = self.directory
+        if directory.has(lost_votes.FILE):
+            return self.replaces_damaged()
         if directory.has(node_files.TICKET):
             if not (self.join or self.rejoin):
                 raise refusal(

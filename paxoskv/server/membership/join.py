@@ -62,7 +62,9 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         listed = startup.file.nodes.values() if startup.file else ()
         endpoints = startup.join or [str(node.client) for node in listed if node is not startup.entry]
         ca = own.tls_dir / CA_FILE if own.tls_dir else None
-        directory.set_aside_database()
+        is_damaged = startup.replaces_damaged()
+        if not is_damaged:
+            directory.set_aside_database()
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
         port = Port(
@@ -73,6 +75,10 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
             # The node may be waiting for the operator to correct its certificate.
             stack.callback(asyncio.ensure_future(tls.reload_on_change()).cancel)
             admission = await _wait_for_admission(lambda: ask(endpoints, request, ca), log)
+        if is_damaged:
+            # Not before the admission: without a majority there is none, and `salvage` needs these files.
+            aside = directory.set_aside_damaged(f"damaged-{disk[:8]}")
+            log.warning("damaged files kept", path=aside, effect="they take up space; delete them once this node votes")
     await _create_member(directory, candidate.disk, admission, _settings(startup, own, admission))
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 

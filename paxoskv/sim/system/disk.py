@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, cast
 from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.server.lifecycle.data_directory import DataDirectory, FileT
 from paxoskv.sim.key_filter import SimulatedFilter
 from paxoskv.sim.memory_storage import MemoryDisk, MemoryStorage
@@ -30,6 +31,13 @@ JOURNAL: Final = "journal"
 WRITES: Final = "writes"
 READS: Final = "reads"
 CHANNELS: Final = (JOURNAL, WRITES, READS)
+LOST_WRITE: Final = "lost write"
+HIDDEN_KEYS: Final = "hidden keys"
+MISDIRECTED_WRITE: Final = "misdirected write"
+FLIPPED_BIT: Final = "flipped bit"
+JOURNAL_RECORD: Final = "damaged journal record"
+PAGE_FAULTS: Final = (LOST_WRITE, HIDDEN_KEYS, MISDIRECTED_WRITE, FLIPPED_BIT, JOURNAL_RECORD)
+_PAGE_KEYS_MAX: Final = 8
 _OUTLIER_SHARE: Final = 0.02
 _OUTLIER_FACTOR: Final = 30
 
@@ -59,13 +67,49 @@ class Drive:
         self.hung_until = dict.fromkeys(CHANNELS, 0.0)
         self.is_full = False
         self.is_restored = False
-        """Whether the contents have come from an image. No other drive may ever be marked."""
+        """Whether the contents have come from an image. Only such a drive, or a damaged one, may be marked."""
+        self.is_damaged = False
+        """Whether `damage_page` has changed the current database."""
         self._latencies_s = {channel: latency_s * rng.choice((0.3, 1, 1, 4)) for channel in CHANNELS}
 
     @property
     def is_marked(self) -> bool:
-        """Whether a node has found that the drive has lost votes."""
+        """Whether a node has found that the drive has lost votes or is damaged."""
         return lost_votes.FILE in self.files
+
+    @property
+    def shows_damage(self) -> bool:
+        """Whether a scrub would find damage now. Overwriting a flipped bit removes it, and so does a journal trim."""
+        try:
+            self.database.verify(reads_rows=True)
+        except Damaged:
+            return True
+        return False
+
+    def damage_page(self, kind: str, rng: random.Random) -> bool:
+        """Silently apply one of PAGE_FAULTS. Return False if nothing is stored that it could affect."""
+        assert kind in PAGE_FAULTS
+        database = self.database
+        if kind == JOURNAL_RECORD:
+            # After a crash, damage to the newest record would pass for a torn write.
+            if len(database.journal) < 2:
+                return False
+            database.bad_journal_row = database.trimmed + rng.randrange(1, len(database.journal))
+        else:
+            keys = sorted([key for key in database.records if kind != LOST_WRITE or key in database.earlier])
+            if not keys:
+                return False
+            page = keys[rng.randrange(len(keys)) :][: 1 if kind == FLIPPED_BIT else rng.randint(1, _PAGE_KEYS_MAX)]
+            if kind == LOST_WRITE:
+                database.lose_write(page)
+            elif kind == HIDDEN_KEYS:
+                database.hide(page)
+            else:
+                database.unreadable.update(page)
+                database.has_stale_rows |= kind == MISDIRECTED_WRITE
+        # A large store has the fewest checks, so it is the harder case.
+        database.is_large = self.is_damaged = True
+        return True
 
     def take_image(self) -> Image:
         """Copy what is durable now, as a volume snapshot does."""
@@ -102,6 +146,7 @@ class Drive:
 
     def discard_database(self) -> None:
         """Start over with an empty database."""
+        self.is_damaged = False
         self.database = self._new_database()
 
 
@@ -159,6 +204,11 @@ class SimulatedDirectory(DataDirectory):
     def set_aside_database(self) -> None:
         if self._loop.is_alive:
             self._drive.discard_database()
+
+    def set_aside_damaged(self, name: str) -> Path:
+        self.set_aside_database()
+        self.delete(lost_votes.FILE)
+        return self.path / name
 
     async def open_storage(self, identity: Identity, fault_injection: bool = False) -> Storage:
         drive = self._drive

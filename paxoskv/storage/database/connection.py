@@ -88,6 +88,10 @@ class Connection:
         """Execute a statement and return all its rows. Raises sqlite3.Error."""
         return await self.call(lambda: self.raw.execute(sql, parameters).fetchall())
 
+    async def empty_cache(self) -> None:
+        """Make the next statement read its pages from the files."""
+        await self.run("PRAGMA shrink_memory")
+
     async def call(self, function: Callable[[], T]) -> T:
         """Run a blocking function on the connection's thread, and raise what it raises.
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from paxoskv.storage import fsync
-from paxoskv.storage.database import schema, seal
+from paxoskv.storage.database import schema, seal, totals
 from paxoskv.storage.database.seal import Sealer
 from paxoskv.storage.database.write_queue import WriteQueue
 from paxoskv.storage.directory import datafile
@@ -83,7 +83,7 @@ class FilterFile:
 
     async def reserve(self, incarnation: int) -> None:
         """Record a reserved incarnation and move the seal to it, atomically. Call it only from a queued step."""
-        rows: dict[str, int | str] = {"incarnation": incarnation}
+        rows: dict[str, int | str] = {"incarnation": incarnation, totals.KEPT_BY: incarnation}
         if self._is_sealed and self._sealer is not None:
             rows[schema.KEY_FILTER_SEAL] = self._sealer.seal(incarnation)
         await self._queue.write_meta(rows)

@@ -17,7 +17,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.storage import health
 from paxoskv.storage.database.connection import Connection
 from paxoskv.storage.database.write_queue import WriteQueue
-from paxoskv.storage.directory import datafile, walfile
+from paxoskv.storage.directory import datafile, spare_space, walfile
 from paxoskv.storage.health import Health
 from paxoskv.storage.journal import journal
 from paxoskv.storage.journal.writer import Writer
@@ -94,6 +94,7 @@ class Maintenance:
                 self._shrink_at = time.monotonic() + SHRINK_S
                 if self._journal.shrink():
                     await self._shrink_journal()
+                await self._connection.call(lambda: spare_space.refill_if_roomy(self._wal_path.parent))
 
     async def checkpoint_wal(self) -> None:
         """Copy the WAL into the database and restart it. Call it only from a queued step."""

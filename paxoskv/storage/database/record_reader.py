@@ -10,7 +10,7 @@ import asyncio
 import operator
 import sqlite3
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
@@ -18,8 +18,8 @@ from typing import Any, TypeVar
 
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.storage import errors
-from paxoskv.storage.database import checksum, lookup
+from paxoskv.storage import errors, rereading
+from paxoskv.storage.database import checksum, lookup, totals
 from paxoskv.storage.database.connection import Connection
 from paxoskv.storage.database.listing import SHORT_BYTES_MAX, Listing, Rows
 
@@ -33,6 +33,8 @@ SCAN_ROWS = 256
 """Rows in the first read of a scan page."""
 SCAN_ROWS_MAX = LOAD_ROWS_MAX
 """Maximum rows in a page. Pages of small records are extended by a second read, to save round trips."""
+COUNTED_ROWS_MAX = 20_000
+"""Up to this many rows, the index is counted before a key is called absent. That reads about a hundred pages."""
 _KEY_CRC = "hex(key) || ':' || ifnull(guard, '')"
 
 T = TypeVar("T")
@@ -44,6 +46,12 @@ def _chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
         yield keys[begin : begin + lookup.SIZES[-1]]
 
 
+def _has_all_keys() -> str:
+    """Return an SQL expression that is 0 if a small store's index lacks entries. The totals begin with the count."""
+    return f"""(SELECT CASE WHEN CAST(value AS INTEGER) <= {COUNTED_ROWS_MAX}
+        THEN CAST(value AS INTEGER) = (SELECT count(*) FROM records) END FROM meta WHERE name = '{totals.ROW}')"""
+
+
 class RecordReader:
     """Implements `load`, `list_keys` and `scan` of the `Storage` contract."""
 
@@ -52,10 +60,15 @@ class RecordReader:
         self.lock = asyncio.Lock()
         """Held for each SELECT. A WAL restart takes it too, because an active reader would defeat the restart."""
         self._path = path
+        self._connections = (connection, *helpers)
         self._lookup = lookup.Lookup(connection, helpers)
-        self._listing = Listing(self._read)
+        self._listing = Listing(self.read)
         self._key_bytes = 1
         """Mean length of the keys on the last page."""
+
+    async def confirm(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Run a `load` or `scan`, and read again before reporting damage."""
+        return await rereading.confirm(self._path, self._connections, attempt)
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
         found: dict[bytes, bytes | None] = {}
@@ -116,7 +129,7 @@ class RecordReader:
                 del found[key]
                 continue
             # No row means that it was just deleted or the index is corrupt. `_check_absent` detects the latter.
-            for record, crc in await self._read("SELECT CAST(record AS BLOB), crc FROM records WHERE key = ?", (key,)):
+            for record, crc in await self.read("SELECT CAST(record AS BLOB), crc FROM records WHERE key = ?", (key,)):
                 if not checksum.is_record(key, record, crc):
                     raise self._damaged(key)
                 found[key] = record
@@ -127,27 +140,29 @@ class RecordReader:
         """Raise StorageError if corruption could be hiding one of these keys.
 
         A corrupt index entry can steer a search past an existing key. That entry is then a neighbor of the position
-        where the search ended, so both neighbors are verified.
+        where the search ended, so both neighbors are verified. A page that has lost entries shows only in a count.
         """
         for chunk in map(lookup.padded, _chunks(keys)):
             # Read the neighbors in the same search: a separate lookup could take a different path.
-            [(text,)] = await self._read(
+            [(text, has_all)] = await self.read(
                 f"""WITH
                     wanted (k) AS (VALUES {",".join(["(?)"] * len(chunk))}),
                     beside (text) AS (
                         SELECT (SELECT {_KEY_CRC} FROM records WHERE key < k ORDER BY key DESC LIMIT 1) FROM wanted
                         UNION SELECT (SELECT {_KEY_CRC} FROM records WHERE key > k ORDER BY key LIMIT 1) FROM wanted
                     )
-                    SELECT group_concat(text) FROM beside""",
+                    SELECT group_concat(text), {_has_all_keys()} FROM beside""",
                 chunk,
             )
             self._verify_keys(text)
+            if has_all == 0:
+                raise errors.damaged(self._path, totals.MISMATCH)
 
     def _verify_keys(self, text: str | None) -> list[bytes]:
         """Parse and verify concatenated _KEY_CRC values. Raises StorageError on a mismatch."""
         keys = []
         for item in text.split(",") if text is not None else ():
-            name, guard = item.split(":")
+            name, _, guard = item.partition(":")
             key = bytes.fromhex(name)
             if str(checksum.of_key(key)) != guard:
                 raise self._damaged(key)
@@ -158,21 +173,26 @@ class RecordReader:
         after = b""
         while True:
             rows = self._rows_for_keys(KEYS_ROWS)
-            [(text,)] = await self._read(
-                f"""SELECT group_concat({_KEY_CRC}) FROM
-                    (SELECT key, guard FROM records WHERE key > ? ORDER BY key LIMIT ?)""",
-                (after, rows),
-            )
-            keys = self._verify_keys(text)
-            for key in keys:
-                if key <= after:
-                    # Keys out of order mean a corrupt index, which may have skipped others.
-                    raise self._damaged(key)
-                after = key
+            keys = await self.confirm(partial(self._list_after, after, rows))
             self._record_key_sizes(keys)
+            after = keys[-1] if keys else after
             yield keys
             if len(keys) < rows:
                 return
+
+    async def _list_after(self, after: bytes, rows: int) -> list[bytes]:
+        [(text,)] = await self.read(
+            f"""SELECT group_concat({_KEY_CRC}) FROM
+                (SELECT key, guard FROM records WHERE key > ? ORDER BY key LIMIT ?)""",
+            (after, rows),
+        )
+        keys = self._verify_keys(text)
+        for key in keys:
+            if key <= after:
+                # Keys out of order mean a corrupt index, which may have skipped others.
+                raise self._damaged(key)
+            after = key
+        return keys
 
     def _rows_for_keys(self, most: int) -> int:
         """Estimate how many keys fit into SCAN_BYTES, since SQLite can limit rows but not bytes."""
@@ -253,7 +273,7 @@ class RecordReader:
 
         Only a corrupt index can list a key and fail to find it within a single statement.
         """
-        lost = await self._read(
+        lost = await self.read(
             """SELECT key FROM (SELECT key FROM records WHERE key >= ? ORDER BY key LIMIT ?) AS listed
                 WHERE NOT EXISTS (SELECT 1 FROM records WHERE records.key = listed.key)""",
             (start or b"\0", rows),
@@ -261,7 +281,8 @@ class RecordReader:
         if lost:
             raise self._damaged(lost[0][0])
 
-    async def _read(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
+    async def read(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
+        """Return the rows of a query. Raises StorageError."""
         return await self._call(lambda: self.connection.raw.execute(sql, parameters).fetchall())
 
     async def _call(self, query: Callable[[], T]) -> T:

@@ -1,34 +1,60 @@
 """Writes checkpointed records to the `records` table, in transactions of bounded size."""
 
 import asyncio
+import contextlib
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any
 
+from paxoskv.storage import errors, rereading
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.database import checksum, schema
 from paxoskv.storage.database.listing import SHORT_BYTES_MAX
 from paxoskv.storage.database.reserved import ReservedKeys
+from paxoskv.storage.database.totals import ENGINE_KEY, Sum, Totals, Walk, read_sum
 from paxoskv.storage.database.write_queue import WriteQueue
 
 SLICE_BYTES = 16 << 20
 SLICE_ROWS_MAX = 1024
-CACHED_STATEMENTS = 4
+CACHED_STATEMENTS = 8
 """Size of the writer's statement cache. It is small because each entry keeps its last records in memory."""
 _NO_HEAD = bytearray()
 """The sqlite3 module binds a bytearray directly, but first looks for an adapter for bytes."""
 
 
 class RecordWriter:
-    """Implements `Storage.write_records` and keeps the number of records."""
+    """Implements `Storage.write_records` and keeps the totals of the records."""
 
-    def __init__(self, changes: WriteQueue, record_count: int, reserved: ReservedKeys) -> None:
+    def __init__(self, path: Path, changes: WriteQueue, totals: Totals, reserved: ReservedKeys) -> None:
         self.reserved = reserved
-        self.record_count = record_count
+        self.totals = totals
         self.transactions = 0
+        self._path = path
+        self._walks: list[Walk] = []
         self._queue = changes
         self._lock = asyncio.Lock()
+
+    @contextlib.contextmanager
+    def updating(self, walk: Walk) -> Iterator[None]:
+        """Apply writes to a new walk's sum. The walk may advance only in queued steps."""
+        self._walks.append(walk)
+        try:
+            yield
+        finally:
+            self._walks.remove(walk)
+
+    async def complete_totals(self, found: Sum) -> None:
+        """Adopt a finished walk's sum if there is none yet. Call it only from a queued step."""
+        if self.totals.crcs is None:
+            self.totals = self.totals._replace(crcs=found.crcs)
+            try:
+                await self._queue.write_meta(self.totals.to_metadata())
+            except sqlite3.Error as error:
+                # On a full disk, the next slice stores it.
+                if not errors.is_retryable(self._path, error):
+                    raise
 
     async def write(self, records: Sequence[Saved]) -> None:
         # Serialized, so that the slices of concurrent calls do not interleave.
@@ -62,25 +88,54 @@ class RecordWriter:
                 checksum.head_of(key, record) if len(record) > SHORT_BYTES_MAX else _NO_HEAD
                 for key, record in records.items()
             ]
-
-        def upsert(database: sqlite3.Connection) -> None:
-            # A new row gets the next rowid, and an updated row keeps its own.
-            before = _last_rowid(database)
-            database.execute(sql, columns)
-            self.record_count += _last_rowid(database) - before
-            self.reserved.add(records)
-
-        await self._queue.change(upsert, pages=size // schema.PAGE_BYTES)
-        self.transactions += 1
+        await self._commit(sql, columns, list(records), columns[2::5], size)
+        self.reserved.add(records)
 
     async def _delete(self, keys: Sequence[bytes]) -> None:
-        sql = f"DELETE FROM records WHERE key IN ({','.join('?' * len(keys))})"
-        deleted = await self._queue.execute(sql, keys, pages=0)
-        self.record_count -= deleted
+        await self._commit(f"DELETE FROM records WHERE key IN ({','.join('?' * len(keys))})", keys, keys, (), 0)
         self.reserved.remove(keys)
+
+    async def _commit(
+        self, sql: str, parameters: Sequence[Any], keys: Sequence[bytes], crcs: Sequence[int], size: int
+    ) -> None:
+        """Run a statement that gives `keys` rows with these checksums, or none, and store the new totals with it."""
+        walks = list(self._walks)
+        engine_crc = self.totals.engine_crc
+        if ENGINE_KEY in keys:
+            engine_crc = crcs[keys.index(ENGINE_KEY)] if crcs else 0
+
+        def change_below(database: sqlite3.Connection, position: bytes, whole: Sum) -> Sum:
+            below = [key for key in keys if key < position]
+            if len(below) in (0, len(keys)):
+                return whole if below else Sum()
+            added = Sum.of([crc for key, crc in zip(keys, crcs, strict=False) if key < position])
+            return added.minus(read_sum(database, below))
+
+        def transact(database: sqlite3.Connection) -> None:
+            database.execute("BEGIN IMMEDIATE")
+            change = Sum.of(crcs).minus(read_sum(database, keys))
+            passed = [change_below(database, walk.position, change) for walk in walks]
+            totals = self.totals.after(change, engine_crc)
+            database.execute(sql, parameters)
+            database.execute(*schema.upsert_meta(totals.to_metadata()))
+            database.commit()
+            # Only now, because a transaction that finds the disk full is repeated.
+            self.totals = totals
+            for walk, part in zip(walks, passed, strict=True):
+                walk.found = walk.found.plus(part)
+                if (ahead := change.rows - part.rows) > 0:
+                    walk.new_rows += ahead
+                    walk.new_bytes += size * ahead // len(keys)
+
+        async def attempt() -> None:
+            try:
+                await self._queue.change(transact, pages=size // schema.PAGE_BYTES + 1)
+            except sqlite3.Error as error:
+                # This comes from a read. Unlike a failed write or sync, it is safe to repeat.
+                if errors.is_corrupt(error):
+                    raise errors.refusal_of_error(self._path, error) from error
+                raise
+
+        await rereading.confirm(self._path, [self._queue.connection], attempt)
+        self._queue.meta.update(self.totals.to_metadata())
         self.transactions += 1
-
-
-def _last_rowid(database: sqlite3.Connection) -> int:
-    [(rowid,)] = database.execute("SELECT ifnull(max(rowid), 0) FROM records")
-    return int(rowid)

@@ -1,6 +1,6 @@
 """Serializes database writes and retries them while the disk is full.
 
-Each write is one statement, one transaction and one fsync. Multi-row statements are used because every `sqlite3_step`
+Each write is one transaction and one fsync. Multi-row statements are used because every `sqlite3_step`
 releases the GIL and must reacquire it from the event loop's thread.
 """
 
@@ -39,7 +39,9 @@ class _Job:
 class WriteQueue:
     """Runs one step at a time on the writing connection."""
 
-    def __init__(self, connection: Connection, disk: Health) -> None:
+    def __init__(self, connection: Connection, disk: Health, meta: Mapping[str, int | str]) -> None:
+        self.meta = dict(meta)
+        """What the `meta` table must contain."""
         self.connection = connection
         self.is_full = False
         """Whether the next job is waiting for disk space."""
@@ -88,13 +90,13 @@ class WriteQueue:
         return await self.change(lambda database: database.execute(sql, parameters).close(), pages)
 
     async def change(self, function: Callable[[sqlite3.Connection], None], pages: int) -> int:
-        """Like `execute`, for a function that commits one statement on the connection's thread."""
+        """Like `execute`, for a function that commits one transaction on the connection's thread."""
         before = self.connection.raw.total_changes
         self._began = time.monotonic()
         try:
             await self.connection.call(lambda: function(self.connection.raw))
         except sqlite3.Error:
-            # Autocommit should leave no transaction open. If it does, later statements must not join it.
+            # Later statements must not join a transaction that is still open.
             if self.connection.raw.in_transaction:
                 await self.connection.run("ROLLBACK")
             raise
@@ -110,6 +112,7 @@ class WriteQueue:
     async def write_meta(self, values: Mapping[str, int | str]) -> None:
         """Write rows of the `meta` table atomically. Call it only from a queued step."""
         await self.execute(*schema.upsert_meta(values), pages=1)
+        self.meta.update(values)
 
     def record_checkpoint(self, frames: int) -> None:
         """Reset the WAL size estimate after a checkpoint attempt that found `frames` frames (0 if unknown)."""

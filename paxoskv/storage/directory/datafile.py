@@ -21,8 +21,8 @@ from paxoskv.storage import fsync
 from paxoskv.storage.database import schema
 from paxoskv.storage.database.schema import PAGE_BYTES, uri
 from paxoskv.storage.directory import formats, integrity, lost_votes
+from paxoskv.storage.errors import damaged, refusal_of_error
 from paxoskv.storage.errors import refusal as refusal
-from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.journal import journal
 from paxoskv.storage.journal.journal import Journal
 
@@ -151,7 +151,11 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
         if (size := journal_path.stat().st_size) < length:
             raise refusal(journal_path, f"is truncated (it has {size} bytes, and had {length} at least)")
         found = Journal(salt, meta["trimmed"], length // journal.EXTENT_BYTES)
-        if damage := found.read(journal_path, max(meta["trimmed"], meta["journaled"])):
+        newest = max(meta["trimmed"], meta["journaled"])
+        if damage := found.read(journal_path, newest):
+            if found.newest is not None and found.last_id >= newest:
+                raise damaged(journal_path, damage)
+            # A journal that ends early may be the wrong file, which the operator can exchange.
             raise refusal(journal_path, f"is damaged ({damage})")
         # The node will act on the newest record, which the previous process may not have synced.
         if found.newest is not None:

@@ -9,17 +9,26 @@ from typing import Any
 from paxoskv.core import features
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.storage import fsync
-from paxoskv.storage.database import checksum, schema
+from paxoskv.storage.database import checksum, schema, totals
 from paxoskv.storage.database.schema import APPLICATION_ID, uri
 from paxoskv.storage.directory import formats, walfile
-from paxoskv.storage.errors import NeedsNewerRelease, damaged_row, describe_key, refusal, refusal_of_error
+from paxoskv.storage.errors import (
+    NeedsNewerRelease,
+    Unopenable,
+    damaged,
+    damaged_row,
+    describe_key,
+    refusal,
+    refusal_of_error,
+)
 
 _MAGIC = b"SQLite format 3\x00"
 _UPGRADE = "Run the version of paxoskv that wrote it, or a newer one."
 CHECKED_BYTES_MAX = 64 << 20
 """A database up to this size is verified in full at startup, in about half a second. In a larger one, corruption is
-found when a request or the background sweep reads the row."""
+found when a request or the scrub reads the row."""
 
 
 def read_header_format(path: Path) -> int:
@@ -90,6 +99,7 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
     # the WAL is empty, so that no -wal or -shm file is left behind.
     pending = wal.exists() and wal.stat().st_size > 0
     flags = "mode=ro" if pending else "mode=ro&immutable=1"
+    is_complete = False
     try:
         # Read the index before SQLite rebuilds it.
         before = walfile.read_index(index)
@@ -106,11 +116,6 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
             [(version,)] = connection.execute("PRAGMA user_version")
             _check_format(path, version)
             check_tables(path, connection)
-            if size <= CHECKED_BYTES_MAX:
-                verdict = connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
-                if verdict != "ok":
-                    # The last line is the finding; the first may be a heading.
-                    raise refusal(path, f"is damaged ({verdict.splitlines()[-1].strip()})")
             meta = read_meta(path, connection)
             if identity is not None:
                 _check_identity(path, meta, identity)
@@ -123,14 +128,21 @@ def check_content(path: Path, size: int, identity: Identity | None) -> dict[str,
                 )
             if pending:
                 _check_wal(path, wal, meta, before, walfile.read_index(index))
+            is_complete = path.stat().st_size % schema.PAGE_BYTES == 0
             if size <= CHECKED_BYTES_MAX:
-                _check_records(path, connection)
+                verdict = connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
+                if verdict != "ok":
+                    # The last line is the finding; the first may be a heading.
+                    raise damaged(path, verdict.splitlines()[-1].strip())
+                _check_records(path, connection, totals.Totals.from_metadata(meta))
             return meta
     except UnicodeDecodeError as error:
         # SQLite's error message quotes corrupt bytes.
         raise refusal(path, "is damaged (SQLite reported an error that is not valid UTF-8)") from error
-    except (OSError, sqlite3.Error) as error:
-        raise refusal_of_error(path, error) from error
+    except (OSError, sqlite3.Error, Damaged) as error:
+        refused = error if isinstance(error, Damaged) else refusal_of_error(path, error)
+        kind = Unopenable if isinstance(refused, Damaged) and not is_complete else type(refused)
+        raise kind(str(refused)) from error
 
 
 def check_tables(path: Path, connection: sqlite3.Connection) -> None:
@@ -196,8 +208,12 @@ def _check_wal(
         raise refusal(path, f"is incomplete: {lost} (it is damaged after frame {frames})")
 
 
-def _check_records(path: Path, connection: sqlite3.Connection) -> None:
+def _check_records(path: Path, connection: sqlite3.Connection, expected: totals.Totals | None) -> None:
+    rows = crcs = 0
     connection.text_factory = lambda _: None
     for key, record, crc, head in connection.execute("SELECT key, record, crc, head FROM records"):
         if not checksum.is_record(key, record, crc) or (head != b"" and head != checksum.head_of(key, record)):
             raise damaged_row(path, "records", describe_key(key))
+        rows, crcs = rows + 1, crcs + crc
+    if expected is not None and not expected.matches(totals.Sum(rows, crcs)):
+        raise damaged(path, totals.MISMATCH)

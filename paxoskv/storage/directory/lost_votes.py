@@ -1,7 +1,8 @@
-"""The mark on a data directory that is known to have lost votes (`server.peers.evidence`).
+"""The mark on a data directory that is known to have lost votes (`server.peers.evidence`), or to be damaged.
 
 The mark is a file beside the database, so that it can be set at once, whatever the database is waiting for. Its
-existence is the mark. Its text is the evidence, for which a full disk may have no room.
+existence is the mark. Its text is the evidence, for which a full disk may have no room. Damage uses the same
+file, so that earlier releases refuse the directory too.
 """
 
 import contextlib
@@ -11,9 +12,12 @@ from typing import Final
 
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import fsync
+from paxoskv.storage.directory import spare_space
 from paxoskv.storage.errors import refusal, refusal_of_error
 
 FILE: Final = "lost-votes"
+DAMAGE: Final = "damage was found: "
+"""Begins the evidence of damage. Unlike a restored directory, a damaged one has no votes of another history."""
 _FILE_MODE: Final = 0o600
 _EVIDENCE_BYTES_MAX: Final = 1000
 _REMEDY: Final = (
@@ -22,10 +26,22 @@ _REMEDY: Final = (
     "`paxoskv serve --join ADDRESS --replace ID` and an empty directory (docs/guides/scale.md). If a majority has lost "
     "votes, stop all nodes, keep all directories, and use `paxoskv salvage` (docs/guides/recover.md)."
 )
+_DAMAGE_REMEDY: Final = (
+    "No node may run on it again. Check the disk. While a majority of the nodes is intact, replace this node: start it "
+    "with `--rejoin`, or use `paxoskv serve --join ADDRESS --replace ID` and an empty directory "
+    "(docs/guides/scale.md). Otherwise stop all nodes, keep all directories, and use `paxoskv salvage --skip-damaged` "
+    "(docs/guides/recover.md)."
+)
+
+
+def is_damage(evidence: str | None) -> bool:
+    """Whether this is the evidence of a directory that was marked for damage."""
+    return evidence is not None and evidence.startswith(DAMAGE)
 
 
 def mark(directory: Path, evidence: str) -> None:
     """Mark the directory durably. Raises StorageError."""
+    spare_space.release(directory)
     try:
         descriptor = os.open(directory / FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
         try:
@@ -51,4 +67,6 @@ def read(directory: Path) -> str | None:
 
 def explain(directory: Path, evidence: str) -> StorageError:
     """Return the error for a marked directory, which names the way back."""
+    if is_damage(evidence):
+        return refusal(directory, f"is marked as damaged: {evidence.removeprefix(DAMAGE)}", _DAMAGE_REMEDY)
     return refusal(directory, f"has lost votes: {evidence}", _REMEDY)

@@ -95,6 +95,12 @@ class Journal:
         """Return the `meta` rows with which the next start detects a truncated or stale journal."""
         return {"journal_bytes": self.extents * EXTENT_BYTES, "journaled": self.last_id}
 
+    def live_ids(self, extent: int) -> range:
+        """Return the ids of the durable, untrimmed records in an extent, which may have been dropped."""
+        last = self._newest[extent] if extent < len(self._newest) else 0
+        before = max([newest for newest in self._newest if newest < last], default=0)
+        return range(max(before, self.trimmed) + 1, last + 1)
+
     def place(self, size: int) -> int | None:
         """Return the offset for a record of `size` bytes, or None if it must wait for `trim` or `add_extent`."""
         if self._at + _HEAD.size + size > EXTENT_BYTES:
@@ -214,6 +220,11 @@ def intact_records(path: Path, salt: int) -> list[Record]:
             found += [Record(each.id, start + each.offset, each.size) for each in _records(extent, salt)]
             start += EXTENT_BYTES
     return sorted(found)
+
+
+def intact_ids(extent: bytes, salt: int) -> set[int]:
+    """Return the ids of the readable records in the contents of an extent."""
+    return {record.id for record in _records(extent, salt)}
 
 
 def salt_of(uuid: str) -> int:

@@ -1,0 +1,24 @@
+"""Paces the storage's scrub, so that damage is found while the other replicas are still intact."""
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from paxoskv.server.context import NodeContext
+from paxoskv.storage.contract import Storage
+
+INTERVAL_S: Final = 60.0
+"""The least time between the beginnings of two passes, and before the first: a start has its own checks."""
+PAUSE_S: Final = 1.0
+"""The wait after each step. It does not grow with the load, so a busy node finishes its passes too."""
+
+
+async def keep_scrubbing(context: NodeContext, storage: Storage) -> None:
+    """Scrub until cancelled. Raises Damaged, or StorageError if the disk cannot be read."""
+    began = context.now()
+    while True:
+        await asyncio.sleep(max(began + INTERVAL_S - context.now(), PAUSE_S))
+        began = context.now()
+        await storage.scrub(partial(asyncio.sleep, PAUSE_S))
+        context.vitals.scrubbed_at = context.wall_ms() / 1000
+        context.log.debug("scrubbed", seconds=context.now() - began)
