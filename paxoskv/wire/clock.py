@@ -34,7 +34,8 @@ class ClockReport(Extensible, frozen=True):
 
     request: int
     """Changes when the sender needs new readings. The recipient then answers at once."""
-    monotonic_ms: int
+    monotonic_ms: Annotated[int, Meta(lt=2**62)]
+    """Bounded, because the recipient adds to it and must be able to encode the sum."""
     cluster_ms: Time | None
     """The sender's lower bound, if it knows the time. In release 0.2.0, its only time."""
     echo: Echo | None

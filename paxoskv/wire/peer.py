@@ -52,6 +52,8 @@ _UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.m
 
 _Name = Annotated[str, Meta(max_length=64)]
 _NodeId = Annotated[int, Meta(gt=0, lt=256)]
+# The recipient must be able to encode a higher one.
+_Ballot = Annotated[int, Meta(ge=0, lt=2**62)]
 
 
 class Refused(ProtocolError):
@@ -67,6 +69,10 @@ class WrongDisk(Refused):
 
 class IdTaken(WrongDisk):
     """A node's id belongs to another data directory."""
+
+
+class PredecessorRuns(ProtocolError):
+    """The peer's last accepted process still seems to run, so the new one may be a copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,12 +131,14 @@ class Sighting(Extensible, frozen=True):
     copy_incarnation: Number = 0
     """The first incarnation of an outdated copy that was refused since, or 0."""
     is_running: bool = False
-    """The process is still connected. This and the following fields are not stored."""
+    """The process is still connected. This and the next three fields are not stored."""
     voter: Number = 0
     """The peer's id if it is known to vote, or 0. The recipient may be another node that has taken over its address."""
     term: Number = 0
     match: Number = 0
     """If the sender is the Raft leader of `term`: the last index that the peer has acknowledged to it."""
+    predecessors: Annotated[tuple[tuple[int, int], ...], Meta(max_length=STARTS_MAX)] = ()
+    """The nonce and the reported commits of the processes that were accepted before, oldest first."""
 
 
 class PeerHello(Extensible, frozen=True):
@@ -206,7 +214,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     wall_ms: int
     hears_recipient: bool
     cluster_id: Token
-    id_vote: tuple[Number, Number, Token]
+    id_vote: tuple[_Ballot, _Ballot, Token]
     """A `core.cluster.id_agreement.Vote`."""
     features: Capabilities
     pinned: bool = False

@@ -25,9 +25,11 @@ A false mark would destroy a good replica. It cannot come from any of these:
   different disk must therefore name the recipient's id, and does not count against a disk that the cluster map lists.
 - **A restored witness.** Its sightings are old but true. It may also have met other restored disks, so a node ignores
   a witness that it refuses itself.
-- **A node that is started twice**, on a copy of its directory. The witness accepts one process and refuses the other,
-  which may be the original. A process that still runs, or that has displaced a running one, is therefore evidence only
-  against a copy with fewer commits than it started with. So is one that ran beside its copy and committed nothing.
+- **A node that is started twice**, on a copy of its directory. The witness accepts no successor while its predecessor
+  sends heartbeats. It may still accept the copy and refuse the original, if that was paused or cut off. A process that
+  the witness had accepted is therefore judged only by its own reports (`find_loss_after_displacement`). For any other,
+  a process that still runs, or that has displaced a running one, is evidence only if it started with more commits. So
+  is one that ran beside its copy and committed nothing.
 """
 
 import re
@@ -88,6 +90,15 @@ def _find_loss_to_rival(own: Start, commits: int, seen: Sighting) -> str:
     if seen.is_doubled or own.commits > seen.commits:
         return ""
     return f"incarnation {seen.incarnation} has already run on another copy of its disk"
+
+
+def find_loss_after_displacement(current: Start, commits: int, seen: Sighting) -> str:
+    """Judge a process that the witness accepted before the sighted one, which ran on another copy of the disk.
+
+    It is either the original, or has resumed from a memory snapshot. The other's commits do not tell which.
+    """
+    reported = dict(seen.predecessors).get(current.nonce, 0)
+    return f"its disk had {reported} commits and has {commits} now" if commits < reported else ""
 
 
 def find_loss_offline(metadata: Mapping[str, str], incarnation: int, commits: int, seen: Sighting) -> str:

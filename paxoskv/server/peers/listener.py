@@ -1,6 +1,7 @@
 """The peer port: incoming connections, on which this node receives."""
 
 import asyncio
+import math
 from typing import Final, cast
 
 from msgspec.structs import replace
@@ -23,6 +24,10 @@ _PENDING_MAX: Final = 32
 _PARTIAL_FRAME_S: Final = 0.005
 # Usual interval between receipts. It must be well below the time after which the sender suspects a stall.
 _RECEIPT_S: Final = 0.1
+# How often a handshake that waits for its predecessor to end is checked again.
+_SUCCESSION_POLL_S: Final = 0.01
+# A predecessor's heartbeat that arrives this long after a successor's handshake was hardly sent before it.
+_OVERLAP_S: Final = 0.5
 
 
 class PeerListener:
@@ -37,6 +42,7 @@ class PeerListener:
         self._host = host
         self._connections: dict[PeerConnection, None] = {}
         self._pending: list[PeerConnection] = []
+        self._heartbeat_sources: dict[int, PeerConnection] = {}
         self._refusals = Repeats()
         self._damage = Repeats()
 
@@ -61,6 +67,9 @@ class PeerListener:
     def remove(self, connection: "PeerConnection") -> None:
         """Forget a closed connection."""
         self._connections.pop(connection, None)
+        self._heartbeat_sources = {
+            node: each for node, each in self._heartbeat_sources.items() if each is not connection
+        }
         self.clear_pending(connection)
 
     def log_refusal(self, sender: str, reason: str) -> None:
@@ -83,6 +92,19 @@ class PeerListener:
         """Whether a connection from the peer's latest incarnation is open."""
         incarnation = self._host.incarnation_of(node)
         return any([connection.is_from(node, incarnation) for connection in self._connections])
+
+    def heartbeat_source(self, node: int) -> "PeerConnection | None":
+        """Return the connection that brought a peer's last heartbeat, if it is open and from the latest incarnation.
+
+        Others may be left over: the peer cannot close a connection that a firewall has forgotten.
+        """
+        source = self._heartbeat_sources.get(node)
+        is_current = source is not None and source.is_from(node, self._host.incarnation_of(node))
+        return source if is_current else None
+
+    def record_heartbeat(self, node: int, source: "PeerConnection") -> None:
+        """Record which connection a peer is using."""
+        self._heartbeat_sources[node] = source
 
     def disconnect(self, node: int) -> None:
         """Close the connections of a node that is no longer a peer."""
@@ -123,7 +145,9 @@ class PeerConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         """The handshake's timeout, and later the end of the interval after a receipt."""
         self._wants_receipts = False
-        self._has_heartbeat = False
+        self.heartbeat_at = -math.inf
+        self._held_since: float | None = None
+        """When the handshake began to wait for the end of the sender's predecessor."""
         self._received_bytes = self._reported_bytes = 0
 
     def is_from(self, node: int, incarnation: int | None = None) -> bool:
@@ -151,11 +175,13 @@ class PeerConnection(asyncio.Protocol):
             self._host.on_data(self._hello.node)
         self._received_bytes += len(data)
         try:
-            if self._hello is None:
+            if self._hello is None and self._held_since is None:
                 fields, data = self._first_frame.feed(data)
                 if fields:
                     self._handshake(peer.parse_hello(fields)[1])
             if self._hello is None:
+                if data:
+                    raise ProtocolError("a frame arrived before the handshake was answered")
                 return
             checked = self._checked_frames
             bodies = self._frames.feed(data) if checked is None else checked.feed(data)
@@ -201,7 +227,12 @@ class PeerConnection(asyncio.Protocol):
         assert self._transport is not None
         self._context.check_certificate(self._transport, hello.node)
         self._claimed_node = hello.node
-        self._host.check_hello(hello)
+        try:
+            self._host.check_hello(hello)
+        except peer.PredecessorRuns:
+            if not self._hold(hello):
+                raise
+            return
         self._hello, self._wants_receipts = hello, peer.RECEIPTS in hello.capabilities
         self._listener.clear_pending(self)
         if self._timer is not None:
@@ -213,6 +244,29 @@ class PeerConnection(asyncio.Protocol):
             self._checked_frames = CheckedFrameBuffer(self._context.config.limits.frame_bytes_max)
         self._host.on_accepted(hello)
 
+    def _hold(self, hello: peer.PeerHello) -> bool:
+        """Delay a handshake until the predecessor has ended. Return False once it has shown that it runs.
+
+        A power cut closes no connection. The rebooted machine resets one as soon as it receives anything on it.
+        """
+        predecessor = self._listener.heartbeat_source(hello.node)
+        assert predecessor is not None
+        if self._held_since is None:
+            self._held_since = self._context.now()
+            # Every release ignores a repeated handshake.
+            predecessor._write(peer.pack_hello(self._host.hello()))
+        elif predecessor.heartbeat_at > self._held_since + _OVERLAP_S:
+            return False
+        self._context.loop.call_later(_SUCCESSION_POLL_S, self._resume_handshake, hello)
+        return True
+
+    def _resume_handshake(self, hello: peer.PeerHello) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            try:
+                self._handshake(hello)
+            except ProtocolError as error:
+                self._refuse(error)
+
     def _receive(self, hello: peer.PeerHello, body: bytes) -> None:
         if self._host.incarnation_of(hello.node) != hello.incarnation:
             raise ProtocolError(f"node {hello.node} has restarted since it opened this connection")
@@ -220,9 +274,10 @@ class PeerConnection(asyncio.Protocol):
         if not isinstance(frame, peer.Frame):
             if isinstance(frame, peer.Heartbeat):
                 self._host.on_heartbeat(hello, self._confirm_commits(frame))
-                if not self._has_heartbeat:  # Until now, either side could still refuse the other.
-                    self._has_heartbeat = True
+                if self.heartbeat_at == -math.inf:  # Until now, either side could still refuse the other.
                     self._listener.forget_refusals(hello.node, self._remote_host)
+                self.heartbeat_at = self._context.now()
+                self._listener.record_heartbeat(hello.node, self)
             elif isinstance(frame, Notes):
                 self._host.on_notes(hello.node, frame)
             elif isinstance(frame, CursorQuery | CursorPosition):

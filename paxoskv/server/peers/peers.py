@@ -294,6 +294,31 @@ class Peers:
         except peer.WrongDisk:
             self._sightings_due.set()
             raise
+        if self.registry.is_successor(hello) and self._sends_heartbeats(hello.node):
+            raise peer.PredecessorRuns(
+                f"node {hello.node} is started twice: its process of incarnation {self.incarnation_of(hello.node)} "
+                "still sends heartbeats. See docs/guides/troubleshoot.md"
+            )
+
+    def _sends_heartbeats(self, node: int) -> bool:
+        # The link counts checks instead of seconds, so it stays up through a pause of this node.
+        is_heard = self._is_running(node) or (node in self.links and self.links[node].up)
+        return is_heard and self.listener.heartbeat_source(node) is not None
+
+    def _check_lineage(self, hello: peer.PeerHello) -> None:
+        """Refuse a peer's new process if it has run with a copy of this node, as in a copy of the whole cluster.
+
+        It refuses this process anyway. Accepting it would make it evidence against the peer's original.
+        """
+        seen = hello.sighting
+        if seen is None or seen.disk != self._storage.uuid or hello.node not in self._accepted_by:
+            return
+        if self.registry.is_successor(hello) and seen.incarnation > self._storage.incarnation:
+            raise ProtocolError(
+                f"node {self._context.id} is started twice: node {hello.node} has met it as incarnation "
+                f"{seen.incarnation}, while the one of incarnation {self._storage.incarnation} still runs. See "
+                "docs/guides/troubleshoot.md"
+            )
 
     def _examine_own_disk(self, witness: peer.PeerHello) -> None:
         """End the process if a peer that has passed `_check_identity` proves that this disk has lost votes (V3)."""
@@ -306,12 +331,11 @@ class Peers:
             is_same_cluster = bool(self._cluster.id) and witness.cluster_id == self._cluster.id
             has_lost_id = is_same_cluster and bool(seen.disk) and seen.voter == self._context.id
             return "its id has voted with another disk" if has_lost_id and not self._may_keep_running() else ""
-        if witness.node in self._accepted_by:
-            # Any other process that it has accepted since has displaced this one, though it may not know that yet.
-            seen = replace(seen, has_displaced=True)
+        if witness.node in self._accepted_by and evidence.find_rival(self._starts, seen):
+            return evidence.find_loss_after_displacement(self._starts[-1], storage.boundary(), seen)
         if loss := evidence.find_loss(self._starts, storage.boundary(), seen):
             return loss
-        if seen.match and not evidence.find_rival(self._starts, seen):
+        if seen.match and self._context.config.mode == "raft" and not evidence.find_rival(self._starts, seen):
             raft = self._driver.engine.status()["raft"]
             return evidence.find_loss_in_log(raft["term"], raft["last_index"], seen)
         return ""
@@ -357,6 +381,7 @@ class Peers:
         self._check_identity(hello)
         if not self._context.stopped:
             self._examine_own_disk(hello)
+        self._check_lineage(hello)
         # A restored machine has its old cluster.toml too, which must not hide the evidence.
         self.registry.check_limits(hello)
         if not self._context.stopped:

@@ -167,6 +167,10 @@ class PeerRegistry:
             return f"its disk was outdated at incarnation {seen.copy_incarnation}"
         return ""
 
+    def is_successor(self, hello: peer.PeerHello) -> bool:
+        """Whether accepting this process would displace another one."""
+        return hello.node in self.sightings and self.sightings[hello.node].nonce != hello.process_nonce
+
     def record_hello(self, hello: peer.PeerHello) -> tuple[bool, bool]:
         """Record a checked handshake. Return whether the peer's disk is new, and whether its incarnation is."""
         number = hello.node
@@ -180,11 +184,13 @@ class PeerRegistry:
                 seen, disk=hello.storage_uuid, incarnation=hello.incarnation, start_commits=hello.commits
             )
         else:
-            if seen is not None:
-                self._previous_nonces[number] = seen.nonce
-            self.sightings[number] = peer.Sighting(
+            new = peer.Sighting(
                 hello.storage_uuid, hello.incarnation, hello.process_nonce, hello.commits, hello.commits
             )
+            if seen is not None:
+                self._previous_nonces[number] = seen.nonce
+                new = replace(new, predecessors=(*seen.predecessors, (seen.nonce, seen.commits))[-peer.STARTS_MAX :])
+            self.sightings[number] = new
         self.incarnations[number] = hello.incarnation
         return is_new_disk, is_new
 

@@ -13,6 +13,7 @@ from paxoskv.sim.system.nodes import PEER_PORT
 from paxoskv.wire import framing, peer
 from paxoskv.wire.checksums import CHECKSUMS
 from sim.system.scripted import run
+from sim.system.test_lost_votes import send_hello
 
 rules = Rules()
 
@@ -115,6 +116,28 @@ def test_one_damaged_heartbeat_of_an_earlier_release_marks_no_node():
 
     with mock.patch.object(Peers, "hello", older_hello):
         run(script)
+
+
+def test_a_clock_reading_that_could_not_be_echoed_does_not_end_its_recipient():
+    async def script(stage, _):
+        peers, heartbeat = stage.server(1).node.peers, stage.server(2).node.peers.heartbeats[1]
+        peers.links[2].send_if_writable(
+            framing.pack(replace(heartbeat, clock=replace(heartbeat.clock, monotonic_ms=2**64 - 1)))
+        )
+        with stage.paused(1):
+            await asyncio.sleep(1)
+        await stage.until(lambda: is_connected(stage))
+
+    run(script)
+
+
+def test_a_raft_position_in_a_handshake_does_not_end_a_paxos_node():
+    async def script(stage, _):
+        hello = stage.server(1).node.peers.hello_for(2)
+        reply = await send_hello(stage, 2, replace(hello, sighting=replace(hello.sighting, match=9)))
+        assert reply[0] == peer.PEER_HELLO
+
+    run(script)
 
 
 test_each_mutant_is_caught = rules.mutant_test()

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 from harness.mutants import MethodMutant, Mutant, planted
+from harness.rules import Rules
 from msgspec import structs
 
 from paxoskv.core.address import Address
@@ -23,6 +24,7 @@ from sim.system.scripted import run
 from sim.system.test_lagging import ask
 
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
+rules = Rules()
 KEYS = [f"k{number}" for number in range(10)]
 STORED_S = 2
 """Time for a heartbeat to report a node's commits, and for its peers to store them."""
@@ -483,10 +485,19 @@ def start_copy(stage, node, image):
     return twin
 
 
+async def displace(stage, image=None):
+    """Start a copy of node 3 while the original is paused, so that its peers accept the copy."""
+    with stage.paused(3):
+        await asyncio.sleep(3)
+        twin = start_copy(stage, 3, image or stage.server(3).drive.take_image())
+        await stage.until(lambda: all(stage.server(node).node.peers.incarnation_of(3) > 1 for node in (1, 2)))
+    await stage.until_logged(1, "node 3 is started twice")
+    return twin
+
+
 async def started_twice(stage, _):
     await write(stage, "v")
-    twin = start_copy(stage, 3, stage.server(3).drive.take_image())
-    await stage.until_logged(1, "node 3 is started twice")
+    twin = await displace(stage)
     await asyncio.sleep(15)
     twin.kill()
     await asyncio.sleep(5)
@@ -503,13 +514,15 @@ def test_a_copy_that_displaces_the_original_does_not_get_it_marked(mode):
 
 async def displaced_by_a_writer(stage, _):
     await write(stage, "v")
-    twin = start_copy(stage, 3, stage.server(3).drive.take_image())
-    await stage.until_logged(1, "node 3 is started twice")
+    twin = await displace(stage)
     registry = stage.server(1).node.peers.registry
     registry.record_heartbeat(3, registry.reported_commits(3) + 1, votes=True, founder=True)
     await asyncio.sleep(STORED_S)
     twin.kill()
     await asyncio.sleep(5)
+    assert marked(stage) == []
+    await stage.restart(3)
+    await asyncio.sleep(1)
     assert marked(stage) == []
     assert 3 not in stage.server(1).node.peers.reachable()
 
@@ -524,7 +537,7 @@ def test_a_copy_that_comes_and_goes_while_the_original_is_paused_does_not_get_it
         await write(stage, "v")
         with stage.paused(3):
             twin = start_copy(stage, 3, stage.server(3).drive.take_image())
-            await asyncio.sleep(1)
+            await stage.until(lambda: stage.server(1).node.peers.incarnation_of(3) == 2)
             twin.kill()
             await asyncio.sleep(6)
         await asyncio.sleep(5)
@@ -599,6 +612,105 @@ def test_an_older_copy_beside_the_original_does_not_disturb_it(mode, is_current)
     run(script, mode)
 
 
+async def copy_beside_original(stage, _):
+    await write(stage, "v")
+    twin = start_copy(stage, 3, stage.server(3).drive.take_image())
+    await stage.until_logged(twin, "node 3 is started twice")
+    with stage.paused(1):
+        await asyncio.sleep(3)
+    await asyncio.sleep(1)
+    assert [stage.server(node).node.peers.incarnation_of(3) for node in (1, 2)] == [1, 1]
+    assert await read(stage, 3) == {b"v"}
+
+
+@both_modes
+def test_no_successor_is_accepted_while_its_predecessor_sends_heartbeats(mode):
+    run(copy_beside_original, mode)
+
+
+async def quick_reboot(stage, _):
+    for cuts_power in (False, True):
+        stage.server(3).kill(cuts_power)
+        stage.server(3).start()
+        await stage.until(lambda: stage.server(3).node and len(stage.server(3).node.peers.reachable()) == 3, 0.1)
+        await asyncio.sleep(0.6)
+    assert "started twice" not in stage.log(3)
+
+
+@both_modes
+def test_a_node_that_reboots_at_once_does_not_wait_for_its_predecessor(mode):
+    run(quick_reboot, mode)
+
+
+def with_staging_copy(script):
+    """Pass `script` the disks of a copy of its quiet cluster, which has since taken writes in a world of its own."""
+
+    def run_both(mode):
+        images = {}
+
+        async def run_copy(stage, _):
+            await write(stage, "v")
+            await stage.restart(1, 2, 3)
+            await write(stage, "staging")
+            images.update(take_images(stage, 1, 2, 3))
+
+        async def run_original(stage, _):
+            await write(stage, "v")
+            await script(stage, images)
+            assert all(stage.server(node).is_running for node in (1, 2, 3))
+
+        run(run_copy, mode)
+        run(run_original, mode)
+
+    return run_both
+
+
+@both_modes
+@rules.catches(
+    "V2", "copied peers succeed", "server.peers.peers:Peers.check_hello", "self._check_lineage(hello)", "pass", "paxos"
+)
+@with_staging_copy
+async def test_a_staging_copy_of_a_quiet_cluster_does_not_disturb_the_originals(stage, images):
+    for node, image in images.items():
+        start_copy(stage, node, image)
+    await asyncio.sleep(2)
+    stage.server(3).kill()
+    await asyncio.sleep(3)
+    assert [stage.server(node).node.peers.incarnation_of(3) for node in (1, 2)] == [1, 1]
+    for twin in stage.cluster.servers[3:]:
+        twin.kill()
+    await stage.start(3)
+    assert await read(stage, 3) == {b"v"}
+
+
+@both_modes
+@rules.catches(
+    "V3", "a copy condemns", "server.peers.peers:Peers._find_own_loss", "in self._accepted_by", "in ()", "paxos"
+)
+@with_staging_copy
+async def test_a_copy_with_more_commits_does_not_condemn_the_original_that_it_has_displaced(stage, images):
+    images[3].database.metadata |= {"peer_sightings": "{}", "peer_commits": "[]"}  # It has met no other copy.
+    twin = await displace(stage, images[3])
+    twin.kill()
+    await asyncio.sleep(3)
+
+
+async def resumed_after_restart(stage, _):
+    """Node 3 has resumed from a memory snapshot, after which it had made commits and was restarted."""
+    await write(stage, "v")
+    stage.server(3).drive.is_restored = True
+    registry, hello = stage.server(1).node.peers.registry, stage.server(3).node.peers.hello()
+    commits = registry.reported_commits(3) + 100
+    registry.record_heartbeat(3, commits, votes=True, founder=True)
+    for later in (2, 3):
+        registry.record_hello(structs.replace(hello, incarnation=later, process_nonce=later, commits=commits))
+    await until_only_marked(stage, 3)
+
+
+def test_a_memory_snapshot_is_exposed_even_if_the_node_was_restarted_after_it():
+    run(resumed_after_restart)
+
+
 async def restored_witness(stage, _):
     """Copies of nodes 1 and 2 have run together, so that of node 2 knows a later incarnation of node 1."""
     await write(stage, "old")
@@ -660,6 +772,24 @@ MUTANTS = [
         Mutant("any witness is believed", "V3", _PEERS + "on_refused", "self._check_identity(witness)", "pass"),
         restored_witness,
     ),
+    (
+        MethodMutant("a copy succeeds at once", "V2", _PEERS + "_sends_heartbeats", lambda *_: False),
+        copy_beside_original,
+    ),
+    (
+        Mutant(
+            "a dead predecessor is awaited",
+            "V2",
+            "paxoskv.server.peers.listener:PeerConnection._hold",
+            "predecessor._write",
+            "",
+        ),
+        quick_reboot,
+    ),
+    (
+        MethodMutant("a restart hides a snapshot", "V1", _EVIDENCE + "find_loss_after_displacement", lambda *_: ""),
+        resumed_after_restart,
+    ),
     (Mutant("votes are not held", "V4", _PEERS + "on_messages", "self._quarantine.is_over", "True"), distant_witness),
     (Mutant("a refusal wears off", "V2", _REGISTRY + "_find_loss", "if 0 < seen", "if 0 > seen"), refusal_stays),
 ]
@@ -671,3 +801,6 @@ def test_the_scripts_catch_a_mutant(mutant, script):
     earlier = (2, 3) if script is refusal_stays else ()
     with planted(mutant), as_earlier_release(*earlier), pytest.raises(AssertionError):
         run(script, "raft" if script is short_log else "paxos")
+
+
+test_each_mutant_is_caught = rules.mutant_test()
