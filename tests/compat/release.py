@@ -26,7 +26,9 @@ THIRD = "a4344804"
 """Version 0.2.0."""
 FOURTH = "48a5a3c1"
 """Version 0.3.0."""
-COMMITS = (FIRST, SECOND, THIRD, FOURTH)
+FIFTH = "88b8b88a"
+"""Version 0.4.0."""
+COMMITS = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")
 MODES = ("paxos", "raft")
@@ -35,6 +37,7 @@ SCENARIOS = {
     SECOND: [*itertools.product(MODES, ("killed", "secure", "moving", "replacing")), ("paxos", "sharded")],
     THIRD: [*itertools.product(MODES, ("locked", "moving"))],
     FOURTH: [*itertools.product(MODES, ("locked", "moving"))],
+    FIFTH: [*itertools.product(MODES, ("locked", "moving"))],
 }
 """By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 

@@ -12,7 +12,7 @@ from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 import paxoskv.sync
-from compat.release import FIRST, FOURTH, MODES, SECOND, THIRD, unpack_data
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, THIRD, unpack_data
 from paxoskv.backup.file import Users
 from paxoskv.client.requests.rpc import call
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
@@ -59,7 +59,9 @@ def test_the_released_commands_work_with_current_nodes(release, mode, tmp_path):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize(("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), (THIRD, (1,)), (FOURTH, (1,))])
+@pytest.mark.parametrize(
+    ("commit", "upgraded"), [(SECOND, ()), (SECOND, (1,)), (THIRD, (1,)), (FOURTH, (1,)), (FIFTH, (1,))]
+)
 def test_the_current_commands_work_with_released_nodes(release, mode, upgraded, tmp_path):
     with release.running(LocalCluster(prepare(tmp_path / "cluster", 3, free_base_port(3), mode))) as cluster:
         for node in upgraded:
@@ -209,7 +211,8 @@ def test_upgraded_nodes_go_back_in_place_until_the_last_one_is_upgraded(release,
 
 
 @pytest.mark.parametrize(
-    ("commit", "feature"), [(SECOND, "transactions"), (THIRD, "take-over"), (FOURTH, "write-digests")]
+    ("commit", "feature"),
+    [(SECOND, "transactions"), (THIRD, "take-over"), (FOURTH, "write-digests"), (FIFTH, "replica-checksums")],
 )
 def test_a_backup_is_the_only_way_back_once_a_new_feature_is_on(release, feature, tmp_path):
     def assert_refused():

@@ -12,7 +12,7 @@ from harness.waiting import eventually
 
 import paxoskv.sync
 from compat.clusters import client_process, new_cluster, wait_until_connected
-from compat.release import FIRST, FOURTH, MODES, SECOND, THIRD, command
+from compat.release import FIFTH, FIRST, FOURTH, MODES, SECOND, THIRD, command
 from paxoskv import check
 from paxoskv.core import features
 from paxoskv.storage.directory import datafile, formats, integrity
@@ -57,7 +57,7 @@ def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, t
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH])
+@pytest.mark.parametrize("commit", [SECOND, THIRD, FOURTH, FIFTH])
 def test_a_later_client_gets_the_same_results(release, mode, tmp_path):
     with running_cluster(tmp_path, mode=mode) as cluster:
         assert "storage.commits" in release.run(command("use_client", *cluster.endpoints)).split()
@@ -113,10 +113,11 @@ def assert_transactions_work(released_client, endpoints):
     [
         pytest.param(SECOND, "paxos", {}, id=f"{SECOND}-paxos"),
         pytest.param(FOURTH, "paxos", {}, id=f"{FOURTH}-paxos"),
-        *[pytest.param(commit, "raft", {}, id=f"{commit}-raft") for commit in (SECOND, THIRD, FOURTH)],
+        pytest.param(FIFTH, "paxos", {}, id=f"{FIFTH}-paxos"),
+        *[pytest.param(commit, "raft", {}, id=f"{commit}-raft") for commit in (SECOND, THIRD, FOURTH, FIFTH)],
         *[
             pytest.param(commit, "paxos", SHARDED_SECURE, id=f"{commit}-sharded-secure")
-            for commit in (SECOND, THIRD, FOURTH)
+            for commit in (SECOND, THIRD, FOURTH, FIFTH)
         ],
     ],
 )
@@ -165,7 +166,7 @@ def test_a_rolling_upgrade_from_a_later_release_causes_no_error(release, commit,
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("commit", [THIRD, FOURTH])
+@pytest.mark.parametrize("commit", [THIRD, FOURTH, FIFTH])
 def test_transactions_locks_and_watches_get_no_error_during_a_rolling_upgrade(release, mode, tmp_path):
     def wait_for_progress():
         released()

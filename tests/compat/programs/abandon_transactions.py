@@ -8,7 +8,10 @@ import runpy
 import signal
 import sys
 
-from paxoskv.transactions.attempt import Attempt
+try:
+    from paxoskv.transactions.attempt import TransactionAttempt as Attempt
+except ImportError:  # Before 0.4.0.
+    from paxoskv.transactions.attempt import Attempt
 
 real_commit, real_finish = Attempt.commit, Attempt.finish
 

@@ -15,7 +15,15 @@ RULES = Rules()
 CHECK = "server.monitoring.damage:DifferenceWatch.check"
 
 
-@RULES.catches("I5", "no probe", "server.monitoring.damage:probe_disk", "== commits", "< 0", "paxos")
+@RULES.catches(
+    "I5",
+    "no probe",
+    "server.monitoring.damage:probe_disk",
+    "== commits",
+    "< 0",
+    "paxos",
+    also=["server.monitoring.monitor"],
+)
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_no_stop_is_safe_once_the_disk_of_an_idle_node_has_died(mode):
     async def script(stage, kv):
