@@ -7,7 +7,7 @@ from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.peers import evidence
 from paxoskv.server.peers.registry import PeerRegistry
-from paxoskv.wire.peer import IdTaken, PeerHello, Start
+from paxoskv.wire.peer import STARTS_MAX, IdTaken, PeerHello, Sighting, Start
 
 OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 1 << 20)
 
@@ -155,3 +155,21 @@ def test_a_late_heartbeat_does_not_lower_the_known_commits(known):
 )
 def test_the_text_of_an_earlier_release_counts_only_if_it_is_about_this_process(refusal, is_evidence):
     assert bool(evidence.find_loss_in_text(2, Start(5, 77, 4), refusal)) == is_evidence
+
+
+def test_a_restart_does_not_hide_the_loss_of_a_disk_whose_list_of_starts_is_full() -> None:
+    metadata: dict[str, str] = {}
+
+    def start(incarnation: int, commits: int) -> tuple[Start, ...]:
+        starts = evidence.load_starts(metadata, Start(incarnation, nonce=incarnation, commits=commits))
+        metadata.update(evidence.to_metadata(starts, {}))
+        return starts
+
+    for incarnation in range(1, STARTS_MAX + 1):
+        start(incarnation, commits=0)
+    seen = Sighting("disk 2", incarnation=STARTS_MAX, nonce=STARTS_MAX, start_commits=0, commits=50)
+    # The disk returns from an image, outgrows its loss, and restarts before it meets the witness.
+    start(STARTS_MAX + 1, commits=40)
+    starts = start(STARTS_MAX + 2, commits=60)
+    assert len(starts) == STARTS_MAX, "a handshake has room for a limited number"
+    assert "started with 40" in evidence.find_loss(starts, 60, seen)
