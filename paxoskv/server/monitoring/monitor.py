@@ -69,7 +69,7 @@ class Monitor:
             else PaxosLag(context, storage, driver, peers)
         )
         sweeps = cast(PaxosEngine, driver.engine).sweeps if context.config.mode == "paxos" else None
-        self._differences = sweeps and DifferenceWatch(context, driver, peers, sweeps.anti_entropy)
+        self._differences = None if sweeps is None else DifferenceWatch(context, driver, peers, sweeps.anti_entropy)
         self._logged_disk = OK
         self._next_warning_at: dict[str, float] = {}
         """The last warning about the certificate, and the uptime at which to repeat it."""
