@@ -110,7 +110,7 @@ def test_only_a_clear_change_in_a_passing_case_changes_the_list(old, cost, new):
 def test_every_pattern_matches_a_case():
     """A renamed test would otherwise leave its tier unnoticed."""
     names = [name.removeprefix("tests/") for name in long_cases.load(ROOT)]
-    selecting = (*tiers.ALWAYS_QUICK, *tiers.ALWAYS_IN_CI, *tiers.SAFETY_CRITICAL)
+    selecting = (*tiers.ALWAYS_QUICK, *tiers.ALWAYS_IN_CI, *tiers.SAFETY_CRITICAL, *tiers.MUTANTS)
     assert not [pattern for pattern in selecting if "|" in pattern]
     patterns = (*selecting, *tiers.NOT_SAFETY_CRITICAL, *tiers.RELEASE_ONLY)
     assert not [pattern for pattern in patterns if not any(map(re.compile(pattern).match, names))]

@@ -67,6 +67,8 @@ NOT_SAFETY_CRITICAL = (
     r"sim/system/test_(coordination_guide|hot_transactions|idle_cost|runs|slow_or_dead|watches).py",
     r"sim/test_(explore|simulation).py",
 )
+# These count as safety-critical in those files too.
+MUTANTS = (r"sim/system/.*mutant", r"sim/test_explore.py::test_search_")
 ORDINARY_CASE_S = 5.0
 # Whatever they cost.
 ALWAYS_IN_CI = (
@@ -157,7 +159,7 @@ def is_raft_variant(name):
 
 
 def is_safety_critical(name):
-    return matches(name, *SAFETY_CRITICAL) and not matches(name, *NOT_SAFETY_CRITICAL)
+    return matches(name, *MUTANTS) or (matches(name, *SAFETY_CRITICAL) and not matches(name, *NOT_SAFETY_CRITICAL))
 
 
 def cited_tests():
