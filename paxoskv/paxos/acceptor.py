@@ -204,6 +204,7 @@ class Acceptor:
             record = resident[key]
             if self._is_collectable(record, version):
                 record.disown()
+                self.records.remember_confirmed(record)
             elif (
                 record.promised
                 or record.sequence > self.store.durable
@@ -226,7 +227,8 @@ class Acceptor:
     def _has_lost_tombstone(self, record: Record, version: int) -> bool:
         """Whether the disk has returned an older record in place of a tombstone that this replica confirmed (I4).
 
-        That record must go too. Once the others have dropped the tombstone, it would be the key's highest vote.
+        A restart loses the copy that `Records` keeps against this. The older record must then go too: once the others
+        have dropped the tombstone, it would be the key's highest vote.
         """
         return 0 < record.accepted < version and record.promised <= ballots.ballot_of(version) and not record.busy
 

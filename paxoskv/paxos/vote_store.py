@@ -88,6 +88,7 @@ class VoteStore:
 
     def erase(self, record: Record) -> None:
         """Reset a record to that of a key that was never written."""
+        self._records.forget_confirmed(record.key)
         self._touch(record)
         self._records.bytes -= len(record.register)
         record.promised = record.accepted = 0

@@ -81,9 +81,11 @@ def test_an_owner_that_is_sent_an_unknown_step_of_its_ballot_prepares_again():
     assert cluster.put(ABC, b"newest") > version + 9
 
 
-@catches("I4", "the older record stays", "paxos.acceptor:Acceptor._has_lost_tombstone", "< version", "< 0", 1)
+@catches("I4", "the older record stays", "paxos.acceptor:Acceptor._has_lost_tombstone", "< version", "< 0", 1, True)
+@catches("I4", "only the disk has it", "paxos.records:Records.decode", "key in self._confirmed", "False", 2, False)
+@pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("damaged", [1, 2], ids=["home", "other"])
-def test_a_value_does_not_return_if_a_confirmed_tombstone_is_lost_before_its_drop(damaged):
+def test_a_value_does_not_return_if_a_confirmed_tombstone_is_lost_before_its_drop(damaged, restarts):
     cluster = MovingCluster(capacity=Capacity(tombstones=1))
     key = key_where(cluster.map(1), lambda _, home: home == 1)
     cluster.put(ABC, b"deleted", key)
@@ -94,7 +96,11 @@ def test_a_value_does_not_return_if_a_confirmed_tombstone_is_lost_before_its_dro
     cluster.engine(1).tick(cluster.now)
     cluster.end_iteration(1)
     overwrite(cluster, damaged, earlier, key)
-    cluster.run_among(seconds=2)
+    if restarts:
+        cluster.engine(damaged).records.forget_confirmed(key)
+        cluster.run_among(seconds=2)
+    else:
+        cluster.run_among((1, 3), seconds=2)  # Only node 3 drops the tombstone.
     assert not cluster.record(3, key).accepted
     assert cluster.get((damaged, 3), key) is None
 
@@ -145,14 +151,18 @@ def test_a_replica_that_is_only_behind_is_repaired_and_not_named():
     assert cluster.record(1).accepted == version
 
 
-def test_a_difference_stays_while_its_node_is_down_and_ends_when_the_key_is_written():
+@pytest.mark.parametrize("is_outvoted", [False, True])
+def test_writing_the_key_again_ends_only_an_undecided_difference(is_outvoted):
     cluster = diverged()
+    if not is_outvoted:
+        cluster.crash(3)
     assert compare(cluster, 2)
     cluster.crash(1)
     assert compare(cluster, 2)
     cluster.restart(1)
-    cluster.put(ABC, b"again")
-    assert not compare(cluster, 2)
+    cluster.put(cluster.up, b"again")
+    cluster.run_among(seconds=6)
+    assert bool(cluster.engine(2).sweeps.anti_entropy.differences.by_key) == is_outvoted
 
 
 def test_checksums_are_not_requested_until_every_member_understands_them():

@@ -37,11 +37,15 @@ class Differences:
                 del self.by_key[key]
 
     def compare(self, comparison: Comparison) -> None:
-        """Replace the findings in the range of these pages. One stays if a replica of its key has sent no page."""
+        """Replace the findings in the range of these pages, where all their suspects have sent one.
+
+        An outvoted node stays named while it is a replica: a later write may have spread its value, not corrected it.
+        """
         replicas, end = self._context.placement.replicas, comparison.end
         pages = {node: page for node, page in comparison.pages.items() if isinstance(page, ChecksumPage)}
-        for key in list(self.by_key):
-            if comparison.request.start <= key and (end is None or key < end) and {*replicas(key).nodes} <= {*pages}:
+        for key, earlier in list(self.by_key.items()):
+            is_compared = comparison.request.start <= key and (end is None or key < end)
+            if is_compared and not earlier.is_outvoted and set(earlier.suspects) <= set(pages):
                 del self.by_key[key]
         if all([page == pages[self._context.node] for page in pages.values()]):
             return
@@ -55,5 +59,6 @@ class Differences:
                 minorities = [nodes for nodes in sides.values() if not is_quorum(replicas(key), nodes)]
                 suspects = tuple(sorted([node for nodes in minorities for node in nodes]))
                 found = Difference(suspects, is_outvoted=len(minorities) < len(sides))
-                if len(self.by_key) < _KEYS_MAX or found not in self.by_key.values():
+                has_room = len(self.by_key) < _KEYS_MAX or found not in self.by_key.values()
+                if has_room and (found.is_outvoted or key not in self.by_key):
                     self.by_key[key] = found

@@ -86,8 +86,8 @@ KINDS: Final = {
     "replica-differs": Kind(
         CRITICAL,
         "Paxos replicas have different contents for one version of a key, and the node's is not that of a majority",
-        "Replace the node if it has stopped itself. If no majority agrees, several nodes are named and keep running: "
-        "start any that are down, or write the keys in the log event `replicas differ` again.",
+        "Write the correct values of the keys in the log event `replicas differ` again. If only one node is named, a "
+        "majority has outvoted it: keep its directory, and replace it.",
     ),
     "disk-full": Kind(
         CRITICAL, "The disk is full, so the node does not vote, or soon will not", "Free space or grow the volume."
