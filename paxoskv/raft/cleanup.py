@@ -78,8 +78,8 @@ class Cleanup:
         if self.sweep is not None:
             self.scheduler.tick()
             if is_leader:
-                machine = self._machine
-                self.sweep.tick(now, machine.expiry_seen, self.scheduler.is_behind, machine.records.estimated_count)
+                machine, is_behind = self._machine, self.scheduler.is_behind
+                self.sweep.tick(now, machine.expiry_seen, is_behind, machine.records.estimated_count, machine.applied)
             self._purge.tick(self._election.term)
 
     @property

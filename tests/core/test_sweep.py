@@ -85,3 +85,17 @@ def test_the_budget_holds_scans_to_its_share_and_recovers_from_load():
         budget.charge(cpu_s, 1.0)
         used += cpu_s
     assert used / 1000 == pytest.approx(SHARE, rel=0.05)
+
+
+@pytest.mark.parametrize("expiring", [False, True])
+def test_the_sweep_of_a_large_store_rests_until_it_changes_unless_keys_expire(expiring):
+    sweep = Sweep(Pages(400), lambda keys, blobs: Findings(0, expiring), ScanBudget())
+
+    def passes_until(end, state):
+        while sweep.deadline() < end:
+            sweep.tick(sweep.deadline(), False, False, 400, state)
+        return sweep.counters["sweeps"]
+
+    before = passes_until(1000, "first")
+    assert (before == 3) != expiring
+    assert passes_until(1110, "changed") > before

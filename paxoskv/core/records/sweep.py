@@ -27,6 +27,10 @@ _EXPIRING_PASS_S: Final = 480.0
 # Pause between passes, with and without findings.
 _PASS_S: Final = 1.0
 _IDLE_S: Final = 60.0
+# Once this many passes in a row have found nothing in an unchanged store, another would find nothing either. The pause
+# then lasts until the store changes, or for this multiple of a pass, so that a large idle store costs little CPU.
+_UNCHANGED_PASSES: Final = 3
+_UNCHANGED_REST_TIMES: Final = 50
 # Timeout for a page when the disk hangs.
 _TIMEOUT_S: Final = 10.0
 
@@ -73,18 +77,27 @@ class Sweep:
         """Whether no checkpoint began during the previous pass or the pause after it."""
         self._slow_s = _YIELD_S
         self._now = 0.0
+        self._state: object = None
+        self._unchanged_passes = 0
+        """Number of passes begun since the state last changed, or a pass found something."""
+        self._rest_until = 0.0
 
-    def tick(self, now: float, expiry_seen: bool, is_behind: bool, key_count: int) -> None:
+    def tick(self, now: float, expiry_seen: bool, is_behind: bool, key_count: int, state: object = None) -> None:
         """Request the next page if it is due and the consumer is not behind.
 
         `expiry_seen`: a key has been given an expiry since the start, so every pass includes unsaved keys.
-        `key_count` estimates the size of the store.
+        `key_count` estimates the size of the store. `state` must change whenever a pass could find something new.
         """
         self._now = now
         if now < self._wake:
             return
         if is_behind:
             self._wake = now + _BUSY_S
+            return
+        if state != self._state:
+            self._state, self._unchanged_passes = state, 0
+        if not self._start and self._unchanged_passes >= _UNCHANGED_PASSES and now < self._rest_until:
+            self._wake = now + _IDLE_S * self._pace
             return
         number = self._number = self._number + 1
         self._wake = now + _TIMEOUT_S
@@ -96,6 +109,7 @@ class Sweep:
 
         self._slow_s = self._slow_pause(expiry_seen, key_count)
         if not self._start:
+            self._unchanged_passes += 1
             self._is_idle, self._checkpoints = self._checkpoints == self._pages.checkpoints, self._pages.checkpoints
         if expiry_seen or self._is_idle:
             self._pages.page(self._start, None, found, now, _PAGE_KEYS)
@@ -111,7 +125,10 @@ class Sweep:
             pause = self._slow_s
         if following is None:
             self.counters["sweeps"] += 1
-            pause = _PASS_S if self._found or self._is_expiring else _IDLE_S
+            pause = _IDLE_S
+            if self._found or self._is_expiring:
+                pause, self._unchanged_passes = _PASS_S, 0
+            self._rest_until = self._now + _UNCHANGED_REST_TIMES * self._page_count * _PAGE_S * self._pace
             self._is_expiring, self._was_expiring = False, self._is_expiring
             self._page_count, self._page_count_before = 0, self._page_count
             self._key_count = 0

@@ -19,20 +19,22 @@ from paxoskv.paxos.maintain.walk import Comparison, Walk
 from paxoskv.paxos.messages import ChecksumPages, Pages
 from paxoskv.paxos.register import is_tombstone
 
-# Delay after a reconnect, since links often return together.
+# Delay after a reconnect, since links often return together. Also the rest while a difference is undecided.
 _CALM_S: Final = 5.0
-# Minimum interval between periodic passes, in seconds and as a multiple of the last pass's duration.
+# Minimum interval between periodic passes, in seconds and as a multiple of the last pass's pauses. The
+# multiple keeps the passes below half a percent of a core, at any size.
 _REST_S: Final = 600.0
-_REST_TIMES: Final = 20
+_REST_TIMES: Final = 100
 # Delay between pages. The shorter one applies after a page with at least _BUSY_KEYS differences.
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
 # Delay after a page without differences while the CPU budget is spent.
-_YIELD_S: Final = 0.25
+_YIELD_S: Final = 0.5
 # Interval between checks for an overdue page.
 _POLL_S: Final = 0.5
-_KEYS_MAX: Final = 256
+# A page of this size blocks the node for a few milliseconds. Smaller ones cost more for each key.
+_KEYS_MAX: Final = 512
 # Repair backlog above which the pass pauses.
 _BEHIND_MAX: Final = 4096
 _NEVER: Final = float("inf")
@@ -74,10 +76,8 @@ class AntiEntropy(Component):
         """When to look at the page in progress again."""
 
     def peer_up(self, peer: int) -> None:
-        """Trigger a pass, since the peer may have missed writes. Its copy may also decide a difference."""
+        """Trigger a pass, since the peer may have missed writes."""
         self._trigger_pass(_CALM_S)
-        if self.differences.by_key:
-            self.compare_checksums_now()
 
     def peer_lost(self, peer: int) -> None:
         """Trigger a pass, since the peer's last writes may have reached only some replicas."""
@@ -139,6 +139,8 @@ class AntiEntropy(Component):
             if current is self._periodic:
                 # The pages measure the pass, so that neither yielding nor an outage lengthens the rest.
                 rest_s = max(_REST_S, _REST_TIMES * current.pages * _PAGE_S)
+                if any([not each.is_outvoted for each in self.differences.by_key.values()]):
+                    rest_s = _CALM_S
                 current.due_at = min(current.due_at, context.now + rest_s * self._pace)
 
     def _find_lacking(self, peer: int, own: dict[bytes, int], comparison: Comparison) -> list[bytes]:

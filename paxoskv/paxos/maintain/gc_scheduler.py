@@ -147,7 +147,9 @@ class GcScheduler(Component):
             self._offer({record.key: record.accepted for record in records if is_tombstone(record.register)})
         self._promises.tick()
         is_behind = self._expiry.is_behind or self._tombstone_gc.is_behind
-        self._sweep.tick(now, self._acceptor.store.expiry_seen, is_behind, self._acceptor.records.estimated_count)
+        store = self._acceptor.store
+        state = (store.sequence, len(self._context.up))  # A returning peer makes tombstones collectable.
+        self._sweep.tick(now, store.expiry_seen, is_behind, self._acceptor.records.estimated_count, state)
 
     def deadline(self) -> float:
         """Return when the next tick is needed."""
