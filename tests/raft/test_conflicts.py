@@ -54,7 +54,11 @@ def catches(case, method, old):
 @catches("batch repeated", "_batches_conflict", "batch.number != expected(sessions, origin, batch.incarnation)")
 @catches("stale sessions", "_base_conflicts", "sessions[origin] < session")
 @pytest.mark.parametrize("case", CONFLICTS)
-def test_a_conflicting_message_is_counted_and_changes_nothing(case, log_bytes=1 << 20):
+def test_a_conflicting_message_is_counted_and_changes_nothing(case):
+    check_conflict(case, log_bytes=1 << 20)
+
+
+def check_conflict(case, log_bytes):
     sender, receiver, message = CONFLICTS[case]
     cluster = Cluster(log_bytes=log_bytes)
     cluster.allows_conflicts = True
@@ -73,7 +77,7 @@ def test_a_conflicting_message_is_counted_and_changes_nothing(case, log_bytes=1 
 
 @rules.catches("L20", "compacted", "raft.conflicts:Conflicts._term_conflicts", "term > log.base_term", "False")
 def test_a_conflict_with_a_compacted_entry_is_not_acknowledged():
-    test_a_conflicting_message_is_counted_and_changes_nothing("heartbeat after a replaced entry", log_bytes=0)
+    check_conflict("heartbeat after a replaced entry", log_bytes=0)
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])

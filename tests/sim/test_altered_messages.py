@@ -1,12 +1,12 @@
 """A peer's message never ends its receiver, whatever the peer's disk has made it believe.
 
-One node's messages have single fields changed to nearby or earlier values. Answers may then be wrong, so nothing is
+Some messages have single fields changed to nearby or earlier values. Answers may then be wrong, so nothing is
 checked except that no node raises an exception, also when it restarts on what it has journaled.
 """
 
 import random
+import traceback
 from collections import defaultdict
-from contextlib import suppress
 from dataclasses import replace
 
 import msgpack
@@ -16,10 +16,11 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.sim.engine import run, simulation
 from paxoskv.sim.engine.modes import mode_of
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
-from paxoskv.sim.engine.retries import RetryingClients
 
 ALTERED_SHARE = 0.15
+CHECKS_OF_ANSWERS = ("sim/engine/carrier.py", "sim/engine/clients.py")
 
 
 class Unwatched:
@@ -82,14 +83,6 @@ def _nested(value):
     return fields if type(fields) is list else None
 
 
-def _unchecked(check):
-    def call(*arguments):
-        with suppress(AssertionError):
-            check(*arguments)
-
-    return call
-
-
 def run_altered(mode_name, seed, monkeypatch):
     """Run a workload and restart every node. Returns the number of altered messages."""
     simulations = run.Simulations(mode_name, 3, 60, moves=seed % 4 == 3, transactions=seed % 3 == 2)
@@ -97,18 +90,21 @@ def run_altered(mode_name, seed, monkeypatch):
     alterer, send = Alterer(mode.codec, random.Random(seed)), Replica._send
 
     def send_altered(replica, target, messages):
-        is_faulty = replica.number == 1 or mode_name == "raft"  # Most fields are in the messages of a leader.
-        send(replica, target, list(map(alterer.perhaps_alter, messages)) if is_faulty else messages)
+        send(replica, target, list(map(alterer.perhaps_alter, messages)))
 
     with monkeypatch.context() as patch:
         patch.setattr(simulation, "mode_of", lambda name: mode)
         patch.setattr(Replica, "_send", send_altered)
-        patch.setattr(RetryingClients, "_on_result", _unchecked(RetryingClients._on_result))
+        patch.setattr(Configuration, "may_diverge", True)
         cluster = simulation.Simulation(replace(simulations.configuration(seed), distant_s=0.0, watchers=0))
         for replica in cluster._members.present.values():
             replica.start()
         cluster._clients.start()
-        cluster.timeline.run(60.0, lambda: cluster._clients.have_finished() or cluster.timeline.steps > 4000)
+        try:
+            cluster.timeline.run(60.0, lambda: cluster._clients.have_finished() or cluster.timeline.steps > 4000)
+        except AssertionError as error:
+            if not traceback.extract_tb(error.__traceback__)[-1].filename.endswith(CHECKS_OF_ANSWERS):
+                raise
         for replica in list(cluster._members.present.values()):
             replica.crash()
             replica.start()

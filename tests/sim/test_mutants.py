@@ -15,6 +15,7 @@ from harness.mutants import (
     KEEPS_DROPPED_TOMBSTONE,
     KEEPS_LOWEST_PROMISE_FLOOR,
     LEAP,
+    OWNS_RELOADED_RECORD,
     PAXOS,
     PAXOS_MEMORY,
     PAXOS_SCANS,
@@ -99,6 +100,17 @@ def test_the_simulator_catches_each_transaction_mutant(mode: str, mutant: Mutant
     # A mutant that merely crashes the layer, or makes the history too hard, says nothing about the checks.
     failing = _find(mutant, mode, simulations.configuration, ("exception", "undecided"))
     assert run.simulate(failing).failure is None, "the run also fails without the mutant"
+
+
+def test_the_simulator_catches_an_owner_that_trusts_its_damaged_disk() -> None:
+    def configure(seed: int) -> Configuration:
+        drawn = draw(seed, nodes=3, operations=40, faults=False)
+        return replace(drawn, damage=0.7, cache_bytes=1, journal_bytes=1, keys=1, clients=1, sticky=1.0, think_s=0.1)
+
+    failing = _find(OWNS_RELOADED_RECORD, "paxos", configure, ("exception",))
+    assert run.simulate(failing).failure is None, "the run also fails without the mutant"
+    with planted(OWNS_RELOADED_RECORD):
+        assert run.simulate(replace(failing, damage=0.0)).failure is None, "the run also fails without damage"
 
 
 def _candidates(drawn: int, schedule: int, count: int):

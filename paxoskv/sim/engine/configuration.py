@@ -29,6 +29,7 @@ __all__ = [
     "add_transactions",
     "draw",
     "draw_swarm",
+    "suits_damage",
     "suits_take_overs",
 ]
 
@@ -46,6 +47,7 @@ _COLLECTING_SHARE: Final = 0.2
 _TRANSACTION_WORKLOADS: Final = ("append", "append", "append", "churn", "churn", "contended", "mixed", "register")
 _SLOW_ROUNDS_SHARE: Final = 0.1
 _TRIM_STALL_S_MAX: Final = 1.0
+_SMALL_CACHE_BYTES: Final = 2000
 
 
 def draw(
@@ -272,6 +274,12 @@ def add_transactions(configuration: Configuration) -> Configuration:
     if not is_collecting and configuration.new_rng("crowding").random() < _CROWDED_SHARE:
         configuration = replace(configuration, crowding=0.8, group_crashes=0.05, transactions=0.8, clients=6)
     return replace(configuration, faults=configuration.faults + draw_coordinator_failures(rng, configuration))
+
+
+def suits_damage(configuration: Configuration) -> bool:
+    """Whether a run has faults, must survive one damaged disk, and has a cache so small that rows are read back."""
+    is_redundant = configuration.mode == "paxos" and configuration.nodes >= 3
+    return is_redundant and bool(configuration.faults) and configuration.cache_bytes <= _SMALL_CACHE_BYTES
 
 
 def suits_take_overs(configuration: Configuration) -> bool:

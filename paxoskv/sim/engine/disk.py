@@ -16,6 +16,7 @@ _CHECKSUM_BYTES = 4
 
 _SCAN_RECORDS = 3
 _LISTED_KEYS = 16
+_EARLIER_ROWS = 3
 # Probability that a read, or a checkpoint write, is slow.
 _SLOW_READ_PROBABILITY = 0.4
 _SLOW_FLUSH_PROBABILITY = 0.1
@@ -45,6 +46,11 @@ class Disk:
         """
         self.incarnation = 0
         self.records: dict[bytes, bytes] = {}
+        self.keeps_earlier = False
+        self.earlier: dict[bytes, list[bytes | None]] = {}
+        """With `keeps_earlier`: the last few contents of each row before its present one. None is no row."""
+        self.damaged: set[bytes] = set()
+        """The keys whose rows have been damaged, and not written since."""
         self.key_filter = SimulatedFilter(filter_faults)
         self.journal_bytes = 0
         self.stalled = 0
@@ -188,9 +194,13 @@ class Disk:
 
         def flushed() -> None:
             for key, record in records:
+                self.damaged.discard(key)
                 if record is None:
                     self.records.pop(key, None)
+                    self.earlier.pop(key, None)
                 else:
+                    if self.keeps_earlier and record != self.records.get(key):
+                        self.earlier[key] = [*self.earlier.get(key, []), self.records.get(key)][-_EARLIER_ROWS:]
                     self.records[key] = record
             self.key_filter.check(self.incarnation, [key for key, record in records if record is not None])
             self.database_writes += 1
@@ -245,6 +255,15 @@ class Disk:
         self._deferred = []
         self._generation += 1
         return last
+
+    def damage(self, key: bytes, row: bytes | None) -> None:
+        """Replace a row with earlier contents, or hide it."""
+        self.damaged.add(key)
+        del self.earlier[key]
+        if row is None:
+            del self.records[key]
+        else:
+            self.records[key] = row
 
     def stall(self) -> None:
         """Suspend all completions until a matching `resume`. Calls nest."""

@@ -2,7 +2,7 @@
 
 import random
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -80,3 +80,7 @@ class Mode:
     specification: Specification | None = None
     refuses: Callable[[Engine[Any], bytes | None, bytes, list[Any]], bool] = lambda engine, stored, key, states: False
     """Whether a replica's promise makes it refuse the newest of these states, which it lacks."""
+    may_lose: Callable[[int, Mapping[int, Engine[Any]], ClusterMap, bytes], bool] = lambda *arguments: True
+    """Given (node, running engines, newest map, key), whether the loss of the node's stored row is a single fault."""
+    on_damage: Callable[[int, Engine[Any] | None], None] = lambda node, engine: None
+    """Called after one of the node's rows has been damaged."""

@@ -138,10 +138,17 @@ class Configuration:
     """Fraction of requests that wait for the next burst, in which they reach one node at the same moment."""
     owner_s: float = Timing().owner_s
     """Paxos: how long a forwarded write waits for its owner. A lookup of the owner delays collection about as long."""
+    damage: float = 0.0
+    """Probability, at each operation, that one particular node's disk loses a page write or hides rows."""
 
     def new_rng(self, component: str) -> random.Random:
         """Return a random generator for one component, so that its draws do not disturb those of the others."""
         return random.Random(f"{self.seed} {component}")
+
+    @property
+    def may_diverge(self) -> bool:
+        """Whether answers may be wrong and replicas may differ for good. Raft's replicas trust their rows."""
+        return self.mode == "raft" and self.damage > 0
 
     @property
     def round_s(self) -> float:

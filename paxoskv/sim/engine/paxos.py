@@ -2,13 +2,14 @@
 
 import random
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from paxoskv.core import features
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects, Engine
+from paxoskv.core.slots import key_slot
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
@@ -22,6 +23,9 @@ from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
 from paxoskv.sim.engine.paxos_invariants import JoinInvariants, RecoveryCheck, SyncedPromises, SyncInvariant
 from paxoskv.sim.engine.refinement.check import Refinement
 from paxoskv.wire import paxos
+
+# With fewer, the other replicas are no quorum.
+_REPLICAS_MIN: Final = 3
 
 
 def mode() -> Mode:
@@ -43,6 +47,8 @@ def mode() -> Mode:
         quiet=True,
         specification=refinement,
         refuses=_refuses,
+        may_lose=watch.may_lose,
+        on_damage=watch.rewind_damaged,
     )
 
 
@@ -89,6 +95,8 @@ class _Watch:
         self._registers: dict[tuple[bytes, int], bytes] = {}
         self._tombstones: dict[bytes, set[int]] = defaultdict(set)
         """By key: the versions that a collector has told the replicas to drop."""
+        self._collecting: set[tuple[bytes, int]] = set()
+        """The keys and versions of the tombstones that a collector has asked the replicas to confirm."""
         self._queued: dict[int, list[tuple[int, Sequence[Any]]]] = defaultdict(list)
         """Uncommitted rows by node: (sequence number, messages)."""
         self._joins = JoinInvariants()
@@ -97,6 +105,8 @@ class _Watch:
             lambda engine, key: _record(engine, self._disks[engine.node].records.get(key), key)
         )
         self._recoveries: dict[int, RecoveryCheck] = {}
+        self._earlier_rounds: dict[tuple[bytes, bytes, int], set[tuple[int, int]]] = {}
+        """By key, row and epoch: the nodes' rounds that were open when all replicas were first seen to have it."""
 
     def build(
         self, node: int, disk: Disk, first_map: ClusterMap, rng: random.Random, configuration: Configuration
@@ -110,7 +120,9 @@ class _Watch:
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
         recovered = partial(_recovered, engine, self._disks[node])
-        self._refinement.started(node, engine.cluster_map, recovered, engine.acceptor.promise_floor)
+        self._refinement.started(
+            node, engine.cluster_map, recovered, engine.acceptor.promise_floor, self._disks[node].damaged
+        )
         self._syncs.record_start(node)
         for _, journal in self._queued.pop(node, []):
             self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.
@@ -118,6 +130,7 @@ class _Watch:
     def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
         self._refinement.check_iteration(node, effects, engine.acceptor.store.sequence, engine.durability.entries)
+        self.rewind_damaged(node, engine)
         self._joins.check(engine, effects.journal)
         self._recoveries[node].check(engine)
         if engine.context.epoch:
@@ -139,6 +152,35 @@ class _Watch:
             self._promises.record_commit(journal)
             self._recoveries[node].record_commit(journal)
 
+    def may_lose(self, node: int, engines: Mapping[int, Engine[Any]], newest: ClusterMap, key: bytes) -> bool:
+        """Whether no quorum depends on the node's row alone. simulation.md gives the reason for each condition."""
+        blob, replicas = self._disks[node].records[key], newest.range_of(key_slot(key))
+        row = Record.from_blob(key, blob)
+        if min(len(replicas.old), len(replicas.new)) < _REPLICAS_MIN:
+            return False
+        # The others' promises cannot stand in for this one: a lower vote that they had cast before still counts.
+        vote = max(row.accepted, row.promised << ballots.STEP_BITS)
+        if not all(other == node or self._refinement.holds(other, key, vote) for other in replicas.nodes):
+            return False
+        rounds = {(other, each) for other, engine in engines.items() for each in _open_rounds(engine, key)}
+        if rounds & self._earlier_rounds.setdefault((key, blob, newest.epoch), rounds):
+            return False
+        if (key, row.accepted) in self._collecting:
+            return False
+        own = engines.get(node)
+        if not isinstance(own, PaxosEngine):
+            return True
+        if row.register and is_tombstone(row.register) and key in own.records.resident:
+            return False  # The node could still confirm it from memory.
+        return key not in own.records.loading  # The reference could not tell which contents that load returns.
+
+    def rewind_damaged(self, node: int, engine: Engine[Any] | None) -> None:
+        """Make the reference forget what a damaged row has lost, once the node has no copy in memory."""
+        disk = self._disks[node]
+        if disk.damaged and isinstance(engine, PaxosEngine):
+            for key in sorted(disk.damaged - engine.records.resident.keys()):
+                self._refinement.rewind(node, key, partial(_recovered, engine, disk))
+
     def progress(self, engine: Engine[Any], stored: bytes | None, key: bytes) -> int:
         """Return the version of a replica's vote, or of the last tombstone of the key that its floor covers."""
         assert isinstance(engine, PaxosEngine)
@@ -157,6 +199,21 @@ class _Watch:
             elif type(message) is GcRequest and message.drop:
                 for key, version in zip(message.keys, message.versions, strict=True):
                     self._tombstones[key].add(version)
+            elif type(message) is GcRequest:
+                self._collecting.update(zip(message.keys, message.versions, strict=True))
+
+
+def _open_rounds(engine: Engine[Any], key: bytes) -> Iterator[int]:
+    """Yield a number for each of a node's sync pages, proposals, scans and reads that may concern a key."""
+    assert isinstance(engine, PaxosEngine)
+    start, is_requested = engine.sync.position
+    if is_requested and start is not None and start <= key:
+        yield -engine.sync.pages
+    yield from [
+        number for number, each in engine.proposer.rounds.batches.items() if key in each.keys + each.prepare_keys
+    ]
+    yield from engine.scanner._scans
+    yield from [number for number, batch in engine.reader._batches.items() if key in batch.keys]
 
 
 def _record(engine: Engine[Any], stored: bytes | None, key: bytes) -> Record:

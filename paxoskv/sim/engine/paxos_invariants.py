@@ -78,6 +78,8 @@ class RecoveryCheck:
         for key in sorted({*self._disk.records, *live.records.resident, *recovered.records.resident} - {FLOOR_KEY}):
             if stale_slots >> key_slot(key) & 1:
                 continue  # A checkpoint may be ahead of the purge.
+            if key in self._disk.damaged:
+                continue
             before, after = self._record(live, key), self._record(recovered, key)
             vote = acceptor.store.read([key], use=False)[0][0] if key in live.records.resident else before.accepted
             assert after.accepted >= vote, f"(D1) {crash} lose its vote {show_version(vote)} on {key!r}"

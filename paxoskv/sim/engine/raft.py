@@ -18,10 +18,11 @@ from paxoskv.wire import raft
 
 def mode() -> Mode:
     """Create the mode for one simulation run."""
+    properties = Properties()
     return Mode(
         raft.CODEC,
         _build,
-        Properties(),
+        properties,
         _state,
         _state,
         _progress,
@@ -32,6 +33,7 @@ def mode() -> Mode:
         _describe_state,
         quiet=False,
         describe_node=_describe_node,
+        on_damage=properties.record_damage,
     )
 
 

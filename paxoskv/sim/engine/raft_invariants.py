@@ -22,7 +22,7 @@ from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.messages import Append, Appended, HardState, Install, Message, Vote, VoteRequest
+from paxoskv.raft.messages import Append, Appended, Chunk, HardState, Install, Message, Vote, VoteRequest
 from paxoskv.raft.records import Guarded
 
 
@@ -121,6 +121,12 @@ class Properties:
         """Voters of every configuration ever journaled, by (index, term)."""
         self._states: dict[tuple[bytes, int], tuple[bytes | None, Guarded | None]] = {}
         """Values and guards by (key, version)."""
+        self._damaged: set[int] = set()
+        """The nodes whose records may be wrong: the damaged one, and any that one of these has sent a snapshot."""
+
+    def record_damage(self, node: int, engine: Engine[Any] | None) -> None:
+        """Stop comparing a node's records. Its log is still checked."""
+        self._damaged.add(node)
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, RaftEngine)
@@ -227,7 +233,7 @@ class Properties:
         for index in range(max(known.applied + 1, known.log.base + 1), machine.applied + 1):
             for key in self._entries[index, self._chosen[index]][2]:
                 record = resident.get(key)
-                if record is not None and record.version:
+                if record is not None and record.version and node not in self._damaged:
                     state = (record.value, record.guarded)
                     first = self._states.setdefault((key, record.version), state)
                     assert first == state, f"(L5) version {record.version} of {key!r} differs between nodes"
@@ -241,6 +247,8 @@ class Properties:
                     held = known.log.term_at(message.match)
                     stored = held is None or disk.holds(message.match, held)
                     assert stored, f"(L6) node {node} acknowledges entry {message.match}, which is not on its disk"
+                elif isinstance(message, Chunk | Install) and node in self._damaged:
+                    self._damaged.add(target)
                 elif isinstance(message, VoteRequest) and not (message.is_pre_vote or message.by_transfer):
                     asked = {node, *self._pre_votes.get((node, message.term), ())}
                     assert is_quorum(engine.context.voters, asked), (

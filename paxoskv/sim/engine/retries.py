@@ -127,7 +127,7 @@ class RetryingClients:
         self.marks["copies refused"] += result.status == retry.REFUSED
         if result.status < operations.ERROR_STATUS_MIN:
             self.marks["results repeated"] += write.execution is not None
-            assert write.execution in (None, result), (
+            assert write.execution in (None, result) or self._configuration.may_diverge, (
                 f"(at most once) {describe_request(write.call.request)} executed as {write.execution} and as {result}"
             )
             write.execution = result
@@ -138,7 +138,7 @@ class RetryingClients:
             else:
                 self._conclude(write, write.copies.on_result(result), result)
         if write.verdict is Verdict.FAILED and write.execution is not None:
-            assert not has_effect(write.call.request, write.execution), (
+            assert self._configuration.may_diverge or not has_effect(write.call.request, write.execution), (
                 f"(at most once) {describe_request(write.call.request)} took effect despite a definite error"
             )
 

@@ -20,6 +20,7 @@ from paxoskv.sim.engine.configuration import (
     add_transactions,
     draw,
     draw_swarm,
+    suits_damage,
     suits_take_overs,
 )
 from paxoskv.sim.engine.parameters import Configuration, Wire
@@ -37,7 +38,18 @@ _HEALTHY_SHARE: Final = 0.08
 _OPERATIONS_PER_TRANSACTION: Final = 5
 _GC_THRESHOLD: Final = 50_000
 _TAKE_OVERS_SHARE: Final = 0.25
-_OPTIONAL: Final = ("turn_s", "retryable", "pipelines", "drift", "slow_s_max", "commit_stall_s", "trim_stall_s")
+_DAMAGE_SHARE: Final = 0.5
+_DAMAGE: Final = 0.5
+_OPTIONAL: Final = (
+    "turn_s",
+    "retryable",
+    "pipelines",
+    "drift",
+    "slow_s_max",
+    "commit_stall_s",
+    "trim_stall_s",
+    "damage",
+)
 """The parameters that shrinking tries to set to 0."""
 _WIRE_PARAMETERS: Final = parameters_of(Wire, probabilities=("duplicate", "loss", "straggle"))
 _PARAMETERS: Final = {
@@ -45,7 +57,17 @@ _PARAMETERS: Final = {
         Configuration,
         fixed=("seed", "mode", "moves", "replicas", "distant_s"),
         positive=("clients", "in_flight", "keys", "nodes", "operations"),
-        probabilities=("expiring", "hot", "pipelines", "reads", "retryable", "scan_ends", "sticky", "transactions"),
+        probabilities=(
+            "damage",
+            "expiring",
+            "hot",
+            "pipelines",
+            "reads",
+            "retryable",
+            "scan_ends",
+            "sticky",
+            "transactions",
+        ),
     ),
     **_WIRE_PARAMETERS,
     "faults": Parameter(str),
@@ -107,7 +129,8 @@ def simulate(configuration: Configuration, trace: Trace | None = None) -> Report
     outcome = simulation.run()
     failure, undecided = outcome.failure, 0
     proof: Sequence[int] = ()
-    if failure is None or failure.kind == "refinement":  # A wrong result is the more convincing report.
+    # A wrong result is a more convincing report than a difference from the reference.
+    if (failure is None or failure.kind == "refinement") and not configuration.may_diverge:
         if not configuration.transactions:
             illegal, proof, undecided = history.judge(outcome.calls)
             failure = Failure("illegal", illegal) if illegal else failure
@@ -143,7 +166,8 @@ class Simulations:
     moves: bool = False
     replicas: int = 0
     transactions: bool | None = None
-    """Whether clients use transactions. With None, they do in a share of the seeds, which have fewer operations."""
+    """Whether clients use transactions. With None, they do in a share of the seeds, which have fewer operations.
+    Only then is damage drawn too."""
 
     def configuration(self, seed: int) -> Configuration:
         """Return the configuration for `seed`. Raises ValueError if the overrides are invalid for it."""
@@ -162,7 +186,11 @@ class Simulations:
             drawn = add_take_overs(drawn)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
-        return change(drawn if drawn.distant_s else add_rare_paths(drawn), self.changes)
+        if not drawn.distant_s:
+            drawn = add_rare_paths(drawn)
+        if self.transactions is None and suits_damage(drawn) and drawn.new_rng("is damaged").random() < _DAMAGE_SHARE:
+            drawn = replace(drawn, damage=_DAMAGE)
+        return change(drawn, self.changes)
 
     def simulate(self, seed: int) -> Report:
         """Run and check one seed. Raises ValueError if the overrides are invalid for it."""

@@ -17,6 +17,7 @@ from paxoskv.core.results import Result
 from paxoskv.sim.engine.call import RecordedCall
 from paxoskv.sim.engine.carrier import CallCarrier
 from paxoskv.sim.engine.clients import Clients
+from paxoskv.sim.engine.damage import Damage
 from paxoskv.sim.engine.injector import Injector
 from paxoskv.sim.engine.liveness import Liveness, LivenessError
 from paxoskv.sim.engine.members import Members
@@ -85,11 +86,10 @@ class Simulation:
         )
         self._moves = Moves(timeline, members, configuration)
         self._injector = Injector(timeline, members, configuration, mode, self._network, self._moves, trace)
+        self._damage = Damage(members, configuration, mode)
         self._carrier = carrier = CallCarrier(timeline, members, configuration, trace)
         transactions = TransactionWorkload(configuration, workload)
-        self._clients = Clients(
-            timeline, members, configuration, carrier, workload, transactions, self._injector.on_operation
-        )
+        self._clients = Clients(timeline, members, configuration, carrier, workload, transactions, self._on_operation)
         self._watchers = start_watchers(
             timeline, members, configuration, workload.keys, mode.leads is not None, carrier.record_event
         )
@@ -104,7 +104,8 @@ class Simulation:
             self._run_workload()
             self._replication.finish()
             self._injector.heal()
-            self._liveness.check(self._moves, self._watchers)
+            if not self.configuration.may_diverge:
+                self._liveness.check(self._moves, self._watchers)
         # Each handler uses a different variable because mypyc allows only one type per variable.
         except LivenessError as timeout:
             failure = Failure("liveness", str(timeout))
@@ -117,7 +118,8 @@ class Simulation:
             failure = Failure("exception", f"{type(error).__name__}: {error} ({_location(frame)})")
         marks = self._coverage(counts_before)
         # It is no coverage counter, since it should stay at zero. Dropped messages may also explain a lack of progress.
-        if marks.pop("conflicting_messages", 0) and (failure is None or failure.kind == "liveness"):
+        conflicts = marks.pop("conflicting_messages", 0)
+        if conflicts and not self._damage.marks and (failure is None or failure.kind == "liveness"):
             failure = Failure("assertion", "a message conflicts with its receiver's state, although no disk is damaged")
         specification = self._mode.specification
         if failure is None and specification is not None and specification.violation:
@@ -144,6 +146,7 @@ class Simulation:
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
         marks.update({name: count - counts_before[name] for name, count in self._branch_counts().items()})
         marks.update(self._moves.marks)
+        marks.update(self._damage.marks)
         marks.update(self._carrier.retries.marks)
         if self._mode.specification is not None:
             marks.update({f"reference: {name}": count for name, count in self._mode.specification.counts.items()})
@@ -164,6 +167,10 @@ class Simulation:
         bound = self.configuration.operations * (self.configuration.timeout_s_max + 1.0)
         if not self.timeline.run(self.timeline.now + bound, self._clients.have_finished):
             raise LivenessError(f"{self._carrier.pending_count} calls neither completed nor timed out in {bound:.0f} s")
+
+    def _on_operation(self, number: int, origin: int) -> None:
+        self._injector.on_operation(number, origin)
+        self._damage.on_operation()
 
     def _build(self, number: int) -> Replica:
         replica = Replica(

@@ -6,7 +6,7 @@ vote. So moves and restarts are extensions, each with its own condition here.
 """
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 
 from paxoskv.core.result_table import ResultTable
@@ -48,6 +48,8 @@ class Acceptors:
         """Every durable state of an acceptor. A deleted record may come back from an older checkpoint."""
         self._journaled: set[tuple[bytes, Ballot, Version]] = set()
         """Every state since the last restart, durable or not."""
+        self._lost_promises: dict[bytes, Ballot] = {}
+        """The highest promise that a damaged row has lost."""
         self._durable_floors = NO_FLOORS
         self._own_promises: dict[tuple[bytes, Ballot], Promise] = {}
         """The promises to this node's ballots since its last restart, durable or not."""
@@ -200,7 +202,25 @@ class Acceptors:
             self._acceptors.pop(key, None)
             self._save(key)
 
-    def restart(self, trees: Iterable[Tree], recovered: Recovered, promise_floor: Ballot) -> None:
+    def holds(self, key: bytes, version: Version) -> bool:
+        """Whether this vote or a later one is durable."""
+        return key in self._durable and self._durable[key][1].version >= version
+
+    def rewind(self, key: bytes, stored: Recovered) -> None:
+        """Extension: an acceptor continues from a damaged row. What it has lost still counts in the key's tree."""
+        ballot, packed, encoded = stored(key)
+        promised, vote = to_ballot(ballot), self._tree_of(key).vote_for(packed, encoded) if packed else NO_VOTE
+        self._acceptors[key] = CollectingAcceptor(promised, vote)
+        self._record_loss(key)
+        self._durable[key] = (promised, vote)
+
+    def _record_loss(self, key: bytes) -> None:
+        lost = self._durable.get(key, (NO_BALLOT, NO_VOTE))[0]
+        self._lost_promises[key] = max(self._lost_promises.get(key, NO_BALLOT), lost)
+
+    def restart(
+        self, trees: Iterable[Tree], recovered: Recovered, promise_floor: Ballot, damaged: Container[bytes]
+    ) -> None:
         """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them."""
         if promise_floor < self._reserved:
             raise RefinementError(f"(P5) node {self._node} restarts with a promise floor below its reservation")
@@ -211,6 +231,9 @@ class Acceptors:
         for tree in trees:
             packed_ballot, packed, encoded = recovered(tree.key)
             promised, vote = to_ballot(packed_ballot), tree.vote_for(packed, encoded) if packed else NO_VOTE
+            if tree.key in damaged:
+                self._record_loss(tree.key)
+                self._store(tree.key, promised, vote, None)
             durable = self._durable.get(tree.key, (NO_BALLOT, NO_VOTE))
             if (promised < durable[0] or vote.version < durable[1].version) and not self._is_stale(tree.key):
                 raise tree.error(f"(A1) node {self._node} has lost a durable promise or vote in a restart")
@@ -235,7 +258,10 @@ class Acceptors:
         if promise is not None:
             self._tree_of(key).promises[promised, self._epoch][self._node] = promise
         elif vote is not NO_VOTE and not self._is_stale(key):
-            self._tree_of(key).record_vote(self._node, self._epoch, vote)
+            if vote.version.ballot < self._lost_promises.get(key, NO_BALLOT):
+                self._tree_of(key).void_votes.add((self._node, vote.version))
+            else:
+                self._tree_of(key).record_vote(self._node, self._epoch, vote)
 
     def _raise_floors(self, floors: Floors) -> None:
         self._floors = highest_floors(self._floors, floors)

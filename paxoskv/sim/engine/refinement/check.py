@@ -1,7 +1,7 @@
 """Observes the engines of one run through their requests, messages, journals and answers. It changes nothing."""
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any
 
 from paxoskv.core import operations
@@ -43,13 +43,28 @@ class Refinement:
         if operation.kind != operations.GET:
             tree.submitted[node].append(operation)
 
-    def started(self, node: int, cluster_map: ClusterMap, recovered: Recovered, promise_floor: int) -> None:
-        """Check the state that a node has recovered."""
+    def started(
+        self,
+        node: int,
+        cluster_map: ClusterMap,
+        recovered: Recovered,
+        promise_floor: int,
+        damaged: Container[bytes] = (),
+    ) -> None:
+        """Check the state that a node has recovered. It may have lost promises and votes on `damaged` keys."""
         if node not in self._acceptors:
             self._learn(cluster_map)
             self._acceptors[node] = Acceptors(node, cluster_map.epoch, self._tree_of, self.counts)
         self._applied[node] = 0
-        self._run(self._acceptors[node].restart, self._trees.values(), recovered, to_ballot(promise_floor))
+        self._run(self._acceptors[node].restart, self._trees.values(), recovered, to_ballot(promise_floor), damaged)
+
+    def holds(self, node: int, key: bytes, accepted: int) -> bool:
+        """Whether a node durably has this vote or a later one."""
+        return node in self._acceptors and self._acceptors[node].holds(key, to_version(accepted))
+
+    def rewind(self, node: int, key: bytes, stored: Recovered) -> None:
+        """Continue from a node's damaged row."""
+        self._run(self._acceptors[node].rewind, key, stored)
 
     def committed(self, node: int, sequence: int) -> None:
         """Count the promises and votes that have become durable."""

@@ -72,6 +72,8 @@ class Tree:
         self.offers: dict[Version, Offer] = {}
         self.collected: set[Version] = set()
         """The tombstones that any replica has dropped."""
+        self.void_votes: set[tuple[int, Version]] = set()
+        """Votes against a promise that a node's disk has lost. It may report them, but they choose nothing."""
         self._votes: dict[Ballot, dict[int, dict[int, Vote]]] = defaultdict(lambda: defaultdict(dict))
         """By ballot, epoch and node: the last step that the node held in that epoch."""
         self._tails: dict[Ballot, Proposal] = {}
@@ -218,7 +220,7 @@ class Tree:
         for votes in self._votes[version.ballot].values():
             if node in votes and reference.includes(votes[node].version, version):
                 return True
-        return False
+        return any(voter == node and reference.includes(cast, version) for voter, cast in self.void_votes)
 
     def is_held_by_old_replicas(self, version: Version, epoch: int) -> bool:
         """Whether the version is chosen among the replicas that a move copies from."""
