@@ -31,6 +31,8 @@ from paxoskv.wire.net.names import Name
 
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 2.0
+# Each reconnection causes heartbeats, which end the backoff. A link that keeps damaging them would keep both nodes busy.
+_DAMAGE_PAUSE_S: Final = 0.1
 _CONNECT_TIMEOUT_S: Final = 2.0
 # Time without progress after which a spare connection is dialed. It doubles with each stall, so that a lossy link gets
 # to finish its large frames, and returns to the minimum after a calm period.
@@ -281,6 +283,8 @@ class PeerLink:
                     address=self.target.peer,
                     reason=reason,
                 )
+            if self._is_damage_repeated:
+                await asyncio.sleep(_DAMAGE_PAUSE_S)
             if self._spare is None:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(backoff * self._context.machine.rng.uniform(0.5, 1.0)):

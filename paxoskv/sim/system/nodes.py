@@ -132,7 +132,7 @@ class NodeProcess:
     def _restart_if_calm(self) -> None:
         """Restart a process that a fault ends late: a graceful stop, or a write that had already failed."""
         is_due_to_fault = self.stop_wanted.is_set() or (self._has_failed and self._has_met_faults)
-        if is_due_to_fault and self._cluster.world.is_calm:
+        if is_due_to_fault and self._cluster.world.is_calm and not self._server.drive.is_marked:
             self._server.start()
 
     def _count_branches(self) -> None:
@@ -148,7 +148,7 @@ class NodeProcess:
     def exit(self, code: int) -> NoReturn:
         server = self._server
         server.exit_code = code
-        if server.drive.is_marked and not server.drive.is_restored:
+        if server.drive.is_marked and not (server.drive.is_restored or server.drive.is_damaged):
             self._cluster.world.fail("assertion", f"(V3) {server.host.name} has marked a disk that lost nothing")
         self._has_failed = True
         self.loop.exit()

@@ -51,7 +51,8 @@ LIGHT_TRIALS: Final = (
     "distant-replica",
     *("forgetful-nat", "drifting-clock", "thin-move", "repeated-replacement", "lost-successor"),
 )
-TRIALS: Final = (*LIGHT_TRIALS, *LOAD_TRIALS)
+DAMAGE_TRIALS: Final = ("flipped-bits", "damaged-page")
+TRIALS: Final = (*LIGHT_TRIALS, *LOAD_TRIALS, *DAMAGE_TRIALS)
 TRIAL_NODES_MIN: Final = 3
 # Faults that wait for a node to run a transaction, and then strike it.
 COORDINATOR_FAULTS: Final = ("kill-coordinator", "pause-coordinator", "isolate-coordinator")
@@ -273,19 +274,21 @@ def only_transactions(scenario: Scenario) -> Scenario:
 
 
 def only_trial(scenario: Scenario, trial: str) -> Scenario:
-    """Return a run of one trial, without random faults and with the default limits. Raises ValueError."""
+    """Return a run of one trial, without random faults and mostly with default limits. Raises ValueError."""
     if trial not in TRIALS or scenario.nodes < TRIAL_NODES_MIN:
         raise ValueError(f"a trial needs at least {TRIAL_NODES_MIN} nodes, and is one of {', '.join(TRIALS)}")
     if trial in LOAD_TRIALS:  # The nodes' CPUs must limit the capacity, and not the slowest disk of a quorum.
         scenario = replace(scenario, latency_s=0.0002, disk_s=0.0003, batch_s=0.0002)
+    # Damaged rows matter only if they are read back.
+    is_tiny = trial == "damaged-page"
     return replace(
         scenario,
         trial=trial,
         duration_s=1.0,
         faults=(),
         ambush=0.0,
-        cache_bytes=1 << 28,
-        journal_bytes=1 << 25,
+        cache_bytes=min(scenario.cache_bytes, 1000) if is_tiny else 1 << 28,
+        journal_bytes=min(scenario.journal_bytes, 5000) if is_tiny else 1 << 25,
         operations_max=65_536,
         capacity=Capacity(anti_entropy=False, tombstones=1) if trial == "distant-replica" else Capacity(),
         page_rows=64,

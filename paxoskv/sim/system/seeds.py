@@ -8,6 +8,7 @@ from typing import Final
 from paxoskv.sim.engine.run import Report
 from paxoskv.sim.overrides import Parameter, Shrinker, keep_faults, parameters_of, parse
 from paxoskv.sim.system.scenario import (
+    DAMAGE_TRIALS,
     LIGHT_TRIALS,
     LOAD_TRIALS,
     OPERATIONS,
@@ -30,6 +31,7 @@ _TRANSACTIONS_SHARE: Final = 0.2
 _TRIALS_SHARE: Final = 0.2
 # A trial under load costs as much as ten other runs.
 _LOAD_TRIALS_SHARE: Final = 0.01
+_DAMAGE_TRIALS_SHARE: Final = 0.04
 _SHRINK_ATTEMPTS_MAX: Final = 100
 _PARAMETERS: Final = {
     **{
@@ -66,6 +68,8 @@ class SystemSimulations:
             rng = random.Random(f"{seed} has a trial")
             if (share := rng.random()) < _TRIALS_SHARE + _LOAD_TRIALS_SHARE:
                 scenario = only_trial(scenario, rng.choice(LIGHT_TRIALS if share < _TRIALS_SHARE else LOAD_TRIALS))
+            elif share > 1 - _DAMAGE_TRIALS_SHARE:
+                scenario = only_trial(scenario, rng.choice(DAMAGE_TRIALS))
         return change(scenario, self.changes)
 
     def simulate(self, seed: int) -> Report:

@@ -78,7 +78,7 @@ def test_a_damaged_handshake_is_repeated(text, bit, within_s):
     run(script)
 
 
-def test_a_link_that_keeps_damaging_frames_is_logged_once():
+def test_a_link_that_keeps_damaging_frames_is_logged_once_and_redialed_at_a_limited_rate():
     async def script(stage, kv):
         route = stage.host(1).address, stage.host(3).address
         stage.world.network.damage[PEER_PORT] = lambda end, data: (
@@ -87,7 +87,7 @@ def test_a_link_that_keeps_damaging_frames_is_logged_once():
         before = [len(stage.log(node).splitlines()) for node in (1, 3)]
         await asyncio.sleep(2)
         await kv.put("k", "v")
-        assert corrupt_frames(stage)[2] > 20
+        assert 5 < corrupt_frames(stage)[2] <= 22
         for node, count in zip((1, 3), before, strict=True):
             assert len(stage.log(node).splitlines()) - count <= 5, stage.log(node)
         assert "corrupt frame" in stage.log(3)

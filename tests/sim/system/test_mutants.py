@@ -23,6 +23,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.retry import WriteIds
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.core.watch.view import View
+from paxoskv.paxos.records import Records
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.system.scenario import Scenario
 from paxoskv.sim.system.seeds import SystemSimulations, change
@@ -53,6 +54,7 @@ TRANSACTION_OPERATIONS = 20
 SAFETY = ("illegal", "lost", "duplicate", "indefinite", "assertion")
 create_router, checkpoint, apply_batch = Router.__init__, Checkpointer._checkpoint, View.apply
 remove_acquisition = Acquisition._remove
+evict, decode = Records.evict, Records.decode
 serials = itertools.count(0, 1 << 40)
 
 
@@ -92,6 +94,17 @@ def has(scenario, *kinds):
 def ends_without_a_coordinator(scenario):
     kills = [fault for fault in scenario.faults if fault.kind == "kill-coordinator"]
     return any(fault.start_s + fault.duration_s > scenario.duration_s for fault in kills)
+
+
+def evict_noting_owners(self):
+    vars(self).setdefault("was_owned", {}).update({key: record.owned for key, record in self.resident.items()})
+    evict(self)
+
+
+def decode_as_owned(self, key, blob):
+    record = decode(self, key, blob)
+    record.owned = vars(self).get("was_owned", {}).pop(key, False) and blob is not None
+    return record
 
 
 def draw_ids_at_creation(self, *arguments):
@@ -255,6 +268,30 @@ TRIAL_CASES = [
             ("progress",),
             "forgetful-nat",
             BOTH,
+        ),
+        (
+            "frames have no checksum",
+            {"server.peers.peers:Peers.__init__": (", CHECKSUMS)", ")")},
+            SAFETY,
+            "flipped-bits",
+            BOTH,
+        ),
+        (
+            "no node scrubs its disk",
+            {"server.node:keep_scrubbing": lambda context, storage: asyncio.sleep(0)},
+            ("detection",),
+            "damaged-page",
+            BOTH,
+        ),
+        (
+            "a reloaded record is owned again",
+            {
+                "paxos.records:Records.decode": decode_as_owned,
+                "core.records.cache:RecordCache.evict": evict_noting_owners,
+            },
+            SAFETY,
+            "damaged-page",
+            ("paxos",),
         ),
         (
             "an upload counts as silence",

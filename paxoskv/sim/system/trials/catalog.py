@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.sim.system.trials import calls, drift, load, moves, replication
+from paxoskv.sim.system.trials import calls, damage, drift, load, moves, replication
 from paxoskv.sim.system.trials.trial import Trial, TrialFailed
 
 _TRIALS: Final = {
@@ -21,6 +21,8 @@ _TRIALS: Final = {
     "lost-successor": moves.lost_successor,
     "busy-fault": load.busy_fault,
     "overload": load.overload,
+    "flipped-bits": damage.flipped_bits,
+    "damaged-page": damage.damaged_page,
 }
 
 
