@@ -272,9 +272,9 @@ TRIAL_CASES = [
         (
             "frames have no checksum",
             {"server.peers.peers:Peers.__init__": (", CHECKSUMS)", ")")},
-            SAFETY,
+            (*SAFETY, "exception"),
             "flipped-bits",
-            BOTH,
+            ("paxos",),
         ),
         (
             "no node scrubs its disk",

@@ -54,7 +54,8 @@ class _Callers:
 
     async def write_all(self, server: Server) -> None:
         for key in self._workload.keys:
-            await self._clients[server].execute(self._workload.write(key), _TIMEOUT_S)
+            if server.is_running:
+                await self._clients[server].execute(self._workload.write(key), _TIMEOUT_S)
 
     async def read_all(self, server: Server) -> None:
         """Raises TrialFailed unless every read is answered."""
@@ -121,6 +122,8 @@ async def damaged_page(trial: Trial) -> None:
         trial.log(f"gives {name} a page fault: {kind}")
         world.marks[f"page fault: {kind}"] += 1
         deadline, history = world.scheduler.now + _DETECTION_S, dict(world.history.operations)
+        if rng.random() < 0.6:  # Before any read has repaired a stale row.
+            await callers.write_all(victim)
         await callers.call_at_random(rng.choice((0, _CALLS, _CALLS, _CALLS)), victim)
         if not await world.wait_until(
             lambda: not (victim.is_running and drive.shows_damage), deadline - world.scheduler.now, poll_s=0.5
