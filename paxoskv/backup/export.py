@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from paxoskv.backup import file, versions
 from paxoskv.backup.catch_up import CatchUp
 from paxoskv.backup.changes import Changes, temporary_changes
-from paxoskv.backup.pages import Page, read_decided_page, read_page
+from paxoskv.backup.pages import Page, read_checked_page, read_decided_page, read_page
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.backup.users import read_users
 from paxoskv.client.client import Client
@@ -61,7 +61,7 @@ async def export(
             await catch_up.begin()
             header = _with_doubt(header, catch_up.doubt)
             writer = file.Writer(draft.stream, header)
-            scanned, is_complete = await _copy_keys(kv, writer, catch_up, report)
+            scanned, is_complete = await _copy_keys(kv, source, writer, catch_up, report)
             await catch_up.finish()
         finally:
             await catch_up.close()
@@ -90,11 +90,13 @@ def _with_doubt(header: file.Header, doubt: str) -> file.Header:
 
 
 async def _copy_keys(
-    kv: Client, writer: file.Writer, catch_up: CatchUp, report: Callable[[str], None]
+    kv: Client, source: wire.Source, writer: file.Writer, catch_up: CatchUp, report: Callable[[str], None]
 ) -> tuple[int, bool]:
     """Scan into the file. Return the highest version bound of the pages, and whether every page had one."""
     highest, is_complete = 0, True
-    read = partial(read_decided_page if catch_up.is_tracking else read_page, kv)
+    read = partial(read_decided_page, kv)
+    if not catch_up.is_tracking:
+        read = partial(read_checked_page, kv) if source.checks_index else partial(read_page, kv)
     reading = asyncio.create_task(_read_bounded_page(read, None))
     try:
         while True:

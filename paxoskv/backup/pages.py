@@ -26,7 +26,12 @@ async def read_page(kv: Client, cursor: bytes | None, prefix: bytes = b"") -> Pa
 
 async def read_decided_page(kv: Client, start: bytes | None) -> Page:
     """Like `read_page`, but wait for undecided transactions (X19). The cursors are keys. Older nodes refuse it."""
-    request = wire.ReadPage(start or b"", node_timeout_ms(kv._timeout))
+    return await read_checked_page(kv, start, awaits_decisions=True)
+
+
+async def read_checked_page(kv: Client, start: bytes | None, awaits_decisions: bool = False) -> Page:
+    """Read a page for which the node verifies its index, if `Source.checks_index` says so. The cursors are keys."""
+    request = wire.ReadPage(start or b"", node_timeout_ms(kv._timeout), awaits_decisions)
     page = await transfer_with_retries(
         kv, lambda seconds: call(kv, wire.READ_PAGE, request, wire.Page, timeout=seconds), kv._timeout
     )

@@ -56,6 +56,8 @@ class Source(Struct, frozen=True):
     version_floor: Natural
     collected: Natural | None = None
     """Bounds the versions of the tombstones that a quorum of each replica set has collected. Older nodes omit it."""
+    checks_index: bool = False
+    """Whether every node verifies its index for `ReadPage`, and honours `awaits_decisions`."""
 
 
 class Versions(Struct, frozen=True):
@@ -111,6 +113,7 @@ class ReadPage(Struct, frozen=True):
 
     start: bytes
     timeout_ms: _TimeoutMs
+    awaits_decisions: bool = True
 
 
 class Page(Struct, frozen=True):

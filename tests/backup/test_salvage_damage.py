@@ -16,7 +16,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.core.errors import StorageError
 from paxoskv.core.system_keys import MAP_KEY, RESTORE_KEY, USERS_KEY
 from paxoskv.storage.database import checksum
-from paxoskv.storage.directory import datafile
+from paxoskv.storage.directory import datafile, lost_votes
 from paxoskv.storage.journal import journal
 
 KEY, DELETED = b"checkpointed/overwritten", b"checkpointed/deleted"
@@ -94,6 +94,15 @@ def test_a_bad_row_is_recovered_from_the_other_directories(nodes):
         ([first], second),
     ]
     assert "skipped damaged data" in run(None, "restore", report["file"], "--dry-run").stderr
+
+
+def test_the_intact_rows_of_directories_that_are_marked_as_damaged_are_used(nodes):
+    for node, key in ((1, KEY), (2, DELETED)):
+        nodes.damage(node, key)
+        lost_votes.mark(nodes.path(node).parent, lost_votes.DAMAGE + "a checksum is wrong")
+    assert "--skip-damaged" in nodes.run((1, 2, 3), code=3).stderr
+    assert nodes.salvage(1, 2, 3)[:2] == ({}, {KEY: "recovered", DELETED: "recovered"})
+    assert nodes.salvage(1, 2)[0] == {}
 
 
 def check_a_minority_is_not_trusted(nodes):

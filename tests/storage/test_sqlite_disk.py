@@ -587,6 +587,17 @@ def small_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]
         subprocess.run(["umount", "-l", at], check=True)  # Lazy, because a failed test leaves files open.
 
 
+async def test_a_node_starts_again_and_again_on_a_full_disk(disk_with_free_space: Path) -> None:
+    for incarnation in range(1, 6):
+        storage = await SqliteStorage.open(disk_with_free_space / "data", NODE)
+        if incarnation == 1:
+            await storage.write_records([(b"key", b"record")])
+        assert (storage.incarnation, await storage.load([b"key"])) == (incarnation, {b"key": b"record"})
+        await storage.close()
+        with (disk_with_free_space / "filler").open("ab", buffering=0) as filler:
+            filler.write(bytes(shutil.disk_usage(disk_with_free_space).free))
+
+
 counts_reads = pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="only Linux counts what a process reads")
 
 

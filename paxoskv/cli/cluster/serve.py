@@ -86,7 +86,7 @@ class _NodeCommand(click.Command):
     "--rejoin",
     is_flag=True,
     envvar="PAXOSKV_REJOIN",
-    help="If the data directory was lost, replace the member at this address under a new id.",
+    help="If the data directory was lost or is marked as damaged, replace the member at this address under a new id.",
 )
 @click.option("--data", envvar="PAXOSKV_DATA", metavar="DIR", help="Data directory.  [default: from cluster.toml]")
 @click.option(

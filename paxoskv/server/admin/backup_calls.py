@@ -3,16 +3,18 @@
 import asyncio
 
 from paxoskv.core import errors, features
+from paxoskv.core.lost_votes import Damaged
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import ScanOperation, after, size_of_items
+from paxoskv.core.scan import UNBOUNDED, ScanOperation, after, size_of_items
+from paxoskv.server.admin.index_check import IndexCheck
 from paxoskv.server.admin.restore_state import RestoreState
 from paxoskv.server.admin.stored_versions import read_versions
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import error_of
-from paxoskv.server.context import NodeContext
+from paxoskv.server.context import TASK_FAILED, NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
 from paxoskv.server.future_target import FutureTarget, raise_if_error
@@ -44,6 +46,7 @@ class BackupCalls:
         self._restore = restore
         self._reports = driver.transactions.reports
         self._futures = FutureTarget()
+        self._index = IndexCheck(context, storage)
 
     def register(self) -> None:
         """Add the calls to the dispatcher."""
@@ -68,13 +71,19 @@ class BackupCalls:
             )
         floors = await self._dispatcher.read_page(ScanOperation.of_floors())
         current = self._context.cluster_map
-        return wire.Source(current.replica_sets(), current.version_floor, floors.version_bound)
+        checks_index = features.REPLICA_CHECKSUMS in self._cluster.features
+        return wire.Source(current.replica_sets(), current.version_floor, floors.version_bound, checks_index)
 
     # Versions.
 
     async def _read_versions(self, caller: Session, start: bytes) -> wire.Versions:
         _check_reads_all(caller)
-        return await read_versions(self._storage, start, self._context.cluster_map.version_floor)
+        try:
+            return await read_versions(self._storage, start, self._context.cluster_map.version_floor)
+        except Damaged as error:
+            # The error of a call would reach only its client.
+            self._context.loop.call_exception_handler({"message": TASK_FAILED, "exception": error})
+            raise
 
     async def _read_floor(self, caller: Session, request: None) -> int:
         """Bound the versions of the tombstones that this node has collected, for when `Source.collected` is missing."""
@@ -117,10 +126,12 @@ class BackupCalls:
         if len(request.start) > max(self._dispatcher.key_bytes_max + 1, len(AFTER_SYSTEM_KEYS)):
             raise errors.BadRequest("the start of the page is longer than any key")
         page = ScanOperation(request.start, None, deadline=self._context.now() + request.timeout_ms / 1000)
-        page.awaits_decisions = True
+        page.awaits_decisions = request.awaits_decisions
         answered = self._expect_result(page)
         self._dispatcher.scan(page, caller)
         raise_if_error(await answered)
+        if not await self._index.passes_within(request.timeout_ms / 2000):
+            return wire.Page([], request.start, UNBOUNDED)  # The command asks for this page again.
         _check_reads_all(caller)  # The page silently omits keys if the right was revoked meanwhile.
         self._dispatcher.admit_reply(size_of_items(page.items))
         entries = [(item.key, item.value or b"", item.version, item.expires_at) for item in page.items]
