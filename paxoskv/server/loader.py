@@ -18,6 +18,8 @@ _WAIT_S_MAX: Final = 0.02
 _SLOW_SHARE: Final = 0.3
 _LATE_SHARE: Final = 0.05
 _WINDOW_S: Final = 0.25
+# The number of the scans that read a Raft snapshot. All others count from 1.
+_SNAPSHOT_SCAN: Final = 0
 
 
 class Loader:
@@ -76,5 +78,8 @@ class Loader:
     async def scan(self, scan: Scan) -> None:
         """Read one page of a key range."""
         records, after = await self._storage.scan(scan.start, scan.end, scan.record_min, scan.limit, scan.heads)
+        if after is None and scan.number == _SNAPSHOT_SCAN and self._context.config.mode == "raft":
+            # The follower would install a snapshot without the keys that this node's index hides.
+            await self._storage.verify_index()
         self._engine.scanned(scan.number, records, after, self._context.now())
         self._wake()

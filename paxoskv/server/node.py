@@ -257,6 +257,7 @@ class Node:
             "transactions": driver.transactions.status(),
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
+            "corrupt_frames": self.peers.listener.corrupt_frames,
             **engine,
             **self.monitor.condition(),
             "storage": storage.status(),

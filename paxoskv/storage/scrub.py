@@ -24,7 +24,7 @@ from paxoskv.storage.database.write_queue import WriteQueue
 from paxoskv.storage.directory import datafile
 from paxoskv.storage.journal import journal
 
-STEP_ROWS = 500
+STEP_ROWS = 400
 STEP_BYTES: Final = 1 << 20
 COUNTED_ROWS = 20_000
 """The size of a step that only counts index entries."""
@@ -51,6 +51,8 @@ class Scrub:
         self._queue = queue
         self._records = records
         self._journal = live
+        self._turn = asyncio.Lock()
+        """Keeps two walks from taking turns at the head of the queue, where they would starve the writes."""
 
     async def run(self, pause: Callable[[], Awaitable[None]]) -> None:
         """Make one pass."""
@@ -84,7 +86,8 @@ class Scrub:
                 outcomes.append(error)
 
         while True:
-            await self._queue.submit(job, first=True)
+            async with self._turn:
+                await self._queue.submit(job, first=True)
             outcome = outcomes.pop()
             if not isinstance(outcome, StorageError):
                 return outcome

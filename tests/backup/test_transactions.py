@@ -178,7 +178,7 @@ RACES = {
         "backup_no_wait",
         "X19",
         "paxoskv.server.admin.backup_calls:BackupCalls._read_page",
-        "awaits_decisions = True",
+        "awaits_decisions = request.awaits_decisions",
         "awaits_decisions = False",
     ),
     commit_in_flight_before_reread: Mutant(

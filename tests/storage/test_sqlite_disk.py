@@ -21,6 +21,7 @@ from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import fsync, health, sqlite
 from paxoskv.storage.database import maintenance, write_queue
+from paxoskv.storage.directory import spare_space
 from paxoskv.storage.journal import journal
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -786,6 +787,7 @@ async def test_startup_on_a_full_disk_reports_the_full_disk(small_disk: Path, ro
     folder = small_disk / "data"
     for _ in range(2):
         await (await SqliteStorage.open(folder, NODE)).close()
+    (folder / spare_space.FILE).unlink()
     ballast = small_disk / "ballast"
     for size in (4096, 1):
         with contextlib.suppress(OSError), ballast.open("ab", buffering=0) as file:

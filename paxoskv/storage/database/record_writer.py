@@ -81,13 +81,15 @@ class RecordWriter:
         )
         guards = checksum.of_keys(records)
         columns: list[Any] = [_NO_HEAD] * (5 * len(records))
-        columns[0::5], columns[1::5], columns[4::5] = records, guards, records.values()
+        columns[0::5], columns[1::5], columns[4::5] = map(bytearray, records), guards, records.values()
         columns[2::5] = checksum.of_records(guards, records.values())
         if max(map(len, records.values())) > SHORT_BYTES_MAX:
             columns[3::5] = [
                 checksum.head_of(key, record) if len(record) > SHORT_BYTES_MAX else _NO_HEAD
                 for key, record in records.items()
             ]
+        else:
+            columns[4::5] = map(bytearray, records.values())
         await self._commit(sql, columns, list(records), columns[2::5], size)
         self.reserved.add(records)
 

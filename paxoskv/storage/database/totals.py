@@ -85,8 +85,9 @@ class Walk:
 
 
 def read_sum(database: sqlite3.Connection, keys: Sequence[bytes]) -> Sum:
-    """Add up the stored rows of these keys. The mask keeps a corrupt checksum from overflowing the sum."""
-    sql = f"SELECT count(*), ifnull(sum(crc & 0xFFFFFFFF), 0) FROM records WHERE key IN ({','.join('?' * len(keys))})"
+    """Add up the stored rows of distinct keys. The mask keeps a corrupt checksum from overflowing the sum."""
+    sql = f"""SELECT count(*), ifnull(sum(crc & 0xFFFFFFFF), 0)
+        FROM (VALUES {",".join(["(?)"] * len(keys))}) CROSS JOIN records ON key = column1"""
     # The sqlite3 module binds a bytearray directly, but first looks for an adapter for bytes.
     [row] = database.execute(sql, list(map(bytearray, keys)))
     return Sum(*row)

@@ -6,10 +6,10 @@ of an earlier one.
 """
 
 import contextlib
-import errno
 import os
 import sqlite3
 import stat
+import tempfile
 import uuid
 from collections.abc import Mapping
 from pathlib import Path
@@ -82,10 +82,12 @@ def _check_free_space(path: Path) -> None:
     """
     try:
         disk = os.statvfs(path.parent)
+        if 0 < disk.f_frsize < PAGE_BYTES and disk.f_blocks and disk.f_bavail * disk.f_frsize < _WAL_INDEX_BYTES:
+            # That figure omits the blocks that only root may use, so try.
+            with tempfile.TemporaryFile(dir=path.parent) as probe:
+                probe.write(bytes(_WAL_INDEX_BYTES))
     except OSError as error:
         raise refusal_of_error(path, error) from error
-    if 0 < disk.f_frsize < PAGE_BYTES and disk.f_blocks and disk.f_bavail * disk.f_frsize < _WAL_INDEX_BYTES:
-        raise refusal_of_error(path, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
 
 def _check_permissions(path: Path) -> None:

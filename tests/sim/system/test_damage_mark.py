@@ -8,6 +8,7 @@ import pytest
 from harness.rules import Rules
 
 from paxoskv.backup.export import export
+from paxoskv.core.errors import PaxosKVError
 from paxoskv.server.scrubber import INTERVAL_S
 from paxoskv.sim.memory_storage import MemoryStorage
 from paxoskv.sim.system import disk
@@ -68,15 +69,16 @@ def test_a_damaged_majority_is_marked_at_start_and_keeps_its_files_for_salvage()
 
 
 @pytest.mark.parametrize("is_one_down", [False, True])
-def test_a_backup_has_the_keys_that_the_leaders_index_hides(tmp_path, is_one_down):
+def test_a_backup_never_succeeds_without_the_keys_that_an_index_hides(tmp_path, is_one_down):
     async def script(stage, kv):
-        await write(stage, "v")
-        leader = stage.server(1).node.driver.engine.leader_hint
-        await damage(stage, disk.HIDDEN_KEYS, leader)
+        await damage(stage, disk.HIDDEN_KEYS, 1)
         if is_one_down:
-            await stage.stop(leader % 5 + 1)
+            await stage.stop(5)
+        async with stage.through(1) as direct:
+            with pytest.raises(PaxosKVError):
+                await export(direct, tmp_path / "backup", lambda _: None)
         assert await export(kv, tmp_path / "backup", lambda _: None) == len(KEYS)
-        assert marked(stage) == [leader]
+        assert marked(stage) == [1]
 
     run(script, "raft", nodes=5)
 
@@ -88,6 +90,19 @@ def test_a_backup_waits_for_a_check_that_outlasts_its_timeout(tmp_path, monkeypa
         assert await export(kv, tmp_path / "backup", lambda _: None) == len(KEYS)
 
     run(script, "raft", timeout=2)
+
+
+@rules.catches("V3", "a snapshot trusts the index", "server.loader:Loader.scan", "after is None", "False")
+def test_a_leader_finishes_no_snapshot_while_its_index_hides_keys():
+    async def script(stage, _):
+        await write(stage, "v")
+        leader = stage.server(1).node.driver.engine.leader_hint
+        await damage(stage, disk.HIDDEN_KEYS, leader)
+        stage.cluster.add_joiner()
+        await asyncio.sleep(10)
+        assert marked(stage) == [leader]
+
+    run(script, "raft")
 
 
 def test_a_read_error_at_start_asks_for_a_restart(monkeypatch):
