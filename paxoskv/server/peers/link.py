@@ -31,7 +31,7 @@ from paxoskv.wire.net.names import Name
 
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 2.0
-# Each reconnection causes heartbeats, which end the backoff. A link that keeps damaging them would keep both nodes busy.
+# Each reconnection causes heartbeats, which end the backoff. A link that keeps damaging them would occupy both nodes.
 _DAMAGE_PAUSE_S: Final = 0.1
 _CONNECT_TIMEOUT_S: Final = 2.0
 # Time without progress after which a spare connection is dialed. It doubles with each stall, so that a lossy link gets

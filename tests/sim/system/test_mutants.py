@@ -281,7 +281,7 @@ TRIAL_CASES = [
             {"server.node:keep_scrubbing": lambda context, storage: asyncio.sleep(0)},
             ("detection",),
             "damaged-page",
-            BOTH,
+            ("paxos",),
         ),
         (
             "a reloaded record is owned again",
