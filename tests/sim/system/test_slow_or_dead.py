@@ -422,7 +422,7 @@ def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy()
     "probe.sent_at < self._received_at",
     "True",
     3,
-    0.1,
+    0.04,
     8000,
 )
 @pytest.mark.parametrize(("nodes", "iteration_s"), [(3, 0.04), (3, 0.1), (5, 0.04)])
