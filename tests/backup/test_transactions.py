@@ -13,7 +13,7 @@ from paxoskv import PaxosKVError
 from paxoskv.backup import catch_up, export, reports
 from paxoskv.client.admin.members import begin_change, wait_for_move
 from paxoskv.client.requests.rpc import call
-from paxoskv.core.features import TRANSACTIONS
+from paxoskv.core.features import REPLICA_CHECKSUMS, TRANSACTIONS
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.transactions import reports as node_reports
 from paxoskv.transactions.attempt import TransactionAttempt
@@ -453,7 +453,7 @@ def test_an_older_member_marks_a_backup_only_if_transactions_come_on_during_it(b
         node = stage.cluster.servers[2].node
         table, read = node.dispatcher.calls.by_name, export.read_page
         removed = {name: table.pop(name) for name in (wire.OPEN_REPORT, wire.HAS_TRANSACTIONS)}
-        enabled = [name for name in node.cluster.features if name != TRANSACTIONS]
+        enabled = [name for name in node.cluster.features if name not in (TRANSACTIONS, REPLICA_CHECKSUMS)]
         backup.patch(type(node.cluster), "features", property(lambda _: tuple(enabled)))
 
         async def upgrade_then_read(kv, cursor):

@@ -249,8 +249,8 @@ def test_corruption_found_at_run_time_stops_the_node_with_an_error(tmp_path: Pat
         with pytest.raises(paxoskv.PaxosKVError), paxoskv.sync.connect(f"127.0.0.1:{base + 1}", timeout=5) as kv:
             kv.get("k")
         _, log = node.communicate(timeout=60)
-    assert node.returncode == 70, log
-    assert 'event="storage failed, the process ends"' in log
+    assert node.returncode == 3, log
+    assert 'event="damaged, the process ends"' in log
     assert "checksum of key b'k'" in log
     assert "bug" not in log
     done = program("serve", "--config", str(file), "--node", "1")
