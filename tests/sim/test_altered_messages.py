@@ -96,6 +96,7 @@ def run_altered(mode_name, seed, monkeypatch):
         patch.setattr(simulation, "mode_of", lambda name: mode)
         patch.setattr(Replica, "_send", send_altered)
         patch.setattr(Configuration, "may_diverge", True)
+        patch.setattr("paxoskv.sim.engine.replica._CONFLICT_CHECK_STEPS", float("inf"))
         cluster = simulation.Simulation(replace(simulations.configuration(seed), distant_s=0.0, watchers=0))
         for replica in cluster._members.present.values():
             replica.start()

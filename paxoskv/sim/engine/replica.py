@@ -35,6 +35,8 @@ _FRAME_BYTES_MAX: Final = 4 << 20
 _SLICE_RECORDS: Final = 4
 _LOAD_RECORDS: Final = 2
 _LOADS_MAX: Final = 10_000
+# A status is too costly for every iteration. Without any check, a cluster that drops messages runs to its time bounds.
+_CONFLICT_CHECK_STEPS: Final = 1000
 # Share of the incarnations that have no CPU time to spare for background scans.
 _GROUPING_SHARE: Final = 0.9
 _SPENT_BUDGET_SHARE: Final = 0.2
@@ -99,6 +101,7 @@ class Replica:
         self._layer_rng = configuration.new_rng(f"transaction layer {number}")
         self._capacity = configuration.capacity
         self._trace = trace
+        self._conflict_check_at = _CONFLICT_CHECK_STEPS
         self._down = 0
         self._paused = 0
         self._rate = 1.0 + rng.uniform(-1, 1) * configuration.drift
@@ -399,6 +402,9 @@ class Replica:
         for number in self._unmet:
             effects.sends.pop(number, None)  # There is no connection to send them on.
         self._watch.check_iteration(self.number, engine, effects)
+        if self._timeline.steps > self._conflict_check_at and not self._configuration.damage:
+            self._conflict_check_at = self._timeline.steps + _CONFLICT_CHECK_STEPS
+            assert not self.marks()["conflicting_messages"], f"a message conflicts with the state of node {self.number}"
         if self._configuration.moves and engine.cluster_map is not self.cluster_map:
             self.cluster_map = engine.cluster_map
             if self.cluster_map.epoch:
