@@ -219,7 +219,7 @@ class Acceptors:
         self._lost_promises[key] = max(self._lost_promises.get(key, NO_BALLOT), lost)
 
     def restart(
-        self, trees: Iterable[Tree], recovered: Recovered, promise_floor: Ballot, damaged: Container[bytes]
+        self, trees: Iterable[Tree], recovered: Recovered, promise_floor: Ballot, damaged: Container[bytes] = ()
     ) -> None:
         """Extension: a crash may lose any changes that were not committed. A checkpoint can have saved some of them."""
         if promise_floor < self._reserved:
