@@ -386,13 +386,13 @@ async def join_during(stage, kv, backup):
 
 
 async def resume_removed_node(stage, kv, backup):
-    loop = stage.cluster.servers[2].process.loop
-    loop.pause(500)
+    # A node that was only paused would find its removal in its sockets, and might exit before any handshake.
+    stage.server(3).kill()
     await asyncio.sleep(5)
     await remove_node(kv, 3)
 
     async def resume():
-        loop.pause(0)
+        stage.server(3).start()
         await asyncio.sleep(2)
 
     backup.after_first_page(resume)
