@@ -97,7 +97,10 @@ def find_loss_after_displacement(current: Start, commits: int, seen: Sighting) -
 
     It is either the original, or has resumed from a memory snapshot. The other's commits do not tell which.
     """
-    reported = dict(seen.predecessors).get(current.nonce, 0)
+    # Release 0.4.0 lists no predecessors, and a full list may have dropped this one. The other's start must then serve,
+    # since a snapshot that keeps running can lose writes. A complete list without this process is a copied witness's.
+    is_complete = 0 < len(seen.predecessors) < STARTS_MAX
+    reported = dict(seen.predecessors).get(current.nonce, 0 if is_complete else seen.start_commits)
     return f"its disk had {reported} commits and has {commits} now" if commits < reported else ""
 
 

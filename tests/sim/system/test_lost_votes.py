@@ -711,6 +711,22 @@ def test_a_memory_snapshot_is_exposed_even_if_the_node_was_restarted_after_it():
     run(resumed_after_restart)
 
 
+@pytest.mark.parametrize("restarts", [1, peer.STARTS_MAX + 1], ids=["release 0.4.0", "many restarts"])
+def test_a_memory_snapshot_is_exposed_by_a_witness_that_does_not_list_its_process(restarts):
+    async def script(stage, _):
+        stage.server(3).drive.is_restored = True
+        registry, hello = stage.server(1).node.peers.registry, stage.server(3).node.peers.hello()
+        commits = registry.reported_commits(3) + 100
+        registry.record_heartbeat(3, commits, votes=True, founder=True)
+        for later in range(2, 2 + restarts):
+            registry.record_hello(structs.replace(hello, incarnation=later, process_nonce=later, commits=commits))
+        if restarts == 1:
+            registry.sightings[3] = structs.replace(registry.sightings[3], predecessors=())
+        await until_only_marked(stage, 3)
+
+    run(script)
+
+
 async def restored_witness(stage, _):
     """Copies of nodes 1 and 2 have run together, so that of node 2 knows a later incarnation of node 1."""
     await write(stage, "old")
