@@ -48,6 +48,7 @@ STARTS_MAX: Final = 32
 
 _HEADER_BYTES: Final = 128
 _REASON_CHARACTERS_MAX: Final = 500
+_NOT_A_PEER: Final = "expected a peer's HELLO"
 _UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.md)"
 
 _Name = Annotated[str, Meta(max_length=64)]
@@ -252,6 +253,8 @@ def pack_hello(hello: PeerHello) -> bytes:
 
 def pack_goodbye(error: ProtocolError, witness: PeerHello | None = None) -> bytes:
     """Encode ``[GOODBYE, reason]``, or for the refusal of a disk ``[GOODBYE, reason, is_id_taken, PeerHello]``."""
+    if str(error) == _NOT_A_PEER:  # Probably a client with the wrong port, which accepts no third field.
+        return framing.pack((GOODBYE, _NOT_A_PEER))
     if witness is None:
         return checksums.pack_sealed((GOODBYE, str(error)))
     return checksums.pack_sealed((GOODBYE, str(error), isinstance(error, IdTaken), witness))
@@ -274,7 +277,7 @@ def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
     if body[0] == GOODBYE and len(body) >= 2 and type(body[1]) is str:
         raise _parse_goodbye(body)
     if body[0] != PEER_HELLO:
-        raise ProtocolError("expected a peer's HELLO")
+        raise ProtocolError(_NOT_A_PEER)
     offer = validate(body[1:3], _VersionOffer, "peer HELLO")
     offered = VersionRange(offer.oldest if isinstance(offer.oldest, int) else offer.newest, offer.newest)
     version = VERSIONS.highest_common(offered)

@@ -7,10 +7,11 @@ import pytest
 from harness.rules import Rules
 from msgspec.structs import replace
 
+from paxoskv.core.errors import ProtocolError
 from paxoskv.server.peers.peers import Peers
 from paxoskv.sim.system.network import flip_bit
 from paxoskv.sim.system.nodes import PEER_PORT
-from paxoskv.wire import framing, peer
+from paxoskv.wire import client, framing, peer
 from paxoskv.wire.checksums import CHECKSUMS
 from sim.system.scripted import run
 from sim.system.test_lost_votes import send_hello
@@ -138,6 +139,12 @@ def test_a_raft_position_in_a_handshake_does_not_end_a_paxos_node():
         assert reply[0] == peer.PEER_HELLO
 
     run(script)
+
+
+def test_a_client_that_dials_the_peer_port_gets_a_refusal_that_it_can_read():
+    with pytest.raises(ProtocolError) as raised:
+        peer.parse_hello(framing.unpack(client.pack_hello()[framing.LENGTH_BYTES :]))
+    assert peer.pack_goodbye(raised.value) == framing.pack((client.GOODBYE, "expected a peer's HELLO"))
 
 
 test_each_mutant_is_caught = rules.mutant_test()
