@@ -88,6 +88,8 @@ class Scrub:
         while True:
             async with self._turn:
                 await self._queue.submit(job, first=True)
+                # This task wakes before the queue takes its next job, which the next step would overtake again.
+                await asyncio.sleep(0)
             outcome = outcomes.pop()
             if not isinstance(outcome, StorageError):
                 return outcome

@@ -228,6 +228,23 @@ async def test_a_mutant_whose_walk_ignores_writes_is_caught(sqlite_kit):
         assert await scrub_under_load(sqlite_kit)
 
 
+@pytest.mark.parametrize("first", [False, True])
+async def test_a_walk_without_pauses_lets_waiting_jobs_run(sqlite_kit, monkeypatch, first):
+    """A priority job stands for the growth of the journal, on which commits wait."""
+    storage, positions = await filled(sqlite_kit), []
+    monkeypatch.setattr(scrub, "COUNTED_ROWS", 20)
+
+    async def note_position():
+        positions.extend(walk.found.rows for walk in storage._records._walks)
+
+    counting = asyncio.create_task(storage.verify_index())
+    while not counting.done():
+        await storage.queue.submit(note_position, first=first)
+        await asyncio.sleep(0)
+    await counting
+    assert set(positions) >= set(range(20, len(KEYS), 20))
+
+
 async def test_inserts_cannot_outrun_a_scrub(sqlite_kit):
     storage, rounds = await filled(sqlite_kit), iter(range(40))
 
