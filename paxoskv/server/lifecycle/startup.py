@@ -87,9 +87,15 @@ class Startup:
         """The path of the data directory. Raises ConfigurationError."""
         return self.data_setting.expand().path
 
+    @property
+    def join_endpoints(self) -> list[str]:
+        """The client addresses at which to ask for admission."""
+        listed = self.file.nodes.values() if self.file else ()
+        return list(self.join) or [str(node.client) for node in listed if node is not self.entry]
+
     def replaces_damaged(self) -> bool:
         """Whether the directory is marked as damaged, and the node may take its own place under a new id."""
-        return self.rejoin and lost_votes.is_damage(self.directory.read_lost_votes())
+        return self.rejoin and lost_votes.is_damage(self.directory.read_lost_votes()) and bool(self.join_endpoints)
 
     def must_join(self, is_locked: bool = False) -> bool:
         """Whether the node has to be admitted before it can start. Raises StorageError.

@@ -59,8 +59,7 @@ async def join(startup: Startup, ask: Ask, log: Log) -> None:
         candidate = Candidate(str(own.client), str(own.peer), own.zone, disk, own.id, peer.CAPABILITIES)
         cluster = startup.file.cluster if startup.file else ""
         request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin, cluster)
-        listed = startup.file.nodes.values() if startup.file else ()
-        endpoints = startup.join or [str(node.client) for node in listed if node is not startup.entry]
+        endpoints = startup.join_endpoints
         ca = own.tls_dir / CA_FILE if own.tls_dir else None
         is_damaged = startup.replaces_damaged()
         if not is_damaged:

@@ -68,6 +68,18 @@ def test_a_damaged_majority_is_marked_at_start_and_keeps_its_files_for_salvage()
     run(script)
 
 
+def test_rejoin_with_nobody_to_ask_explains_the_mark():
+    async def script(stage, _):
+        await damage(stage, disk.HIDDEN_KEYS, 1)
+        server = stage.server(1)
+        server.kill()
+        start_with_rejoin(server)
+        await asyncio.sleep(5)
+        assert "salvage --skip-damaged" in server.exit_reason
+
+    run(script, nodes=1)
+
+
 @pytest.mark.parametrize("is_one_down", [False, True])
 def test_a_backup_never_succeeds_without_the_keys_that_an_index_hides(tmp_path, is_one_down):
     async def script(stage, kv):
