@@ -206,7 +206,7 @@ def restore(
             warn(doubt)
         _warn_if_salvaged(header)
         if header.damaged:
-            warn("the salvage skipped damaged data; its report says which keys may be stale or lost")
+            warn("the salvage skipped damaged data; its report says whether keys are stale or lost")
         if with_users:
             require_users(trailer.users)
             if header.salvaged:

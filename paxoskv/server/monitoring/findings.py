@@ -50,8 +50,8 @@ KINDS: Final = {
     "no-quorum": Kind(
         CRITICAL,
         "Some or all keys are unavailable",
-        "Start or reconnect the missing nodes. If their disks are lost, or their logs say that they have lost votes, "
-        "keep all other data directories and use `paxoskv salvage` (docs/guides/recover.md) or a backup.",
+        "Start or reconnect the missing nodes. If their disks are lost, or their logs report damage or lost votes, "
+        "keep all data directories and use `paxoskv salvage` (docs/guides/recover.md) or a backup.",
     ),
     "no-leader": Kind(
         CRITICAL,
@@ -109,7 +109,7 @@ KINDS: Final = {
     "node-down": Kind(
         WARNING,
         "The node does not answer, so its keys have one copy fewer",
-        "Start or resume the node, and check its network. If its data is lost, replace it.",
+        "Start or resume the node, and check its network. If its data is lost or damaged, replace it.",
     ),
     "node-joining": Kind(WARNING, "The node adds no fault tolerance yet", "Wait; see `paxoskv member list`."),
     "node-syncing": Kind(

@@ -307,7 +307,10 @@ def test_a_starting_node_shuts_down_cleanly(
     if when == "recovering":
         assert log.splitlines()[-1].endswith("event=stopped operations_unfinished=0")
     # A clean shutdown leaves no WAL files.
-    assert sorted(set(os.listdir(data)) - {datafile.LOCK, "node.json"}) == [datafile.FILE, datafile.JOURNAL]
+    assert sorted(set(os.listdir(data)) - {datafile.LOCK, "node.json", "spare-space"}) == [
+        datafile.FILE,
+        datafile.JOURNAL,
+    ]
 
 
 @pytest.mark.parametrize(
