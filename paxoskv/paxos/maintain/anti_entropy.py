@@ -22,19 +22,18 @@ from paxoskv.paxos.register import is_tombstone
 # Delay after a reconnect, since links often return together. Also the rest while a difference is undecided.
 _CALM_S: Final = 5.0
 # Minimum interval between periodic passes, in seconds and as a multiple of the last pass's pauses. The
-# multiple keeps the passes below half a percent of a core, at any size.
+# multiple keeps the passes near half a percent of a core, at any size.
 _REST_S: Final = 600.0
-_REST_TIMES: Final = 100
+_REST_TIMES: Final = 50
 # Delay between pages. The shorter one applies after a page with at least _BUSY_KEYS differences.
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
 # Delay after a page without differences while the CPU budget is spent.
-_YIELD_S: Final = 0.5
+_YIELD_S: Final = 0.25
 # Interval between checks for an overdue page.
 _POLL_S: Final = 0.5
-# A page of this size blocks the node for a few milliseconds. Smaller ones cost more for each key.
-_KEYS_MAX: Final = 512
+_KEYS_MAX: Final = 256
 # Repair backlog above which the pass pauses.
 _BEHIND_MAX: Final = 4096
 _NEVER: Final = float("inf")
