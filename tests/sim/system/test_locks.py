@@ -337,7 +337,9 @@ def test_a_loop_of_single_attempts_does_not_overtake_a_waiter(layout):
 
         grabbing = asyncio.create_task(grab())
         await asyncio.sleep(0.1)
-        async with (await stage.connect(only=1)).lock("l"):
+        # A waiter on a Raft follower can learn of the release only after the head start is over.
+        leader = stage.cluster.servers[0].node.driver.engine.leader_hint
+        async with (await stage.connect(only=leader - 1 if leader else 1)).lock("l"):
             assert taken == 1
         grabbing.cancel()
 

@@ -70,7 +70,12 @@ def test_a_throttled_node_delays_no_call_after_its_first_stalls(warm_up_s):
         await write_for(stage, [kv], warm_up_s)
         with throttling(stage):
             await write_for(stage, [kv], 0.3)
-            assert max(await write_for(stage, [kv], 1.5)) < 0.02
+            # The throttled node may still own a key. One write then waits for it, before node 2 takes the key.
+            counters = stage.server(2).node.driver.engine.proposer.counters
+            before = counters["takeovers"]
+            *others, slowest = sorted(await write_for(stage, [kv], 1.5))
+            assert max(others) < 0.02
+            assert slowest < (0.03 if counters["takeovers"] > before else 0.02)
             assert kv._router.hedging.delays_s[WRITE] < 0.03
         await write_for(stage, [kv], 0.6)
         assert first_choice(kv) == 1
