@@ -36,6 +36,9 @@ class _Sleeper:
     def keys_to_load(self, received, operations):
         return []
 
+    def status(self):
+        return {"engine": {}, "evictions": 0, "loads": 0}
+
     def wall(self, milliseconds: int) -> None:
         pass
 

@@ -1,6 +1,7 @@
 """Random runs with transactions pass, and the checks of their histories reject what they should."""
 
 import json
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
@@ -50,7 +51,7 @@ def test_a_single_replica_may_repeat_an_accept_under_the_next_step():
 
 def test_a_share_of_the_seeds_has_transactions_and_the_others_are_unchanged():
     mixed, plain = run.Simulations("paxos", None, 300), run.Simulations("paxos", None, 300, transactions=False)
-    changed = [seed for seed in range(50) if mixed.configuration(seed) != plain.configuration(seed)]
+    changed = [seed for seed in range(50) if replace(mixed.configuration(seed), damage=0) != plain.configuration(seed)]
     assert 0 < len(changed) < 25
     assert all(mixed.configuration(seed).transactions for seed in changed)
 

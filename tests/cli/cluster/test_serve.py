@@ -370,7 +370,13 @@ def test_a_node_that_cannot_listen_closes_its_storage(tmp_path: Path, file: Path
             done = program("serve", "--config", str(file), "--node", "1", "--listen-http", f"127.0.0.1:{base + 201}")
             assert done.returncode == 2
             assert b"Address already in use" in done.stderr
-    assert sorted(os.listdir(tmp_path / "node-1")) == [datafile.LOCK, "node.json", datafile.FILE, datafile.JOURNAL]
+    assert sorted(os.listdir(tmp_path / "node-1")) == [
+        datafile.LOCK,
+        "node.json",
+        datafile.FILE,
+        datafile.JOURNAL,
+        "spare-space",
+    ]
 
 
 def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> None:
