@@ -40,6 +40,7 @@ def animate(command):
 
 def test_the_simulator_commands_run_and_write_their_files():
     engine = example(SIMULATION, "paxoskv simulate --seeds 0:100")
+    engine += example(SIMULATION, "--change damage=")
     for command in commands(engine + example("docs/internals/system-simulation.md", "paxoskv simulate --system")):
         assert "no violation" in invoke(command, "--seeds", 17, "--ops", 3, "--jobs", 1, "--change", "faults=")
     assert Path("17.jsonl").stat().st_size
