@@ -62,6 +62,8 @@ INTERPRETED = [
     "core/numbers.py",
     # mypyc does not support tuple assignment in class bodies.
     "core/errors.py",
+    # Interpreted modules subclass these errors.
+    "core/lost_votes.py",
     # These run rarely, or spend their time in Lua or in the interpreted transaction layer.
     "core/describe.py",
     "paxos/describe.py",
