@@ -1,4 +1,4 @@
-"""In-memory TCP: ordered byte streams with latency, limited bandwidth, flow control, resets and partitions.
+"""In-memory TCP: ordered byte streams with latency, limited bandwidth, loss, flow control, resets and partitions.
 
 As on a real network, a partition loses no bytes of a connection. They wait until it heals, or until an end gives up.
 """
@@ -25,6 +25,8 @@ _HEADER_BYTES: Final = 52
 _PIECE_S: Final = 0.02
 _SYN_RETRY_S: Final = 1.0
 _RETRANSMIT_S_MAX: Final = 0.4
+# Linux's least retransmission timeout.
+_RETRANSMIT_S_MIN: Final = 0.2
 _SPLIT_SHARE: Final = 0.05
 _USER_TIMEOUT: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", -1))
 _LINGER: Final = (socket.SOL_SOCKET, socket.SO_LINGER)
@@ -90,6 +92,8 @@ class Network:
         """Routes on which a firewall blocks the connections that the first host has opened, but not the others."""
         self.slow: dict[Route, float] = {}
         """Extra latency by route."""
+        self.loss: dict[Route, float] = {}
+        """The share of segments that a route loses, below 1."""
         self.connections: dict[Transport, None] = {}
         self.stalled: dict[Transport, None] = {}
         """The ends whose next segment waits for a partition to heal."""
@@ -110,6 +114,17 @@ class Network:
     def delay_s(self, route: Route) -> float:
         """Draw the travel time of one segment."""
         return self._latency_s * (0.5 + self.rng.random()) + self.slow.get(route, 0.0)
+
+    def loss_delay_s(self, route: Route, timeout_s: float) -> float:
+        """Draw how long a segment waits for its retransmissions. The timeout doubles with each loss.
+
+        Every loss costs a timeout, as on a lightly used connection, where no later segment reveals it sooner.
+        """
+        waited_s = 0.0
+        while route in self.loss and self.rng.random() < self.loss[route]:
+            waited_s += timeout_s
+            timeout_s *= 2
+        return waited_s
 
     def limit_bandwidth(self, address: str, bits_per_s: float | None, queue_s: float = 0.1) -> None:
         """Limit a host's link in each direction, or lift the limit. A busy link delays everything by `queue_s`."""
@@ -160,7 +175,8 @@ class Network:
         while not (self.carries(out, out) and self.carries(back, out)):  # noqa: ASYNC110
             await asyncio.sleep(_SYN_RETRY_S)
         queued_s = sum([max(0.0, lane.empty_at - self.scheduler.now) for lane in self.lanes(out) + self.lanes(back)])
-        await asyncio.sleep(self.delay_s(out) + self.delay_s(back) + queued_s)
+        lost_s = self.loss_delay_s(out, _SYN_RETRY_S) + self.loss_delay_s(back, _SYN_RETRY_S)
+        await asyncio.sleep(self.delay_s(out) + self.delay_s(back) + queued_s + lost_s)
         listener = self._listeners.get((host, port))
         if listener is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
@@ -374,6 +390,8 @@ class Transport(asyncio.Transport):
         if type(segment) is bytes:
             network.sent_bytes[self.route[0]] += len(segment)
         arrival = leaves_at + network.delay_s(self.route)
+        if network.loss:
+            arrival += network.loss_delay_s(self.route, _RETRANSMIT_S_MIN)
         if wire and arrival < wire[-1][0]:
             arrival = wire[-1][0]
         wire.append((arrival, segment))
