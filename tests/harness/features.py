@@ -123,7 +123,8 @@ async def leases(connect, timed):
 
     async def step(number):
         await timed(lease.put(f"worker/{number % KEYS}", str(number)))
-        assert lease.holds("worker/quiet") and not lease.lost
+        assert lease.holds("worker/quiet")
+        assert not lease.lost
 
     async with connect() as kv, kv.lease(ttl=1) as lease:
         await lease.put("worker/quiet", "")

@@ -39,8 +39,9 @@ _TCP_INFO: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_INFO", -6))
 # Linux's defaults.
 _DEFAULT_OPTIONS: Final = {_KEEPALIVE_IDLE: 7200, _KEEPALIVE_INTERVAL: 75, _KEEPALIVE_PROBES: 9}
 _RETRANSMISSIONS_END_S: Final = 924.6
-# Of `struct tcp_info`: unacked, last_data_recv, last_ack_recv, bytes_acked, bytes_received and notsent_bytes.
-_TCP_INFO_FIELDS: Final = struct.Struct("=24xI24xII60xQQ8xI84x")
+# Of `struct tcp_info`: state, unacked, last_data_recv, last_ack_recv, bytes_acked, bytes_received and notsent_bytes.
+_TCP_INFO_FIELDS: Final = struct.Struct("=B23xI24xII60xQQ8xI84x")
+_ESTABLISHED, _CLOSE_WAIT = 1, 8
 
 
 def flip_bit(data: bytes, bit: int) -> bytes:
@@ -451,8 +452,9 @@ class Transport(asyncio.Transport):
     def tcp_info(self) -> bytes:
         """Return Linux's `struct tcp_info`, with the fields that show progress. Bytes are acknowledged on arrival."""
         ages_ms = [int(1000 * (self._scheduler.now - then)) for then in (self._received_at, self._heard_at)]
-        acknowledged = self.peer.received_bytes
-        return _TCP_INFO_FIELDS.pack(len(self._wire), *ages_ms, acknowledged, self.received_bytes, len(self._unsent))
+        state = _ESTABLISHED if self._input_end is None else _CLOSE_WAIT
+        byte_counts = self.peer.received_bytes, self.received_bytes, len(self._unsent)
+        return _TCP_INFO_FIELDS.pack(state, len(self._wire), *ages_ms, *byte_counts)
 
     def _time_out(self) -> None:
         if not self._is_closed:
