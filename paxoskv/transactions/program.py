@@ -23,13 +23,19 @@ def is_blind(action: Action) -> bool:
     return action.kind in BLIND_KINDS and action.condition is None
 
 
-def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max: int) -> Transaction:
-    """Return the transaction of a valid request. Its lifetimes start at `wall_ms`."""
+def build(
+    operation: Operation, request: Request, wall_ms: int, value_bytes_max: int, shows_value: bool = True
+) -> Transaction:
+    """Return the transaction of a valid request. Its lifetimes start at `wall_ms`.
+
+    Without `shows_value`, the answer for a failed action leaves out the key's value. It is then always short enough to
+    be stored, so a resend gets the same answer (R17).
+    """
     actions, keys = request.actions, request.keys()
     writes = {action.key for action in actions if action.writes}
 
     def evaluate(states: Mapping[bytes, FoundKey], finish: Callable[[Outcome], None]) -> None:
-        finish(_evaluate(request, states, wall_ms, value_bytes_max))
+        finish(_evaluate(request, states, wall_ms, value_bytes_max, shows_value))
 
     # Rights follow from these fields. Copies of one request agree on them, but not on the hold.
     shape = transaction.encode([(action.kind, action.key, action.condition is None) for action in actions])
@@ -51,7 +57,9 @@ def build(operation: Operation, request: Request, wall_ms: int, value_bytes_max:
     )
 
 
-def _evaluate(request: Request, before: Mapping[bytes, FoundKey], wall_ms: int, value_bytes_max: int) -> Outcome:
+def _evaluate(
+    request: Request, before: Mapping[bytes, FoundKey], wall_ms: int, value_bytes_max: int, shows_value: bool
+) -> Outcome:
     states = dict(before)
     writes: dict[bytes, Write] = {}
     results: list[Result] = []
@@ -74,7 +82,8 @@ def _evaluate(request: Request, before: Mapping[bytes, FoundKey], wall_ms: int, 
             result = Result(done.status, done.result, version, expires_at)
         if result.status not in (OK, ABSENT):
             # The effects of earlier actions are discarded, so the client gets the stored state.
-            stored = Result(result.status, before[key].value, before[key].version, before[key].expires_at)
+            shown = before[key].value if shows_value else None
+            stored = Result(result.status, shown, before[key].version, before[key].expires_at)
             return Outcome(result.status, transaction.encode(Answer([stored], position)))
         if request.wants_results:
             results.append(result)

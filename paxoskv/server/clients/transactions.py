@@ -16,9 +16,9 @@ from paxoskv.wire import framing
 
 
 def admit_transaction(
-    context: NodeContext, policy: RequestPolicy, operation: Operation, session: Session
+    context: NodeContext, policy: RequestPolicy, operation: Operation, session: Session, *, shows_value: bool = True
 ) -> Transaction | Result:
-    """Return the transaction in a TRANSACTION operation, or the error that refuses it."""
+    """Return the transaction in a TRANSACTION operation, or the error that refuses it. See `program.build`."""
     value_bytes_max = context.config.limits.value_bytes_max
     if (error := policy.check_session(session, Access.USER) or policy.check_transactions()) is not None:
         return error
@@ -38,7 +38,7 @@ def admit_transaction(
         return Result(error.status, b"action %d: %b" % (equivalents.index(first), error.value), 0)
     if any([action.lifetime_ms is not None for action in request.actions]) and not context.clocks.knows_time():
         return refusal(errors.Unavailable, TIME_UNKNOWN)
-    return program.build(operation, request, context.wall_ms(), value_bytes_max)
+    return program.build(operation, request, context.wall_ms(), value_bytes_max, shows_value)
 
 
 def _check_request(operation: Operation, request: Request) -> str:
