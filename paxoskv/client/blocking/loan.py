@@ -25,6 +25,7 @@ from paxoskv.client.answers import Answered
 from paxoskv.client.nodes.causes import explain
 from paxoskv.client.nodes.connection import LOST, PAUSE_S, Connection
 from paxoskv.client.nodes.link import Link
+from paxoskv.client.policy import CHECK_S
 from paxoskv.client.requests.first_attempt import FirstAttempt, FirstAttempts, Lane, Operands, Waiter
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import GET
@@ -41,8 +42,6 @@ _REPLY_BYTES_MAX: Final = 4 * _READ_BYTES
 # How long the loop waits for a lock. It counts rounds, because the whole process may have been paused.
 _LOCK_ROUNDS: Final = 25
 _LOCK_ROUND_S: Final = 0.01
-# How often each node's latency is sampled.
-_SAMPLE_S: Final = 0.1
 _INTERRUPTED: Final = "a call was interrupted while it used the connection"
 
 
@@ -135,7 +134,8 @@ class LentConnection(Generic[ChannelT]):
             return None
         [answer] = answers
         if now >= self._sample_at:
-            self._sample_at, self.link.health.samples = now + _SAMPLE_S, [True, True]
+            self._sample_at = now + CHECK_S  # The loop does not check a lent connection.
+            self.link.health.request_samples()
         if answer.id == attempt.identifier and (reply := attempt.accept(answer)) is not None:
             attempt.record_results(1, now)
             return reply

@@ -15,8 +15,9 @@ from paxoskv.client.nodes import dialing
 from paxoskv.client.nodes.causes import Cause, NoAnswer, cause_of, explain
 from paxoskv.client.nodes.connection import CallsUnsupported, Connection
 from paxoskv.client.nodes.credentials import Credentials
-from paxoskv.client.nodes.health import CHECK_S, Health, State
+from paxoskv.client.nodes.health import CheckedHealth
 from paxoskv.client.nodes.identity import ClusterPin
+from paxoskv.client.policy import CHECK_S, Health, State
 from paxoskv.core.address import Address
 from paxoskv.core.errors import (
     AuthenticationFailed,
@@ -106,7 +107,7 @@ class Link:
         self.was_verified = False
         """Whether this address has ever served the pinned cluster."""
         self._pin = pin
-        self.health = Health(group, self.wake_all, self._on_stalled)
+        self.health = CheckedHealth(group, self.wake_all, self._on_stalled)
         self._group = group
         self._hooks = hooks
         self._task: asyncio.Task[None] | None = None
@@ -132,10 +133,6 @@ class Link:
         """Whether the node is UP or SLOW."""
         connection = self.connection
         return connection is not None and connection.verified and not (connection.is_silent or connection.leaving)
-
-    def is_backlogged(self, now: float, seconds: float) -> bool:
-        """Whether the answer to a probe is overdue by more than `seconds`."""
-        return self.connection is not None and self.connection.probes.backlog_s(now) > seconds
 
     @property
     def calls_max(self) -> int:

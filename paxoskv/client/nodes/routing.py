@@ -1,7 +1,7 @@
 """The client's links to the nodes, and the choice of node for each request.
 
 Any node can coordinate any request. The router tries the user's choice (`prefer`) first, and slow and silent nodes last
-(see `health`). In between, the order depends on the cluster's routing setting:
+(see `policy`). In between, the order depends on the cluster's routing setting:
 
 | Request | `preferred` | `spread` |
 | --- | --- | --- |
@@ -24,12 +24,11 @@ from paxoskv.client.deadlines import Deadlines
 from paxoskv.client.nodes.connection import BATCH_CALLS, Connection
 from paxoskv.client.nodes.credentials import Credentials
 from paxoskv.client.nodes.endpoints import parse_endpoints
-from paxoskv.client.nodes.health import Health, State
-from paxoskv.client.nodes.hedging import READ, SAMPLE_EVERY, SCAN, WRITE, Hedging
 from paxoskv.client.nodes.identity import ClusterPin, explain_unverified
 from paxoskv.client.nodes.key_window import FENCED_MAX, TRANSACTIONS_MAX, KeyWindow
 from paxoskv.client.nodes.link import Hooks, Link
 from paxoskv.client.nodes.topology import Route, Topology
+from paxoskv.client.policy import READ, WRITE, Health, Hedging, State
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.quorum import ReplicaSet, majority
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
@@ -41,8 +40,6 @@ CLOSED: Final = "the client is closed; create a new one with connect()"
 # Once one node has connected, the others get twice as long as it took, within these bounds.
 _GRACE_S_MIN: Final = 0.01
 _GRACE_S_MAX: Final = 0.1
-# A client with fewer calls in flight cannot overload the cluster with hedges, so it ignores a backoff.
-_BACKLOG_CALLS: Final = 4
 # How long connecting waits for the node that `prefer` names.
 _CHOSEN_S: Final = 0.25
 _SUMMARIES: Final = {
@@ -332,26 +329,12 @@ class Router:
 
     def record_latency(self, link: Link, request_class: int, seconds: float, now: float, replies: int = 1) -> None:
         """Add a small request's latency, which stands for this many replies, to the estimates that are due."""
-        is_read = request_class in (READ, SCAN)
-        backoff = self.hedging.backoffs[request_class]
-        backoff.record_latency(seconds, now)
-        if (
-            backoff.futile_hedges
-            and self.hedging.replies % SAMPLE_EVERY >= replies
-            and not link.health.samples[is_read]
-        ):
-            return  # The estimates skip this sample, or one stall would count once for each delayed call.
-        # A slow node is ignored while another is up, because its stalls would inflate the hedge delay.
-        if not link.health.is_slow(is_read) or not any([each.state(is_read) is State.UP for each in self.links]):
-            round_trips_s = [each.connection.probes.round_trip_s for each in self.links if each.connection is not None]
-            self.hedging.record_latency(request_class, seconds, now, max(round_trips_s, default=0.0))
-        if request_class not in (READ, WRITE):
+        if not self.hedging.record_sample(link, self.links, request_class, seconds, now, replies):
             return
+        is_read = request_class == READ
         is_chosen = link is self._chosen_for(is_read)
         if self._topology.is_preferring and not is_chosen:
-            link.health.record_turn(is_read, seconds, now)
-            if link.health.samples[is_read]:
-                link.health.judge_turn(is_read, now, any([each.usable for each in self.links if each is not link]))
+            link.health.record_turn(is_read, seconds, now, self.links)
         elif link.health.samples[is_read]:
             link.health.record_latency(is_read, seconds, is_chosen)
 
@@ -362,12 +345,6 @@ class Router:
     def has_transferred_since(self, time: float) -> bool:
         """Whether any connection has carried part of a long frame since then, which may delay all others."""
         return any([link.connection is not None and link.connection.transferred_at > time for link in self.links])
-
-    def backoff_s(self, request_class: int, now: float) -> float:
-        """See `Backoff.wait_s`. It is 0 for a client whose backlog has gone."""
-        wait_s = self.hedging.backoffs[request_class].wait_s(now)
-        in_flight = wait_s and sum([len(each.connection.in_flight) for each in self.links if each.connection])
-        return wait_s if in_flight >= _BACKLOG_CALLS else 0.0
 
     def slow_write_s(self) -> float:
         """Return the time after which a write is overdue. Handshakes give an estimate before the first write."""

@@ -6,21 +6,19 @@ from typing import ClassVar, Final
 from msgspec import Struct
 
 from paxoskv.client.nodes.connection import Connection
-from paxoskv.client.nodes.hedging import FEW_KEYS, KEY_S, READ, SCAN, SMALL_BYTES, TRANSACTION, WRITE
 from paxoskv.client.nodes.link import Link
+from paxoskv.client.policy import READ, SCAN, SMALL_BYTES, TRANSACTION, WRITE, keys_s
 from paxoskv.core import features, operations, transaction
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.operations import GET, Argument, Expiry
-
-_HOLD_PATIENCE_S: Final = 0.25
 
 
 class KeyRequest(Struct, gc=False):
     """An operation on one key."""
 
     name: ClassVar[str] = "this read"
-    patience_s: ClassVar[float] = 0.0
-    """How long a responsive node may make no progress before a hedge, however short the usual latency."""
+    begins_hold: ClassVar[bool] = False
+    """Whether the request locks its keys for a later commit."""
     keys_s: ClassVar[float] = 0.0
     """How much longer than others of its class the request may take for its number of keys."""
     on_late_reply: ClassVar[None] = None
@@ -83,7 +81,7 @@ class ScanPage(Struct, gc=False):
     is_large: ClassVar[bool] = False
     keys_s: ClassVar[float] = 0.0
     on_late_reply: ClassVar[None] = None
-    patience_s: ClassVar[float] = 0.0
+    begins_hold: ClassVar[bool] = False
     start: bytes
     end: bytes | None
     cursor: bytes | None
@@ -126,11 +124,10 @@ class TransactionRequest:
         """The limits that the request is known to meet."""
         self.size = len(self._encoded)
         self.is_large = self.size > SMALL_BYTES
-        self.keys_s = KEY_S * len(keys) if len(keys) > FEW_KEYS else 0.0
+        self.keys_s = keys_s(len(keys))
         self.on_late_reply: Callable[..., None] | None = None
         """If set, it gets the link and the reply of each copy that has not delivered the result."""
-        # A hold waits for contended keys, and a needless copy would lock them a second time.
-        self.patience_s = _HOLD_PATIENCE_S if request.begins_hold else 0.0
+        self.begins_hold = request.begins_hold
 
     def is_supported(self, connection: Connection) -> bool:
         """Whether the node has enabled transactions. An older release would close the connection."""

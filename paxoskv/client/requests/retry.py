@@ -1,4 +1,4 @@
-"""The retry policy for every request.
+"""Sends the copies of a request until one of them decides it.
 
     An attempt                  Read or scan   Write with an operation id     Write without one
     is overdue                  hedge          hedge                          wait
@@ -6,7 +6,7 @@
     has an unknown outcome      next node      resend under the same id       raise OutcomeUnknown
     fails in any other way      raise          raise, once all copies have    raise
 
-`attempt` decides when a copy is overdue, and `core.retry` what the copies of a write prove. `failover` chooses the next
+`policy` decides when a copy is overdue, and `core.retry` what the copies of a write prove. `failover` chooses the next
 node, until the call's deadline. A transaction counts as a read unless it has an action that writes. Most operations
 never get here: see `first_attempt`.
 """
@@ -18,22 +18,12 @@ import os
 from collections.abc import Container
 from typing import Any, Final
 
-from paxoskv.client import answers
+from paxoskv.client import answers, policy
 from paxoskv.client.nodes.connection import LOST, UNSENT, Connection
-from paxoskv.client.nodes.health import State
-from paxoskv.client.nodes.hedging import (
-    BACKOFF_RECHECK_S,
-    BUSY_S_MAX,
-    READ,
-    SAMPLE_EVERY,
-    SCAN,
-    TRANSACTION,
-    WRITE,
-    transfer_s,
-)
 from paxoskv.client.nodes.link import Link, node_timeout_ms
 from paxoskv.client.nodes.routing import Router
-from paxoskv.client.requests.attempt import Attempt, Limits
+from paxoskv.client.policy import READ, SCAN, TRANSACTION, WRITE, Limits, State
+from paxoskv.client.requests.attempt import Attempt
 from paxoskv.client.requests.failover import BACKOFF_S_MAX, Failover
 from paxoskv.client.requests.kinds import Request, TransactionRequest
 from paxoskv.core import operations, retry
@@ -45,10 +35,6 @@ from paxoskv.wire.lock_queue import LOCK_QUEUES
 
 Reply = tuple[Any, ...]
 
-# A refused write is not retried with less time than this left.
-_ATTEMPT_S_MIN: Final = 0.2
-_ATTEMPTS_IN_FLIGHT_MAX: Final = 3
-_BARE_QUORUM_PATIENCE_S: Final = 1.0
 # The shortest timer. uvloop rounds timers to milliseconds, and would spin on a shorter one.
 _TICK_S: Final = 0.001
 # How long to wait for the copy that executed a write, when another copy reports the execution without its value.
@@ -138,7 +124,7 @@ class RetryingRequest:
             if not self._is_read and self._window is not None:
                 if not self._window.try_acquire(key):
                     # A last-moment attempt would turn a definite failure into an unknown outcome.
-                    spare_s = min(_ATTEMPT_S_MIN, self._timeout / 4) if type(self._request) is TransactionRequest else 0
+                    spare_s = policy.last_attempt_s(self._timeout) if type(self._request) is TransactionRequest else 0
                     await self._window.wait(key, self._timeout - spare_s)
                     now = loop.time()
                 self._is_in_window = True
@@ -235,31 +221,24 @@ class RetryingRequest:
         self._doubt, self.answered_by = None, attempt.link
         if self._first and (self._copies is None or self._copies.may_acknowledge):
             attempt.connection.settle(request.key, self._first)
-        # The first node is slow only if it has made no progress since the winning copy left. Nodes take turns on a
-        # contended key, so a copy can also win by chance.
-        if attempt is not self._attempts[0] and self._attempts[0].progress_at <= attempt.sent_at:
+        if attempt is not self._attempts[0] and self._attempts[0].was_overtaken_by(attempt):
             self._mark_slow(self._attempts[0].link, self._loop.time())
         if attempt is not self._attempts[-1] and not attempt.link.health.is_slow(self._is_read):
             self._record_futile_hedge(self._loop.time())
-        router.hedging.replies += 1
-        attempt.link.health.answered_at[self._is_read] = attempt.connection.answered_at
-        is_on_one_key = request.request_class in (READ, WRITE)
-        is_wanted = attempt.link.health.samples[self._is_read] or self._backoff.futile_hedges
-        if is_wanted or not router.hedging.replies % SAMPLE_EVERY or not is_on_one_key:
+        answered_at = attempt.connection.answered_at
+        if router.hedging.count_results(attempt.health, request.request_class, self._is_read, 1, answered_at):
             self._record_latency(attempt)
         if request.request_class == TRANSACTION:
             return reply  # The caller decodes the value, which tells whether an action has failed.
         if status >= CONDITION_FAILED:
             raise self._error_of(reply, attempt.link.address)
-        if is_on_one_key and type(value) not in answers.TYPES[request.kind]:
+        if request.request_class in (READ, WRITE) and type(value) not in answers.TYPES[request.kind]:
             name = operations.KIND_NAMES[request.kind]
             raise OutcomeUnknown(f"a node answered the {name} with a value of the wrong type")
         return reply
 
     def _mark_slow(self, link: Link, now: float) -> None:
-        link.health.mark_slow(self._is_read, now)
-        if self._request.request_class == TRANSACTION:
-            link.health.keeps_transactions_until = now
+        link.health.mark_slow(self._is_read, now, self._request.request_class == TRANSACTION)
 
     def _record_latency(self, attempt: Attempt) -> None:
         router, request, now = self._router, self._request, self._loop.time()
@@ -343,25 +322,9 @@ class RetryingRequest:
 
     def _limits(self, link: Link, left: float) -> Limits:
         """Return the limits of a new attempt, when the call has `left` seconds."""
-        hedging, request = self._router.hedging, self._request
-        bytes_s = transfer_s(request.size)
-        limit_s, patience_s = hedging.delays_s[request.request_class] + request.keys_s + bytes_s, 0.0
-        if request.patience_s:
-            # Contention raises the usual latency, but not that of a probe.
-            limit_s, patience_s = 2 * hedging.probe_s + bytes_s, max(request.patience_s, limit_s)
-        elif request.request_class == TRANSACTION and link.health.is_on_trial(self._is_read):
-            # The recovery from this node's fault has raised the usual latency, which a trial call must not wait for.
-            limit_s = min(limit_s, 2 * hedging.probe_s + request.keys_s + bytes_s)
-        if request.request_class == TRANSACTION and not self._router.has_spare_replica(request.key):
-            # Any other node would wait for the same replicas, and its copy would compete for the locks.
-            patience_s = max(patience_s, _BARE_QUORUM_PATIENCE_S)
-        return Limits(
-            limit_s=_fit(limit_s, left),
-            patience_s=_fit(patience_s, left),
-            replicating_s=_share_of(left) if request.is_large else 0.0,
-            busy_s=0.0 if request.is_large else min(BUSY_S_MAX[request.request_class], left / 8),
-            left_s=left,
-        )
+        router, request = self._router, self._request
+        has_bare_quorum = request.request_class == TRANSACTION and not router.has_spare_replica(request.key)
+        return router.hedging.limits(request, link.health, left, has_bare_quorum)
 
     def _review(self, now: float) -> float:
         """Hedge if every attempt is overdue. Returns when to review them again, or else the deadline."""
@@ -370,23 +333,19 @@ class RetryingRequest:
             return self._deadline
         if len(router.links) == 1:
             return min(self._deadline, now + BACKOFF_S_MAX)  # The client may yet discover other nodes.
-        if now < (backoff_ends_at := self._backoff_ends_at(now)):
-            return min(backoff_ends_at, now + max(now - attempts[-1].sent_at, BACKOFF_RECHECK_S))
+        if wait_s := router.hedging.backoff_s(self._request.request_class, router.links, now):
+            sent_at = attempts[-1].sent_at
+            if now < (ends_at := policy.backoff_ends_at(wait_s, sent_at, self._deadline - sent_at)):
+                # Each of these calls has its own timer, so older ones look at the backoff less often.
+                return min(ends_at, now + max(now - sent_at, policy.BACKOFF_RECHECK_S))
         times = self._review_attempts(now)
         if max(*times, self._hedge_at) <= now:
             if len(attempts) > 1:
                 self._record_futile_hedge(now)
             self._hedge(now)
-            # Further hedges come at growing intervals.
-            wait_s = max(router.hedging.probe_s, min(now - attempts[0].progress_at, BACKOFF_S_MAX))
-            self._hedge_at = now + min(wait_s, _share_of(self._deadline - now))
+            self._hedge_at = now + router.hedging.next_hedge_s(now - attempts[0].progress_at, self._deadline - now)
             times = self._review_attempts(now)
         return min([self._deadline, *[time for time in (*times, self._hedge_at) if time > now]])
-
-    def _backoff_ends_at(self, now: float) -> float:
-        """Return until when the call is neither probed nor hedged, because recent hedges have not helped."""
-        sent_at = self._attempts[-1].sent_at
-        return sent_at + min(self._router.backoff_s(self._request.request_class, now), (self._deadline - sent_at) / 3)
 
     def _record_futile_hedge(self, now: float) -> None:
         """Record, once for each small call, that its hedge has lost or is overdue."""
@@ -404,22 +363,15 @@ class RetryingRequest:
         router, attempts, tried = self._router, self._attempts, self._failover.tried
         for attempt in attempts:
             attempt.on_overdue(now)
-        # A copy would only lengthen the backlog of a connection whose probes are late as well.
-        busy = [link for link in router.links if link.is_backlogged(now, attempts[-1].limit_s / 4)]
+        busy = [link for link in router.links if attempts[-1].is_backlogged(link.connection, now)]
         link = self._pick({*tried, *busy, *[attempt.link for attempt in attempts]})
         if link is None or not (link.usable and link.has_room and self._can_carry(link)):
             tried.clear()
-        # Leaving a node that has stopped adds no load, so it needs no budget.
-        elif all([attempt.link.health.has_stopped(attempt.connection, now) for attempt in attempts]) or (
-            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and (self._is_stuck(now) or router.hedging.take_token(now))
-        ):
+        elif router.hedging.may_hedge(attempts, self._is_read, now):
             # Nodes differ while their limits are being changed. OutOfLimits is a definite error, so it must not be
             # raised while another copy is in flight.
             with contextlib.suppress(OutOfLimits):
                 self._send(link, now)
-
-    def _is_stuck(self, now: float) -> bool:
-        return all([attempt.link.health.is_stuck(self._is_read, now - attempt.limit_s) for attempt in self._attempts])
 
     def _pick(self, avoid: Container[Link]) -> Link | None:
         return self._router.pick(self._request.key, avoid, self._is_read)
@@ -465,7 +417,7 @@ class RetryingRequest:
                 await self._hold_write(link, left)
             elif not link.has_room:
                 await self._wait_for_room(link, left)
-            elif error and not (self._is_read or self._first) and left < min(_ATTEMPT_S_MIN, self._timeout / 4):
+            elif error and not (self._is_read or self._first) and left < policy.last_attempt_s(self._timeout):
                 # A last-moment attempt would turn a definite failure into an unknown outcome.
                 raise error
             else:
@@ -480,16 +432,7 @@ class RetryingRequest:
 
     async def _wait_for_room(self, link: Link, left: float) -> None:
         try:
-            await link.wait_for_room(_share_of(left))
+            await link.wait_for_room(policy.share_of(left))
         except Unavailable as error:
             self._error = error
             self._failover.tried.add(link)
-
-
-def _fit(seconds: float, left: float) -> float:
-    return seconds if 3 * seconds < left else min(seconds, _share_of(left))
-
-
-def _share_of(left: float) -> float:
-    """Return the share of the remaining time that one node gets when another can be tried after it."""
-    return left / 3 if left > 0.75 else min(left, 0.25)

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Container
 from typing import Final, Protocol, TypeVar
 
-from paxoskv.client.nodes.health import State
 from paxoskv.client.nodes.link import Link
 from paxoskv.client.nodes.routing import Router
+from paxoskv.client.policy import State
 from paxoskv.client.requests.failover import Failover
 from paxoskv.core.errors import NotReached, OutcomeUnknown, PaxosKVError, ShuttingDown, Unavailable
 

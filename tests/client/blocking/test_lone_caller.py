@@ -28,7 +28,7 @@ import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
 from paxoskv.client.blocking import caller, loan
-from paxoskv.client.nodes.hedging import Hedging
+from paxoskv.client.policy import Hedging
 from paxoskv.client.requests.first_attempt import FirstAttempt
 from paxoskv.tools.local import launcher
 
@@ -81,8 +81,8 @@ def steady(monkeypatch):
     """Keep a slow machine from ending loans: they do not expire, and no reply is overdue or counts as slow."""
     monkeypatch.setattr(loan, "TERM_S", 10 * WAIT_S)
     monkeypatch.setattr(caller, "TERM_S", 10 * WAIT_S)
-    monkeypatch.setattr("paxoskv.client.nodes.hedging._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
-    monkeypatch.setattr("paxoskv.client.nodes.health._SLOW_S", WAIT_S)
+    monkeypatch.setattr("paxoskv.client.policy._DELAYS_S_MIN", (WAIT_S / 4,) * 4)
+    monkeypatch.setattr("paxoskv.client.policy._SLOW_S", WAIT_S)
 
 
 def borrow(kv, key):

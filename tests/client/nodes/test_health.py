@@ -15,7 +15,7 @@ from harness.waiting import eventually_async, until_status
 import paxoskv
 import paxoskv.sync
 from paxoskv.client.client import Client
-from paxoskv.client.nodes.health import Health
+from paxoskv.client.policy import Health
 
 Pair = tuple[FakeNode, FakeNode]
 
@@ -126,7 +126,7 @@ class Group:
     def __init__(self, count: int) -> None:
         self.now = 100.0
         group: list[Health] = []
-        self.nodes = [Health(group, lambda: None, lambda: None) for _ in range(count)]
+        self.nodes = [Health(group) for _ in range(count)]
 
     def record_latencies(self, *seconds: float) -> None:
         for node, each in zip(self.nodes, seconds, strict=True):

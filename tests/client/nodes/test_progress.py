@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from paxoskv.client.nodes import health as health_module
-from paxoskv.client.nodes.health import CHECK_S, Health
-from paxoskv.client.nodes.probes import Probe, Probes
+from paxoskv.client.nodes.health import CheckedHealth
+from paxoskv.client.policy import CHECK_S, Probe, Probes
 
 
 class WatchedConnection:
@@ -22,7 +22,7 @@ class WatchedConnection:
         self.loop = SimpleNamespace(time=lambda: self.now, call_later=lambda _, *timer: self.timers.append(timer))
         self.probes = Probes()
         monkeypatch.setattr(health_module, "current_machine", lambda: SimpleNamespace(monotonic=self.loop.time))
-        self.health = Health([], lambda: None, lambda: None)
+        self.health = CheckedHealth([], lambda: None, lambda: None)
         self.health.watch(self)
 
     def reply_just_before_a_check(self):

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 import paxoskv
-from paxoskv.client.nodes import hedging
+from paxoskv.client.policy import WRITE, Hedging
 from paxoskv.core import features, retry
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.wire import client as wire
@@ -108,7 +108,7 @@ async def test_no_copy_is_sent_when_retries_are_off_or_the_other_node_lacks_them
 
 
 def test_hedges_add_a_small_fraction_to_a_sustained_overload():
-    policy, hedges = hedging.Hedging(), 0
+    policy, hedges = Hedging(), 0
     for _ in range(100_000):
         policy.replies += 1
         hedges += policy.take_token(0.0)
@@ -116,13 +116,13 @@ def test_hedges_add_a_small_fraction_to_a_sustained_overload():
 
 
 def test_the_hedge_delay_follows_latency_and_ignores_one_outage():
-    policy = hedging.Hedging()
+    policy = Hedging()
     for latency_s, least_s, most_s in ((0.4, 0.6, 1.0), (0.001, 0.02, 0.03)):
         for _ in range(100):
-            policy.record_latency(hedging.WRITE, latency_s, 1.0)
-        assert least_s < policy.delays_s[hedging.WRITE] < most_s
-    policy.record_latency(hedging.WRITE, 5.0, 6.0)
-    assert policy.delays_s[hedging.WRITE] < 0.1
+            policy.record_latency(WRITE, latency_s, 1.0)
+        assert least_s < policy.delays_s[WRITE] < most_s
+    policy.record_latency(WRITE, 5.0, 6.0)
+    assert policy.delays_s[WRITE] < 0.1
 
 
 @pytest.mark.parametrize("advertised", ["unreachable", "another cluster"])

@@ -302,7 +302,7 @@ TRIAL_CASES = [
         ),
         (
             "a queued transaction counts as slow",
-            {"client.requests.attempt:Attempt._latest_progress": lambda self, request, probe: -math.inf},
+            {"client.policy:Progress._latest_progress": lambda self, request, probe: -math.inf},
             ("copies", "progress"),
             "transact-burst",
             BOTH,

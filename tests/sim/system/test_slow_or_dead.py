@@ -8,9 +8,8 @@ import statistics
 import pytest
 from harness.rules import Rules
 
-from paxoskv.client.nodes.health import State
-from paxoskv.client.nodes.hedging import WRITE
-from paxoskv.client.requests.attempt import Attempt, Limits
+from paxoskv.client.policy import WRITE, Limits, State
+from paxoskv.client.requests.attempt import Attempt
 from paxoskv.client.requests.kinds import KeyRequest
 from paxoskv.client.transactions.execution import begin_hold
 from paxoskv.core import operations
@@ -167,7 +166,7 @@ def test_an_upload_over_a_thin_link_is_sent_about_once(mode, count, size, bits_p
 @catches(
     "progress",
     "replication is no reason",
-    "client.requests.attempt:Attempt._latest_progress",
+    "client.policy:Progress._latest_progress",
     "probe.is_replicating",
     "0",
     "raft",
@@ -394,7 +393,7 @@ def test_queued_transactions_get_no_copies_while_the_queue_moves():
     run(script)
 
 
-@catches("progress", "an old answer counts", "client.requests.attempt:Attempt.review", "< call_progress_at", "< 0")
+@catches("progress", "an old answer counts", "client.policy:Progress._read_probe", "< call_progress_at", "< 0")
 def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy():
     async def script(stage, kv):
         await warm_up(kv)
@@ -418,7 +417,7 @@ def test_an_overdue_attempt_is_probed_again_before_it_justifies_a_further_copy()
 @catches(
     "progress",
     "a late answer is progress",
-    "client.requests.attempt:Attempt._latest_progress",
+    "client.policy:Progress._latest_progress",
     "probe.sent_at < self._received_at",
     "True",
     3,

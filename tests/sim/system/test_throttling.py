@@ -6,11 +6,11 @@ import contextlib
 import pytest
 from harness.rules import Rules
 
-from paxoskv.client.nodes.hedging import WRITE
+from paxoskv.client.policy import WRITE
 from paxoskv.sim.system.disk import CHANNELS
 from sim.system.scripted import run
 
-PROBATION = "client.nodes.probation:Probation."
+PROBATION = "client.policy:Probation."
 rules = Rules()
 catches = rules.catches
 
@@ -62,8 +62,8 @@ def run_with_even_disks(script):
     run(prepared)
 
 
-@catches("probation", "no_probes", PROBATION + "_observe", "self.record_stall(waited_until)", "pass", 1)
-@catches("hedging", "delay_learns_stalls", "client.nodes.hedging:Hedging.record_latency", "_RECENT_TIMES", "1e9", 0)
+@catches("probation", "no_probes", PROBATION + "observe", "self.record_stall(waited_until)", "pass", 1)
+@catches("hedging", "delay_learns_stalls", "client.policy:Hedging.record_latency", "_RECENT_TIMES", "1e9", 0)
 @pytest.mark.parametrize("warm_up_s", [0, 1])
 def test_a_throttled_node_delays_no_call_after_its_first_stalls(warm_up_s):
     async def script(stage, kv):
@@ -93,7 +93,7 @@ def test_each_relapse_keeps_the_calls_away_for_longer():
     run_with_even_disks(script)
 
 
-@catches("probation", "old_round_trip", PROBATION + "_observe", "round_trips_s.append(waited", "(waited")
+@catches("probation", "old_round_trip", PROBATION + "observe", "round_trips_s.append(waited", "(waited")
 def test_a_client_returns_to_its_chosen_node_although_the_path_has_become_longer():
     async def script(stage, kv):
         async with stage.connect(prefer=0) as client:
@@ -108,7 +108,7 @@ def test_a_client_returns_to_its_chosen_node_although_the_path_has_become_longer
     run_with_even_disks(script)
 
 
-@catches("backoff", "outlasts_stall", "client.nodes.hedging:Backoff.record_latency", "seconds < self._prompt_s or ", "")
+@catches("backoff", "outlasts_stall", "client.policy:Backoff.record_latency", "seconds < self._prompt_s or ", "")
 def test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_failover():
     async def script(stage, kv):
         calls = []
@@ -124,7 +124,7 @@ def test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_fail
     run_with_even_disks(script)
 
 
-@catches("routing", "transactions_follow", "client.nodes.health:Health.mark_slow", " + _TRANSACTIONS_STAY_S", "")
+@catches("routing", "transactions_follow", "client.policy:Health.mark_slow", " + _TRANSACTIONS_STAY_S", "")
 def test_transactions_leave_a_node_that_plain_writes_avoid_only_after_a_second():
     async def script(stage, kv):
         router, clock = kv._router, asyncio.get_running_loop().time
@@ -164,7 +164,7 @@ def test_the_latency_of_a_slow_node_is_learned_only_if_all_are_slow():
     run(script)
 
 
-@catches("probation", "own_times", "client.nodes.probation:_next_multiple", " - connection.time_ms(time) % step_ms", "")
+@catches("probation", "own_times", "client.policy:_next_multiple", " - connection.time_ms(time) % step_ms", "")
 def test_clients_that_left_at_different_times_share_a_successor_and_return_together():
     async def script(stage, kv):
         async with stage.connect() as second, stage.connect() as third:
