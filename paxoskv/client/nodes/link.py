@@ -416,11 +416,22 @@ class Link:
 
     async def call(self, name: str, request: object, result_type: type[T], fails_over: bool) -> T:
         """Run a named call. With `fails_over`, raise NotReached if the node stays silent."""
+        connection = self._serving_connection()
+        self.health.watch(connection)
+        return await connection.call(name, request, result_type, fails_over)
+
+    async def stand_by(self, name: str, request: object, result_type: type[T]) -> T:
+        """Run a named call that only backs up one on another node, and so is not worth probes.
+
+        If other requests find the node silent, it raises NotReached. Otherwise only the caller's timeout ends the wait.
+        """
+        return await self._serving_connection().call(name, request, result_type, fails_over=True, is_standby=True)
+
+    def _serving_connection(self) -> Connection:
         connection = self.connection
         if connection is None or not connection.verified or connection.leaving:
             raise NotReached(self.reason or f"{self.address}: the node is not serving")
-        self.health.watch(connection)
-        return await connection.call(name, request, result_type, fails_over)
+        return connection
 
     def notify(self, name: str, request: object) -> None:
         """Send a named call if the node is connected, and ignore its reply."""
