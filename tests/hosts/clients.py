@@ -7,6 +7,8 @@ import random
 import sys
 import time
 
+from harness.features import FEATURES, slowest_s
+
 import paxoskv.sync
 from paxoskv.client.admin import members
 
@@ -107,6 +109,39 @@ def count_until_end_of_input():
                 durations.clear()
             for task in tasks:
                 task.cancel()
+
+    asyncio.run(main())
+
+
+def use_every_feature(fault_s, commit_delay_ms):
+    """Print each feature's slowest duration during a fault, in milliseconds.
+
+    With `commit_delay_ms`, the program itself keeps holding back node 1's commits for that long.
+    """
+    endpoints, are_warm = os.environ["PAXOSKV_ENDPOINTS"], asyncio.Barrier(len(FEATURES) + 1)
+
+    async def delay_commits():
+        async with paxoskv.connect(endpoints.split(",")[0], discover=False) as kv:
+            connection = kv._router.links[0].connection
+            while True:
+                await connection.inject_fault("disk-stall", True)
+                await asyncio.sleep(commit_delay_ms / 1000)
+                await connection.inject_fault("disk-stall", False)
+
+    async def measure(name):
+        return round(1000 * await slowest_s(name, lambda: paxoskv.connect(endpoints), are_warm.wait, fault_s, 0.07))
+
+    async def begin_fault():
+        await are_warm.wait()
+        print("ready", flush=True)
+        if commit_delay_ms:
+            await delay_commits()
+
+    async def main():
+        async with asyncio.TaskGroup() as group:
+            fault = group.create_task(begin_fault())
+            print(json.dumps(dict(zip(FEATURES, await asyncio.gather(*map(measure, FEATURES)), strict=True))))
+            fault.cancel()
 
     asyncio.run(main())
 

@@ -15,7 +15,7 @@ _CLIENTS = Path(__file__).with_name("clients.py")
 class Cluster:
     """Node N runs on `hosts[N]`. Commands and client programs run on `app`."""
 
-    def __init__(self, network, mode="paxos", nodes=3, replicas=None, tls=False):
+    def __init__(self, network, mode="paxos", nodes=3, replicas=None, tls=False, options=()):
         self.hosts = {number: network.add_host(f"node{number}") for number in range(1, nodes + 1)}
         self.app = network.add_host("app")
         self.app.environment["PAXOSKV_ENDPOINTS"] = ",".join(map(self.endpoint, self.hosts))
@@ -33,11 +33,12 @@ class Cluster:
         if tls:
             self.check("certs", "--config", config)
             self.app.environment["PAXOSKV_TLS_CA"] = str(certificates / "ca.crt")
+        self.processes = {}
         for number, host in self.hosts.items():
             flags = ["--config", config, "--node", number, "--data", host.directory / "data"]
             flags += ["--tls-dir", certificates / f"node-{number}"] if tls else []
             with (host.directory / "node.log").open("w") as log:
-                host.start(*PAXOSKV, "serve", *flags, stdout=log, stderr=log)
+                self.processes[number] = host.start(*PAXOSKV, "serve", *flags, *options, stdout=log, stderr=log)
         eventually(lambda: all("event=ready" in self.log(number) for number in self.hosts))
         eventually(lambda: self.run("health").returncode == 0)
 
@@ -59,7 +60,10 @@ class Cluster:
         return json.loads(self.check("status", "--json"))
 
     def run_client(self, program, *arguments, fault=None):
-        """Run a function of `hosts.clients`, which must succeed. `fault` is called when the program asks for it."""
+        """Run a function of `hosts.clients`, which must succeed, and return its output.
+
+        `fault` is called when the program asks for it.
+        """
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         process = self.app.start(sys.executable, "-P", _CLIENTS, program.__name__, *arguments, **pipes)
         output = ""
@@ -71,3 +75,4 @@ class Cluster:
                 output += line
         output += process.communicate("\n", COMMAND_S_MAX)[0]
         assert process.returncode == 0, output
+        return output

@@ -44,7 +44,7 @@ class Host:
     def __init__(self, name, directory, cleanup):
         self.name, self.directory, self.address = name, directory, None
         self.environment = {key: value for key, value in os.environ.items() if not key.startswith("PAXOSKV_")}
-        self.environment["PYTHONPATH"] = str(REPOSITORY)
+        self.environment["PYTHONPATH"] = os.pathsep.join([str(REPOSITORY), str(REPOSITORY / "tests")])
         self._cleanup = cleanup
         directory.mkdir()
         holder = self._start(
@@ -138,6 +138,16 @@ class Network(contextlib.ExitStack):
         for other in others:
             for source, target in ((host, other), (other, host)):
                 self._drop(f"iifname {source.name} oifname {target.name} meta l4proto tcp meta length > {larger_than}")
+
+    def lose_packets(self, host, sent=100, received=100):
+        """Drop a percentage of the TCP packets that a host sends, and of those that are sent to it."""
+        for side, percent in (("iifname", sent), ("oifname", received)):
+            if percent:
+                self._drop(f"{side} {host.name} meta l4proto tcp numgen random mod 100 <= {percent - 1}")
+
+    def heal(self):
+        """Stop dropping packets."""
+        self._switch.check("nft", "flush chain bridge faults forward")
 
     def forget_connections(self, *hosts):
         """Act as a firewall that has lost its state: silently drop the hosts' open connections, but allow new ones."""
