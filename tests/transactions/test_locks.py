@@ -4,8 +4,9 @@ import pytest
 from harness.rules import Rules
 from harness.transactions import ROUND_TRIP_S, UNKNOWN, World, check, get, incr, put
 
-from paxoskv.core.errors import Overloaded
-from paxoskv.core.guard_operations import Acquire, Commit, Release
+from paxoskv.core import guard
+from paxoskv.core.errors import Overloaded, Unavailable
+from paxoskv.core.guard_operations import Acquire, Change, Commit, Release, Write
 from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity
 from paxoskv.core.operations import ABORTED, CONDITION_FAILED, OK, PUT
 from paxoskv.core.transaction import Action
@@ -277,6 +278,24 @@ def test_a_transaction_that_gets_no_answers_does_not_blame_another():
     world.unreachable.add((1, B))
     call = world.wait(world.begin(1, incr(A), incr(B)))
     assert b"in time; nothing was changed" in call.result.value
+
+
+@catches("X5", "assert_released", RECOVERY + "_conclude", "return KEY_BUSY", "raise AssertionError")
+def test_a_recovery_that_meets_a_decided_lock_of_the_same_name_fails_only_its_request():
+    world = World()
+    world.begin(1, incr(A), incr(B))
+    world.intercept(1, Commit)
+    world.crash(1)
+    write = world.submit(2, incr(B, 10))
+    release = world.intercept(2, Release, B)
+    # A disk that has lost the lock gives its name to the anchor of another transaction, which commits.
+    decision = guard.encode_decision({C: Change(1, Write(b"decided", 0))})
+    namesake = guard.Lock(world.guard(B).lock.name, 3, 1, b"", 0, decision)
+    world.registers[B].cell.guard = guard.encode(namesake, ())
+    world.complete(release)
+    assert world.wait(write).status == Unavailable.status
+    assert world.guard(B).lock == namesake
+    assert world.call(2, incr(B, 10)).value == 10
 
 
 test_each_mutant_is_caught = rules.mutant_test()
