@@ -47,6 +47,7 @@ def test_the_scrub_marks_a_damaged_node_and_rejoin_replaces_it(mode):
         server.start()
         await stage.until(lambda: not server.is_running)
         assert "marked as damaged" in server.exit_reason
+        assert "docs/reference/replacement.md" in server.exit_reason
         start_with_rejoin(server)
         await stage.until(lambda: stage.cluster.map.ids == (1, 2, 4), 60)
         assert await read(stage, 3) == {b"v"}
