@@ -99,7 +99,9 @@ def find_loss_after_displacement(current: Start, commits: int, seen: Sighting) -
     """
     # Release 0.4.0 lists no predecessors, and a full list may have dropped this one. The other's start must then serve,
     # since a snapshot that keeps running can lose writes. A complete list without this process is a copied witness's.
-    is_complete = 0 < len(seen.predecessors) < STARTS_MAX
+    # Each accepted process has a higher incarnation, so even a full list reaches back as many as it has entries.
+    listed = len(seen.predecessors)
+    is_complete = 0 < listed < STARTS_MAX or seen.incarnation - current.incarnation <= listed
     reported = dict(seen.predecessors).get(current.nonce, 0 if is_complete else seen.start_commits)
     return f"its disk had {reported} commits and has {commits} now" if commits < reported else ""
 

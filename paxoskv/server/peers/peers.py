@@ -313,7 +313,7 @@ class Peers:
         seen = hello.sighting
         if seen is None or seen.disk != self._storage.uuid or hello.node not in self._accepted_by:
             return
-        if self.registry.is_successor(hello) and seen.incarnation > self._storage.incarnation:
+        if self.registry.is_successor(hello) and evidence.find_rival(self._starts[-1:], seen):
             raise ProtocolError(
                 f"node {self._context.id} is started twice: node {hello.node} has met it as incarnation "
                 f"{seen.incarnation}, while the one of incarnation {self._storage.incarnation} still runs. See "

@@ -16,6 +16,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.lost_votes import LostVotes
 from paxoskv.server.monitoring.health import check_stop
+from paxoskv.server.peers import evidence
 from paxoskv.server.peers.peers import Peers
 from paxoskv.server.peers.quarantine import HOLD_S_MAX
 from paxoskv.sim.system.nodes import CLIENT_PORT, PEER_PORT
@@ -693,6 +694,44 @@ async def test_a_copy_with_more_commits_does_not_condemn_the_original_that_it_ha
     twin = await displace(stage, images[3])
     twin.kill()
     await asyncio.sleep(3)
+
+
+@pytest.mark.parametrize("mode", ["paxos"])
+@rules.catches(
+    "V2",
+    "only later copies count",
+    "server.peers.peers:Peers._check_lineage",
+    "evidence.find_rival(self._starts[-1:], seen)",
+    "seen.incarnation > self._storage.incarnation",
+    "paxos",
+)
+@with_staging_copy
+async def test_a_staging_copy_does_not_succeed_at_an_original_that_has_restarted_as_often(stage, images):
+    # Both worlds have one seed, so the copy and the original of node 1 would draw the same nonce.
+    metadata = images[3].database.metadata
+    nonce = str(evidence.load_sightings(metadata, {})[1].nonce)
+    metadata |= {name: metadata[name].replace(nonce, "1") for name in ("peer_sightings", "peer_commits")}
+    await stage.restart(1)
+    await asyncio.sleep(1)
+    twin = start_copy(stage, 3, images[3])
+    stage.server(3).kill()
+    await asyncio.sleep(1)
+    assert stage.server(1).node.peers.incarnation_of(3) == 1
+    twin.kill()
+    await stage.start(3)
+    assert await read(stage, 3) == {b"v"}
+
+
+def test_a_copied_witness_with_a_full_list_of_predecessors_does_not_condemn_an_original():
+    async def script(stage, _):
+        await write(stage, "v")
+        hello = stage.server(1).node.peers.hello_for(3)
+        earlier = tuple((nonce, 0) for nonce in range(peer.STARTS_MAX))
+        copy = peer.Sighting(hello.sighting.disk, 3, -1, 1000, 1000, predecessors=earlier)
+        await send_hello(stage, 3, structs.replace(hello, sighting=copy))
+        await assert_healthy(stage, b"v")
+
+    run(script)
 
 
 async def resumed_after_restart(stage, _):
