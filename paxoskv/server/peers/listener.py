@@ -15,6 +15,7 @@ from paxoskv.wire import framing, peer
 from paxoskv.wire.checksums import CHECKSUMS, MISMATCH, CheckedFrameBuffer, CorruptFrame, FirstFrame, add_checksum
 from paxoskv.wire.net.sockets import keep_alive
 from paxoskv.wire.scan_cursor import CursorPosition, CursorQuery
+from paxoskv.wire.unchecked import check_result_tables
 
 _HANDSHAKE_S_MAX: Final = 5.0
 _NO_HANDSHAKE: Final = f"no handshake arrived within {_HANDSHAKE_S_MAX:g} s"
@@ -294,7 +295,11 @@ class PeerConnection(asyncio.Protocol):
                 self._listener.stale_frames += 1
                 return
             self._valid_header = header
-        self._host.on_messages(hello.node, [*map(self._context.codec.decode, frame.messages)])
+        messages = [*map(self._context.codec.decode, frame.messages)]
+        if self._checked_frames is None:
+            for message in messages:
+                check_result_tables(message)
+        self._host.on_messages(hello.node, messages)
 
     def _confirm_commits(self, heartbeat: peer.Heartbeat) -> peer.Heartbeat:
         """Without checksums, believe only what two heartbeats report: too high a figure would get the sender marked."""

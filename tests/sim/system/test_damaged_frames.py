@@ -96,14 +96,31 @@ def test_a_link_that_keeps_damaging_frames_is_logged_once_and_redialed_at_a_limi
     run(script)
 
 
-@rules.catches("V3", "one figure is final", "server.peers.listener:PeerConnection._confirm_commits", "min(", "max(")
-def test_one_damaged_heartbeat_of_an_earlier_release_marks_no_node():
+def node_1_without_checksums():
     hello = Peers.hello
 
     def older_hello(self):
         own = hello(self)
         return replace(own, capabilities=tuple(each for each in own.capabilities if (each, own.node) != (CHECKSUMS, 1)))
 
+    return mock.patch.object(Peers, "hello", older_hello)
+
+
+def test_a_damaged_result_table_from_an_earlier_release_does_not_end_its_receiver():
+    async def script(stage, _):
+        damage_once(stage, b"\x92\x81\xc4\x10", 2)  # The start of a table with one result.
+        async with stage.through(1) as first, stage.through(3) as third:
+            await first.incr("n")
+            await asyncio.sleep(1)
+            assert not stage.world.network.damage
+            assert (await third.incr("n")).value == 2
+
+    with node_1_without_checksums():
+        run(script)
+
+
+@rules.catches("V3", "one figure is final", "server.peers.listener:PeerConnection._confirm_commits", "min(", "max(")
+def test_one_damaged_heartbeat_of_an_earlier_release_marks_no_node():
     async def script(stage, kv):
         await kv.put("k", "v")
         await asyncio.sleep(1.5)
@@ -115,7 +132,7 @@ def test_one_damaged_heartbeat_of_an_earlier_release_marks_no_node():
         await stage.restart(3)
         await stage.until(lambda: is_connected(stage))
 
-    with mock.patch.object(Peers, "hello", older_hello):
+    with node_1_without_checksums():
         run(script)
 
 
