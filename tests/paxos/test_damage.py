@@ -6,6 +6,7 @@ from harness.rules import Rules
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, OK, PUT, Operation
+from paxoskv.paxos import register
 from paxoskv.paxos.maintain.differences import Difference
 from paxoskv.paxos.messages import ChecksumPages, Proposals
 
@@ -169,6 +170,17 @@ def test_checksums_are_not_requested_until_every_member_understands_them():
     lines = []
     MovingCluster(sweeps=True, trace=lines.append).settle(601)
     assert not [line for line in lines if ChecksumPages.__name__ in line]
+
+
+@catches("I2", "no step", "paxos.propose.evaluate:_apply_to_draft", "max(draft.version, before + 1)", "draft.version")
+def test_a_damaged_lineage_fails_a_write_without_ending_its_coordinator():
+    cluster = MovingCluster(take_over=True)
+    cluster.put(cluster.up, b"v")
+    damaged = register.decode(cluster.record(2).register)
+    damaged.lineage[2] = (1 << 62, 1)
+    cluster.record(2).register = register.encode(damaged)
+    assert cluster.call((2, 3), PUT, b"w").status != OK
+    assert cluster.call((1, 3), PUT, b"w").status == OK
 
 
 test_mutant = RULES.mutant_test()

@@ -168,7 +168,8 @@ def _apply_to_draft(context: Context, operation: Operation, before: int, base: b
     draft = Draft(before, base)
     result = draft.apply(context.node, operation, context.value_bytes_max, context.wall_ms)
     draft.expire(context.wall_ms)
-    return draft.version, draft.encode(context, operation.key), result
+    # A damaged lineage can make the operation look like a duplicate, which takes no step. An Accept needs one (I2).
+    return max(draft.version, before + 1), draft.encode(context, operation.key), result
 
 
 def _table_after(context: Context, encoded: bytes, operation: Operation, result: Result) -> bytes | None:
