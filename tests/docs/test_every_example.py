@@ -2,13 +2,19 @@
 
 A test claims one block by taking its text with `harness.manual.example`. A test that runs every block of some language
 on a page, including those that are added later, gets a line in `RUN_IN_FULL` instead.
+
+A recipe is code that a reader copies into an application, so it must also work with a frozen node and after a lost
+reply. Every block counts as one until `NO_RECIPES` or `NOT_A_RECIPE` says otherwise, and one of `FAULT_TESTS` must
+claim it.
 """
 
 import ast
+import re
 import shlex
 
 import click
 import pytest
+from harness import coordination_guide
 from harness.examples import commands, is_shown, transcript
 from harness.guides import GUIDES
 from harness.manual import REPOSITORY, example, parse_blocks, read_page
@@ -51,6 +57,32 @@ EXEMPT = [
     ("docs/internals/watch.md", "--Hints-->", "a diagram"),
 ]
 
+FAULT_TESTS = ["tests/docs/test_recipes_under_faults.py", "tests/docs/test_recipes_in_virtual_time.py"]
+
+# Patterns for the pages that have no code for applications, and what they have instead.
+NO_RECIPES = {
+    r"guides/(backup|deploy|hosts|recover|scale|secure|tune|upgrade)": "an operator's commands",
+    r"reference/(configuration|replacement)": "an operator's commands and settings",
+    r"guides/(animate-a-trace|check-a-history|check-transactions|compare|verify|write-a-model)": "the lab's tools",
+    r"guides/test": "tests that inject their own faults",
+    r"how-it-works|internals/.*|reference/(check-api|history-format|wire-format)": "explanations and formats",
+}
+
+# The page, a pattern for its blocks, and the reason.
+NOT_A_RECIPE = [
+    ("README.md", r"make demo|pip install|paxoskv verify", "installs, or starts its own cluster"),
+    ("docs/tutorial.md", r"\A\$ |pip install", "a session that starts a cluster and the programs, and freezes a node"),
+    ("docs/tutorial.md", r"Recorder", "injects its own fault"),
+    ("docs/guides/from-etcd.md", r"etcd\.json", "an operator's commands"),
+    ("docs/guides/handle-failures.md", r"paxoskv demo", "injects its own faults"),
+    ("docs/guides/http.md", r"paxoskv cluster", "starts the cluster"),
+    ("docs/guides/http.md", r"\$ kv=|for port in", "shows single requests to a given node"),
+    ("docs/guides/http-recipes.md", r"user add shop-2", "an operator's commands"),
+    ("docs/guides/monitor.md", r"paxoskv (health|serve)|peer connected", "an operator's commands, and a log"),
+    ("docs/guides/monitor.md", r"on_call=record", "makes no call"),
+    ("docs/guides/use-a-redis-client.md", r"\$ redis-cli|RedisCluster|rediss://", "shows how to connect to a node"),
+]
+
 
 def find_claims(source):
     """Yield the page and excerpt of each call of `example` whose arguments are literals or module constants."""
@@ -82,6 +114,23 @@ def test_every_example_is_run_or_exempt():
         and (page, "generated" if block.is_generated else block.language) not in in_full
     ]
     assert not missing, f"no test runs these examples; see the top of {__file__}:\n" + "\n".join(missing)
+
+
+def test_every_recipe_is_run_with_a_frozen_node_and_a_lost_reply():
+    claimed = {(page, example(page, excerpt)) for test in FAULT_TESTS for page, excerpt in find_claims(read_page(test))}
+    claimed |= {("docs/guides/coordinate.md", text) for text in coordination_guide.BLOCKS}  # They run together.
+    for page, pattern, _ in NOT_A_RECIPE:
+        exempt = {(page, block.text) for block in parse_blocks(read_page(page)) if re.search(pattern, block.text)}
+        assert exempt, f"no block of {page} matches {pattern}"
+        claimed |= exempt
+    missing = [
+        f"{page}:{block.line}"
+        for page in PAGES
+        if not any(re.fullmatch(rf"docs/({pattern})\.md", page) for pattern in NO_RECIPES)
+        for block in parse_blocks(read_page(page))
+        if not block.is_generated and (page, block.text) not in claimed
+    ]
+    assert not missing, f"no test runs these recipes under faults; see the top of {__file__}:\n" + "\n".join(missing)
 
 
 @pytest.mark.parametrize(("page", "languages", "test_file"), RUN_IN_FULL)

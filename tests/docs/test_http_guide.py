@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 
-from harness.examples import commands
+from harness.examples import commands, split_console, with_patient_calls
 from harness.manual import code_blocks, example
 from harness.monitoring import require_program
 from harness.processes import started
@@ -38,12 +38,10 @@ def test_the_examples_print_what_the_page_shows(tmp_path):
                 lambda: all(each["clock"]["known"] and "transactions" in each["features"] for each in kv.status())
             )
 
-        # A line that is indented continues a command, and any other without a prompt is output.
-        lines = "".join(code_blocks(GUIDE, "console")).splitlines()
-        script = [line.removeprefix("$ ") for line in lines if line.startswith(("$ ", " "))]
-        assert run(["bash", "-e"], "\n".join(script)).splitlines() == [line for line in lines if line[0] not in "$ "]
+        script, shown = split_console("".join(code_blocks(GUIDE, "console")))
+        assert run(["bash", "-e"], with_patient_calls(script)).splitlines() == shown
 
-        program = example(GUIDE, "async function update").replace("seconds = 1)", "seconds = 3)")
+        program = with_patient_calls(example(GUIDE, "async function update"))
         assert run(node, program) == "Ada\n"
         os.kill(pids[0], signal.SIGKILL)
         assert run(node, program) == "Ada, Ada\n"

@@ -1,28 +1,27 @@
 """Runs the HTTP guides behind nginx and HAProxy, with the manual's settings and with their defaults."""
 
 import contextlib
-import http.server
 import re
 import socket
 import subprocess
-import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import pytest
 from click.testing import CliRunner
+from harness import proxies
 from harness.commands import paused
-from harness.examples import commands
+from harness.examples import commands, split_console, with_patient_calls
 from harness.manual import code_blocks, example
 from harness.monitoring import require_program
-from harness.processes import running_cluster, started, wait_for_nodes
+from harness.processes import running_cluster, wait_for_nodes
 from harness.shared import delete_all_keys
 from harness.waiting import eventually
 
 from paxoskv.cli import main
 from paxoskv.server.api.schema import WAIT_S_DEFAULT
 from paxoskv.server.auth.login import FAILURES_MAX
-from paxoskv.tools.local.launcher import api_address, free_ports
+from paxoskv.tools.local.launcher import api_address
 
 # By default, nginx sends the name of its upstream as the host.
 pytestmark = pytest.mark.cluster("paxos", "raft", private=True, api=True, options=["--api-host", "nodes"])
@@ -61,70 +60,24 @@ def connect(port):
 @contextlib.contextmanager
 def running_proxy(name, upstreams, folder):
     """Yield a client of the proxy."""
-
-    def is_listening():
-        assert process.poll() is None
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", ports[0])) == 0
-
-    program, ports, path = name.removesuffix("-default"), [*free_ports(1), *upstreams], folder / f"{name}.conf"
-    text = re.sub(r"\b770(\d)\b", lambda found: str(ports[int(found[1])]), PROXIES[name])
-    options = ["-db", "-n", "100", "-f", path]
-    if program == "nginx":
-        files = "".join(f"{each}_temp_path {each};" for each in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        text = f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {files} {text} }}"
-        options = ["-e", "stderr", "-p", folder, "-c", path]
-    path.write_text(text)
-    with started([require_program(program, program), *options]) as process, connect(ports[0]) as client:
-        eventually(is_listening)
+    with proxies.running_proxy(PROXIES[name], upstreams, folder) as port, connect(port) as client:
         yield client
-        process.kill()
-
-
-@contextlib.contextmanager
-def faulty_relay(port, dropped_headers=()):
-    """Forward requests to a node, but lose the answer to the first PUT. Yields its port, and each PUT's status."""
-
-    class Relay(http.server.BaseHTTPRequestHandler):
-        def forward(self):
-            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            reply = node.request(self.command, self.path.removeprefix("/v1"), content=body, headers=dict(self.headers))
-            if self.command == "PUT":
-                statuses.append(reply.status_code)
-                if len(statuses) == 1:
-                    return
-            self.send_response_only(reply.status_code)
-            for name in reply.headers.keys() - set(dropped_headers):
-                self.send_header(name, reply.headers[name])
-            self.end_headers()
-            self.wfile.write(reply.content)
-
-        do_GET = do_PUT = forward
-
-    statuses = []
-    with connect(port) as node, http.server.HTTPServer(("127.0.0.1", 0), Relay) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01]).start()
-        try:
-            yield server.server_port, statuses
-        finally:
-            server.shutdown()
 
 
 def run_console(text, proxy, folder):
     """Return the lines that the commands print through the proxy, and those that the page shows."""
     for program in ("curl", "jq"):
         require_program(program, program)
-    lines = re.sub(r"\b770\d\b", str(proxy.base_url.port), "$ kv=http://127.0.0.1:7700/v1\n" + text).splitlines()
-    script = "\n".join([line.removeprefix("$ ") for line in lines if line[0] in "$ "])
+    script, shown = split_console(re.sub(r"\b770\d\b", str(proxy.base_url.port), with_patient_calls(text)))
     done = subprocess.run(["bash", "-c", script], cwd=folder, stdout=subprocess.PIPE, text=True, timeout=100)
-    return done.stdout.splitlines(), [line for line in lines if line[0] not in "$ "]
+    return done.stdout.splitlines(), shown
 
 
 @pytest.mark.parametrize("name", PROXIES)
 def test_the_examples_work_through_a_proxy_that_keeps_keys_and_values_intact(cluster, kv, name, tmp_path):
     wait_for_nodes(cluster, lambda node: node["clock"]["known"] and "transactions" in node["features"])
     delete_all_keys(cluster)
-    text = "".join(code_blocks(GUIDE, "console") + code_blocks(RECIPES, "console")).replace("sleep 1", "sleep 0.1")
+    text = "".join(code_blocks(GUIDE, "console") + code_blocks(RECIPES, "console"))
     with running_proxy(name, api_ports(cluster), tmp_path) as proxy:
         printed, shown = run_console(text, proxy, tmp_path)
         assert printed == shown
@@ -133,18 +86,18 @@ def test_the_examples_work_through_a_proxy_that_keeps_keys_and_values_intact(clu
 
 
 @pytest.mark.parametrize(
-    ("dropped", "puts", "value"),
-    [((), [204, 204], b"dark blue"), (("etag", "paxoskv-version"), [], b"blue")],
+    ("dropped", "output", "value"),
+    [((), ["204"], b"dark blue"), (("etag", "paxoskv-version"), [], b"blue")],
     ids=["nginx resends", "no version"],
 )
-def test_the_compare_and_set_loop_never_writes_twice_or_blindly(cluster, kv, tmp_path, dropped, puts, value):
+def test_the_compare_and_set_loop_never_writes_twice_or_blindly(cluster, kv, tmp_path, dropped, output, value):
     kv.put("config/colour", "blue")
     with (
-        faulty_relay(api_ports(cluster)[0], dropped) as (port, statuses),
-        running_proxy("nginx-default", [port] * 3, tmp_path) as proxy,
+        proxies.losing_http_replies(api_ports(cluster), dropped_headers=dropped) as (ports, lost),
+        running_proxy("nginx-default", ports, tmp_path) as proxy,
     ):
-        run_console(example(GUIDE, "s/^/dark /"), proxy, tmp_path)
-    assert (statuses, kv.get("config/colour").value) == (puts, value)
+        printed, _ = run_console(example(GUIDE, "call() {") + example(GUIDE, "s/^/dark /"), proxy, tmp_path)
+    assert (printed, len(lost), kv.get("config/colour").value) == (output, len(output), value)
 
 
 def test_the_default_wait_and_its_two_reads_end_before_a_proxy_gives_up():

@@ -1,25 +1,18 @@
 """The examples in the guide for Redis clients print what it shows."""
 
-import contextlib
 import re
-import select
 import socket
 import subprocess
-import threading
 
 import pytest
 import redis
-from harness.commands import paused
 from harness.deployment import Hosts
 from harness.examples import transcript
 from harness.manual import example
 from harness.monitoring import require_program
-from harness.processes import started
-from harness.waiting import eventually
+from harness.proxies import losing_replies, running_proxy
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-
-from paxoskv.tools.local.launcher import free_ports
 
 GUIDE = "docs/guides/use-a-redis-client.md"
 
@@ -45,43 +38,12 @@ def test_a_command_a_transaction_and_a_script_run(shared_cluster, mode, capsys):
     assert_prints_its_comments(localize(example(GUIDE, "client.pipeline()"), cluster), capsys)
 
 
-@contextlib.contextmanager
-def losing_first_exec_reply(node_port):
-    """Yield a relay's port, and the list of the reply that it has dropped along with its connection."""
-    lost = []
-
-    def relay(client):
-        with client, socket.create_connection(("127.0.0.1", node_port)) as node, contextlib.suppress(OSError):
-            is_committing = False
-            while True:
-                source = select.select([client, node], [], [])[0][0]
-                if not (data := source.recv(65536)):
-                    return
-                is_committing |= source is client and b"EXEC" in data
-                if source is node and is_committing and not lost and b"*" in data:
-                    lost.append(data)
-                    return
-                (node if source is client else client).sendall(data)
-
-    def accept():
-        with contextlib.suppress(OSError):
-            while True:
-                threading.Thread(target=relay, args=(listener.accept()[0],), daemon=True).start()
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=accept, daemon=True).start()
-        try:
-            yield listener.getsockname()[1], lost
-        finally:
-            listener.shutdown(socket.SHUT_RDWR)  # Closing alone would not wake the thread.
-
-
 @pytest.mark.parametrize(("has_marker", "balance"), [(False, 80), (True, 90)])
 def test_a_lost_exec_reply_repeats_a_transaction_unless_it_has_a_marker(shared_cluster, has_marker, balance):
     recipe, names = example(GUIDE, "def pay("), {}
     exec(recipe if has_marker else recipe.replace("pipe.exists(marker)", "False"), names)
     with (
-        losing_first_exec_reply(shared_cluster("paxos").config.node(1).client.port) as (port, lost),
+        losing_replies([shared_cluster("paxos").config.node(1).client.port], b"EXEC", reply=b"*") as ([port], lost),
         redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), socket_timeout=30) as client,
     ):
         client.set("balance", 100)
@@ -103,22 +65,14 @@ def test_a_client_logs_in_over_tls(tmp_path, monkeypatch, capsys):
         hosts.stop(0)
 
 
-def test_haproxy_leaves_a_paused_node(shared_cluster, tmp_path):
-    def every_connection_is_served():
-        """The proxy gives consecutive connections to different nodes."""
-        with contextlib.suppress(redis.RedisError):
-            for _ in cluster.endpoints:
-                with redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), socket_timeout=1) as client:
-                    client.get("greeting")  # The paused node could execute a write during a later test.
-            return True
-        return False
-
-    haproxy = require_program("haproxy", "haproxy")
-    cluster, [port] = shared_cluster("paxos"), free_ports(1)
-    configuration = tmp_path / "haproxy.cfg"
-    configuration.write_text(localize(example(GUIDE, "listen paxoskv"), cluster).replace(":6379", f":{port}"))
-    with started([haproxy, "-db", "-n", "100", "-f", configuration]) as proxy:
-        eventually(every_connection_is_served)
-        with paused(cluster, 1):
-            eventually(every_connection_is_served)
-        proxy.terminate()
+def test_haproxy_passes_over_a_stopped_node_before_a_check_has_noticed_it(cluster, tmp_path):
+    # HAProxy spreads its first checks over the interval, so the last node's is never due.
+    settings, count = re.subn(r"\binter \w+", "inter 1h", example(GUIDE, "listen paxoskv"))
+    assert count == 1
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        ports = [cluster.config.node(1).client.port, cluster.config.node(2).client.port, refusing.getsockname()[1]]
+        with running_proxy(settings, ports, tmp_path) as port:
+            for _ in range(6):
+                with redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), socket_timeout=60) as client:
+                    assert client.ping()

@@ -22,6 +22,18 @@ def with_long_timeouts(program):
     return re.sub(r"\b(lock|lease)\((.*?)ttl=\d+", r"\1(\2ttl=60", program)
 
 
+def with_patient_calls(program):
+    """Let the HTTP guide's `call` functions outlast a stalled machine. They leave a node as early as on the page."""
+    return program.replace("{1..10}", "{1..300}").replace("seconds = 5)", "seconds = 100)")
+
+
+def split_console(block):
+    """Return a console block's script, and the lines of output that it shows. An indented line continues a command."""
+    lines = block.splitlines()
+    script = "".join([line.removeprefix("$ ") + "\n" for line in lines if line[0] in "$ "])
+    return script, [line for line in lines if line[0] not in "$ "]
+
+
 def without_disk_warnings(output):
     """Remove what `paxoskv health` adds on a machine with little free space."""
     output, count = re.subn(r"^warning: the disk of node \d+ has .* free .*\n(?:  .*\n)*", "", output, flags=re.M)
