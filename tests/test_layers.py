@@ -184,6 +184,12 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
         assert not impure_uses(path.read_text(encoding="utf-8")), path
 
 
+def test_the_clients_failure_policy_uses_no_clock_or_io() -> None:
+    source = (PACKAGE / "client/policy.py").read_text(encoding="utf-8")
+    assert not impure_uses(source)
+    assert "from paxoskv" not in source
+
+
 @pytest.mark.parametrize(
     "source",
     [

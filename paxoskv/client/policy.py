@@ -82,6 +82,11 @@ stalls, so they stay away together. Probes cannot show every fault, so the perio
 
 After the period, the node gets *trial calls*, and the first prompt one ends the probation. All clients make them at the
 same moments of the nodes' time, because a hot key is slow for as long as its writers use different nodes.
+
+# The constants
+
+Each constant says what it protects, and names a test as its trial. tests/sim/system/test_policy.py switches each one
+off in turn, and requires its trial to fail. A rule that no trial needs should be deleted.
 """
 
 import enum
@@ -100,144 +105,195 @@ TRANSACTION: Final = 3
 # Step 1: the hedge delay.
 
 _DELAYS_S_MIN: Final = (0.025, 0.025, 0.25, 0.025)
-"""By request class: the shortest hedge delay. It keeps the brief pauses of a healthy node from causing hedges."""
+"""By request class: the shortest hedge delay. It keeps the brief pauses of a healthy node from causing hedges.
+Trial: test_a_brief_pause_of_a_node_causes_no_hedge"""
 _LATENCY_S_FIRST: Final = 0.05
 """The latency estimate before any reply. It is high, so that a client in another region does not hedge its first
-calls."""
+calls.
+Trial: test_a_distant_client_does_not_hedge_its_first_call"""
 _SAMPLE_EVERY: Final = 8
 """One reply in this many is sampled. That saves CPU, and one stall does not count once for each call that it has
-delayed."""
+delayed.
+Trial: test_one_stall_of_several_calls_barely_delays_the_next_hedge"""
 _RECENT_TIMES: Final = 12
 """The hedge delay of a read or write is at most this multiple of the fastest recent sample. A node that stalls half of
-the time would otherwise raise the delay above its stalls, and never be found SLOW."""
+the time would otherwise raise the delay above its stalls, and never be found SLOW.
+Trial: test_a_throttled_node_delays_no_call_after_its_first_stalls"""
 _RECENT_S: Final = 0.2
-"""How long that sample counts. It expires so that the delay can follow a lasting rise in latency."""
+"""How long that sample counts. It expires so that the delay can follow a lasting rise in latency.
+Trial: test_hedges_stop_after_a_lasting_rise_in_latency"""
 SMALL_BYTES: Final = 4096
 """The maximum size of a small request or reply. A larger one is slow on every node, so its latency is not sampled, and
-its transfer counts as progress."""
+its transfer counts as progress.
+Trial: test_a_download_over_a_thin_link_is_sent_about_once"""
 _BYTE_S: Final = 2e-7
-"""The extra delay for each byte of a large request, which even a healthy node needs to copy and store it."""
+"""The extra delay for each byte of a large request, which even a healthy node needs to copy and store it.
+Trial: test_a_large_value_is_not_hedged_while_the_disks_write_it"""
 _FEW_KEYS: Final = 16
-"""A transaction with up to this many keys is ordinary: it gets no extra time, and its latency is sampled."""
+"""A transaction with up to this many keys is ordinary: it gets no extra time, and its latency is sampled.
+Trial: test_a_client_with_only_small_transactions_learns_to_fail_over_early"""
 _KEY_S: Final = 0.001
-"""The extra delay for each key of a larger transaction, which is slow on every node."""
+"""The extra delay for each key of a larger transaction, which is slow on every node.
+Trial: test_a_transaction_on_many_keys_is_not_hedged_while_the_disks_write_it"""
 DEADLINE_PARTS: Final = 3
-"""One node gets at most one of this many parts of a call's remaining time, so that others can still be tried."""
+"""One node gets at most one of this many parts of a call's remaining time, so that others can still be tried.
+Trial: test_a_backoff_delays_neither_a_lone_call_nor_calls_with_a_short_timeout"""
 _PART_S_MIN: Final = 0.25
-"""The shortest such part. Without it, a short timeout would have calls hedged before their usual latency has passed."""
+"""The shortest such part. Without it, a short timeout would have calls hedged before their usual latency has passed.
+Trial: test_a_distant_client_does_not_hedge_its_first_call"""
 _LAST_ATTEMPT_S: Final = 0.2
 """A write that has had no effect so far is not sent with less time than this left. A last-moment attempt would turn a
-definite failure into an unknown outcome."""
+definite failure into an unknown outcome.
+Trial: test_a_node_that_resumes_at_the_last_moment_leaves_no_outcome_unknown"""
 
 # Steps 2 and 3: probes and progress.
 
 _SLACK_S_MAX: Final = 2.0
-"""The longest gap that a transfer may have. It bounds the wait for a node that fails late in a long transfer."""
+"""The longest gap that a transfer may have. It bounds the wait for a node that fails late in a long transfer.
+Trial: test_a_long_upload_survives_a_gap_but_soon_leaves_a_failed_node"""
 _UPLOAD_TIMES: Final = 3
 """The time allowed for replicating a large value, as a multiple of its upload time. If the node's own network link is
-the bottleneck, the node sends the value to each peer as slowly as it has received it."""
+the bottleneck, the node sends the value to each peer as slowly as it has received it.
+Trial: test_a_node_gets_the_time_to_pass_a_slow_upload_on_to_two_peers"""
 _BUSY_S_MAX: Final = (0.1, 0.1, 0.0, 0.5)
 """By request class: how long a node's answers to other calls can postpone a hedge. Without a limit, calls would never
-leave a node that is slow but keeps answering."""
+leave a node that is slow but keeps answering.
+Trial: test_answers_to_other_calls_postpone_a_hedge_but_not_for_long"""
 _QUEUED_LIMIT_S_MAX: Final = 0.4
 """An attempt that has waited in a moving queue may stand still for as long again, up to this time. A short pause would
-otherwise copy the whole queue to another node."""
+otherwise copy the whole queue to another node.
+Trial: test_a_short_pause_does_not_copy_a_long_queue_of_holds_to_another_node"""
 _HOLD_PATIENCE_S: Final = 0.25
 """How long a responsive node may take to lock the keys that `transact` reads. It may be waiting for another caller's
-locks, and a needless copy would lock the keys a second time."""
+locks, and a needless copy would lock the keys a second time.
+Trial: test_a_short_wait_for_a_hold_does_not_lock_its_keys_twice"""
 _BARE_QUORUM_PATIENCE_S: Final = 1.0
 """The same for any transaction while only a majority of its replicas is up. Another node would wait for the same
-replicas, and its copy would compete for the locks."""
+replicas, and its copy would compete for the locks.
+Trial: test_a_transaction_is_not_hedged_to_a_node_that_needs_the_same_slow_replica"""
 _PROBE_STEP_S_MAX: Final = 0.125
 """Older attempts are probed less often, but a probe is put off by at most this time, so that a failure is still
-noticed."""
+noticed.
+Trial: test_a_call_that_has_queued_for_long_soon_leaves_a_failed_node"""
 
 # Step 4: the cost of hedges.
 
 _BURST: Final = 512.0
-"""The size of the token bucket. It covers an application's calls in flight when a node fails."""
+"""The size of the token bucket. It covers an application's calls in flight when a node fails.
+Trial: test_hedges_add_a_small_fraction_to_a_sustained_overload"""
 _HEDGES_PER_REPLY: Final = 0.05
-"""The tokens that a reply earns, and so the share that hedges can add to a sustained overload."""
+"""The tokens that a reply earns, and so the share that hedges can add to a sustained overload.
+Trial: test_hedges_add_a_small_fraction_to_a_sustained_overload"""
 _HEDGES_PER_S: Final = 10.0
-"""The tokens that time earns, so that a client with an empty bucket and no replies can recover."""
+"""The tokens that time earns, so that a client with an empty bucket and no replies can recover.
+Trial: test_a_client_without_tokens_or_replies_can_soon_hedge_again"""
 _ATTEMPTS_MAX: Final = 3
 """The most copies of a call on responsive nodes. A stall of a large cluster would otherwise put a copy on every
-node."""
+node.
+Trial: test_a_stall_of_five_nodes_does_not_put_a_copy_on_each"""
 _HEDGE_INTERVAL_S_MAX: Final = 0.5
 """A call's hedges come at growing intervals up to this one, so that an old call soon finds a node that has
-recovered."""
+recovered.
+Trial: test_an_old_call_soon_finds_nodes_that_have_recovered"""
 _FUTILE_HEDGES: Final = 3
-"""A backoff begins after this many hedges that did not help."""
+"""A backoff begins after this many hedges that did not help.
+Trial: test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_failover"""
 _PROMPT_SHARE: Final = 0.6
 """An answer is *prompt*, and ends a backoff, if its latency is below this share of the hedge delay before the
-backoff."""
+backoff.
+Trial: test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_failover"""
 _BACKOFF_TIMES: Final = 4
 """During a backoff, an attempt is left alone for this multiple of the highest latency seen, which outruns a growing
-queue."""
+queue.
+Trial: test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_failover"""
 _BACKOFF_S_MAX: Final = 4.0
-"""The limit of that wait, so that a call with a long timeout leaves a node that fails during an overload."""
+"""The limit of that wait, so that a call with a long timeout leaves a node that fails during an overload.
+Trial: test_calls_leave_a_node_that_fails_during_a_backoff"""
 _BACKOFF_LASTS_S_MAX: Final = 1.0
 """A backoff ends this long after the latency has stopped rising. If the node has failed, no prompt answer would end
-it."""
+it.
+Trial: test_calls_leave_a_node_that_fails_during_a_backoff"""
 BACKOFF_RECHECK_S: Final = 0.025
-"""The time after which a call that waits out a backoff checks it again, because a backoff may end early."""
+"""The time after which a call that waits out a backoff checks it again, because a backoff may end early.
+Trial: test_calls_leave_a_node_that_fails_during_a_backoff"""
 _BACKLOG_CALLS: Final = 4
-"""A client with fewer calls in flight cannot overload the cluster with hedges, so it ignores a backoff."""
+"""A client with fewer calls in flight cannot overload the cluster with hedges, so it ignores a backoff.
+Trial: test_a_backoff_delays_neither_a_lone_call_nor_calls_with_a_short_timeout"""
 
 # Step 5: silent nodes.
 
 CHECK_S: Final = 0.1
 """A connection with pending requests is checked at this interval, and probed if it has been quiet. This finds a silent
-node even if no request on it can be hedged."""
+node even if no request on it can be hedged.
+Trial: test_a_client_with_one_endpoint_replaces_its_forgotten_connection"""
 _PROBE_AFTER_MAX: Final = 16
 """Each answered probe doubles the number of quiet checks before the next one, to spare the node. This limit bounds the
-time to notice a failure during a long call."""
+time to notice a failure during a long call.
+Trial: test_a_long_call_costs_few_probes_and_still_notices_a_failure"""
 _UNANSWERED_CHECKS: Final = 2
-"""A node is SILENT once a probe has gone unanswered for this many checks, and is then probed at the same interval."""
+"""A node is SILENT once a probe has gone unanswered for this many checks, and is then probed at the same interval.
+Trial: test_a_client_with_one_endpoint_replaces_its_forgotten_connection"""
 _STALLED_S: Final = 0.3
-"""After this much silence, the client suspects the connection itself, which a firewall may have forgotten."""
+"""After this much silence, the client suspects the connection itself, which a firewall may have forgotten.
+Trial: test_a_client_with_one_endpoint_replaces_its_forgotten_connection"""
 SILENCE_S_MAX: Final = 10.0
-"""After this much silence the connection is closed, which ends the calls that could not move to another node."""
+"""After this much silence the connection is closed, which ends the calls that could not move to another node.
+Trial: test_a_write_that_cannot_be_resent_does_not_wait_out_a_long_timeout_on_a_dead_node"""
 _GAP_S: Final = 1.0
-"""Two checks this far apart show a pause of this process, which breaks contact (see `Health.has_contact_at`)."""
+"""Two checks this far apart show a pause of this process, which breaks contact (see `Health.has_contact_at`).
+Trial: test_a_pause_of_the_client_breaks_contact"""
 _QUIET_S_MAX: Final = 2.5
-"""Contact is also broken if the node sends nothing for this long, which exceeds the longest interval between probes."""
+"""Contact is also broken if the node sends nothing for this long, which exceeds the longest interval between probes.
+Trial: test_a_client_whose_checks_run_late_loses_contact_with_a_failed_node"""
 
 # Step 5: slow nodes.
 
 _BACKLOG_S: Final = 0.5
-"""A node is SLOW while a probe has waited this long behind a transfer, since new calls would wait there too."""
+"""A node is SLOW while a probe has waited this long behind a transfer, since new calls would wait there too.
+Trial: test_small_calls_go_around_a_long_upload"""
 _SLOW_ANSWERS: Final = 3
-"""A node becomes SLOW after this many slow samples in a row. Fewer may be chance, and moving keys has a cost."""
+"""A node becomes SLOW after this many slow samples in a row. Fewer may be chance, and moving keys has a cost.
+Trial: test_a_slow_node_is_avoided_until_it_has_been_steady"""
 _SLOW_TIMES: Final = 3.0
 """A sample is slow if it exceeds this multiple of the baseline, plus _SLOW_S. This finds a node that is slow by less
-than a hedge delay."""
+than a hedge delay.
+Trial: test_a_slow_node_is_avoided_until_it_has_been_steady"""
 _SLOW_S: Final = 0.005
-"""The margin that keeps jitter on a fast network from moving calls."""
+"""The margin that keeps jitter on a fast network from moving calls.
+Trial: test_jitter_on_a_fast_network_moves_no_calls"""
 _TURN_S_MAX: Final = 60.0
 """How long an idle node's last sample serves as the baseline. One from a past overload would excuse a slow node for
-ever."""
+ever.
+Trial: test_only_a_recent_overload_of_another_node_excuses_a_slow_one"""
 _TRANSACTIONS_STAY_S: Final = 1.0
 """How long transactions stay on a node that plain writes have found SLOW. Clients disagree on the node after a short
-stall, and contended transactions are several times slower while they run on different nodes."""
+stall, and contended transactions are several times slower while they run on different nodes.
+Trial: test_transactions_leave_a_node_that_plain_writes_avoid_only_after_a_second"""
 
 # Step 5: probation.
 
 _PERIOD_S_MIN: Final = 0.25
-"""The first period of a probation. It spans more than two of the 100 ms cycles in which Linux throttles a container."""
+"""The first period of a probation. It spans more than two of the 100 ms cycles in which Linux throttles a container.
+Trial: test_a_throttled_node_delays_no_call_after_its_first_stalls"""
 _PERIOD_S_MAX: Final = 16.0
-"""The longest period, so that calls return to a node that has been repaired after many relapses."""
+"""The longest period, so that calls return to a node that has been repaired after many relapses.
+Trial: test_calls_return_within_20_s_however_often_a_node_has_relapsed"""
 _RELAPSE_S: Final = 2.0
-"""A node that becomes SLOW within this time after its probation has relapsed, which doubles its next period."""
+"""A node that becomes SLOW within this time after its probation has relapsed, which doubles its next period.
+Trial: test_each_relapse_keeps_the_calls_away_for_longer"""
 _PROBE_INTERVAL_S: Final = 0.02
-"""The shortest interval between probes of a node on probation, so that a busy client does not flood it."""
+"""The shortest interval between probes of a node on probation, so that a busy client does not flood it.
+Trial: test_a_node_that_stays_slow_gets_few_of_a_busy_clients_probes_and_calls"""
 _ROUND_TRIPS: Final = 16
 """The number of recent probes whose fastest is the baseline for a stall. Older ones are dropped, so that a path that
-has become longer for good counts as steady again."""
+has become longer for good counts as steady again.
+Trial: test_a_client_returns_to_its_chosen_node_although_the_path_has_become_longer"""
 _FIRST_TRIAL_MS: Final = 250
-"""The first trial call is due when the node's clock shows a multiple of this, so that all clients return together."""
+"""The first trial call is due when the node's clock shows a multiple of this, so that all clients return together.
+Trial: test_clients_that_leave_during_one_stall_make_their_first_trials_together"""
 _LATER_TRIAL_MS: Final = 500
-"""The same for further trial calls. It also limits how many calls a node that stays slow can delay."""
+"""The same for further trial calls. It also limits how many calls a node that stays slow can delay.
+Trial: test_a_node_that_stays_slow_gets_few_of_a_busy_clients_probes_and_calls"""
 
 
 # What the policy may know. None of these views has a method that sends anything.

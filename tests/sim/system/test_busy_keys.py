@@ -84,7 +84,6 @@ def test_a_commit_that_is_refused_ends_its_hold():
     run(script)
 
 
-@catches("hedging", "queue_ignored", "client.policy:Progress._extend_limit", "_QUEUED_LIMIT_S_MAX", "0")
 def test_a_short_pause_does_not_copy_a_long_queue_of_holds_to_another_node():
     async def script(stage, kv):
         calls = []
@@ -96,7 +95,6 @@ def test_a_short_pause_does_not_copy_a_long_queue_of_holds_to_another_node():
     run(script)
 
 
-@catches("hedging", "bare_quorum", "client.policy:Hedging.limits", "_BARE_QUORUM_PATIENCE_S", "0")
 def test_a_transaction_is_not_hedged_to_a_node_that_needs_the_same_slow_replica():
     async def script(stage, kv):
         calls = []

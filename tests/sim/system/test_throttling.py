@@ -63,7 +63,6 @@ def run_with_even_disks(script):
 
 
 @catches("probation", "no_probes", PROBATION + "observe", "self.record_stall(waited_until)", "pass", 1)
-@catches("hedging", "delay_learns_stalls", "client.policy:Hedging.record_latency", "_RECENT_TIMES", "1e9", 0)
 @pytest.mark.parametrize("warm_up_s", [0, 1])
 def test_a_throttled_node_delays_no_call_after_its_first_stalls(warm_up_s):
     async def script(stage, kv):
@@ -124,7 +123,6 @@ def test_a_stall_of_all_nodes_causes_few_hedges_and_does_not_delay_the_next_fail
     run_with_even_disks(script)
 
 
-@catches("routing", "transactions_follow", "client.policy:Health.mark_slow", " + _TRANSACTIONS_STAY_S", "")
 def test_transactions_leave_a_node_that_plain_writes_avoid_only_after_a_second():
     async def script(stage, kv):
         router, clock = kv._router, asyncio.get_running_loop().time
