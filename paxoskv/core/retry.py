@@ -3,7 +3,7 @@
 `Operation.retry` and a request's `retry` field hold the same bytes:
 
     timestamp  u48  milliseconds since the Unix epoch, by the cluster's time
-    serial     u80  a counter that each client starts at a random value
+    serial     u80  a counter that starts at a random value, which a client draws anew for each frame of requests
     resent     u8   0 in the first copy of a write, 1 in all others
     acknowledgements: the ids of earlier writes on this key, by any client, whose results are no longer needed
 
@@ -12,7 +12,7 @@ acknowledgements (R18). The HTTP API adds one, because its ids come from applica
 """
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Final
 
@@ -35,6 +35,7 @@ ID_REUSED: Final = Result(errors.BadRequest.status, b"the operation id belongs t
 DIGEST_MISMATCH: Final = Result(errors.BadRequest.status, b"the operation id belongs to a different write", 0)
 
 _SERIAL_BITS: Final = 80
+_SERIAL_BYTES: Final = 10
 _CHAIN_BYTES: Final = 2
 _SIZES: Final = frozenset([HEADER_BYTES + count * ID_BYTES for count in range(ACKNOWLEDGEMENTS_MAX + 1)])
 _GENERATION_BYTES: Final = 8 * 1024 * 1024
@@ -98,11 +99,22 @@ def without_value(result: Result) -> Result:
 
 
 class WriteIds:
-    """One client's source of operation ids. A restarted or forked client needs a new one."""
+    """One client's or node's source of operation ids. No two writes may share an id (R1)."""
 
-    def __init__(self, seed: int) -> None:
-        """`seed` is SEED_BITS random bits."""
+    def __init__(self, seed: int, random_bytes: Callable[[int], bytes] | None = None) -> None:
+        """`seed` is SEED_BITS random bits. Without `random_bytes`, the counter never starts again."""
         self._serial = seed
+        self._random_bytes = random_bytes
+
+    def renew(self) -> None:
+        """Start the counter at a new random value. A client does so before it issues the ids of a frame.
+
+        Processes that are restored from one memory snapshot have the same counter, and a node would take one's write
+        for a copy of another's. Renewing after each handshake would be too late: a restored process issues its first
+        write before it learns that its connection is dead, and must then resend the write under the same id.
+        """
+        if self._random_bytes is not None:
+            self._serial = int.from_bytes(self._random_bytes(_SERIAL_BYTES), "big") >> 1
 
     def issue(self, timestamp_ms: int) -> bytes:
         """Return `Operation.retry` for the first copy of a new write. It may be sent only once (R1)."""

@@ -130,12 +130,10 @@ class Router:
             self._topology.update()
 
     def _new_write_ids(self) -> WriteIds:
-        """Draw the first serial in the process that uses it (R1).
-
-        Workers that are forked after the client was created would otherwise issue the same ids, and a node would take
-        one worker's write for a copy of another's.
-        """
-        return WriteIds(current_machine().rng.getrandbits(SEED_BITS))
+        """Return a source of operation ids for one thread, which draws from the running loop's machine."""
+        machine = current_machine()
+        seed = machine.rng.getrandbits(SEED_BITS)
+        return WriteIds(seed, machine.byte_source(seed))
 
     async def wait_connected(self, timeout: float) -> None:
         """Wait for the first connection, then briefly for the others. Raises NotReached."""

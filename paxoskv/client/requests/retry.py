@@ -185,6 +185,7 @@ class RetryingRequest:
             copy = self._write_copies().resend()
         elif not self._is_read and connection.takes_ids and router.write_ids is not None:
             timestamp = self._timestamp or connection.time_ms(now)
+            router.write_ids.renew()
             copy = self._first = router.write_ids.issue(timestamp)
         router.has_sent = True
         self.last_link, self.sent = link, self.sent + 1

@@ -6,6 +6,7 @@ Nodes and clients get timers and sockets from their event loop, and everything e
 
 import asyncio
 import functools
+import os
 import random
 import time
 from collections.abc import Callable
@@ -24,6 +25,13 @@ class Machine:
     """Stateless, so forked processes never draw the same numbers. Cryptographically secure."""
     clients_max: int | None = None
     """A node's connection limit, if not derived from the process's file limit. It affects the size of heartbeats."""
+
+    def byte_source(self, seed: int) -> Callable[[int], bytes]:
+        """Return a source of random bytes for frequent use. On the real machine it has no state in this process.
+
+        A simulated machine derives it from `seed`, so that the number of draws does not change the rest of a run.
+        """
+        return os.urandom if self.rng is Machine.rng else random.Random(seed).randbytes
 
     def monotonic(self) -> float:
         """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""
