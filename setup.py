@@ -30,6 +30,7 @@ COMPILED = [
     "server/loader.py",
     "server/monitoring/tracing.py",
     "server/node.py",
+    "server/pauses.py",
     "server/peers/link.py",
     "server/peers/listener.py",
     "server/peers/peers.py",

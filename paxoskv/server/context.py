@@ -11,6 +11,7 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.lifecycle.exits import Exit
 from paxoskv.server.membership.client_addresses import ClientAddresses
 from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.pauses import Pauses
 from paxoskv.server.peers.clocks import Clocks
 from paxoskv.wire import peer
 from paxoskv.wire.net.machine import current_machine
@@ -59,6 +60,7 @@ class NodeContext:
         self.clock_offset = 0.0
         """Seconds added to `now` by fault injection."""
         self.clocks = Clocks(self)
+        self.pauses = Pauses()
         self._started_at = self.machine.monotonic()
         self._tasks: dict[asyncio.Task[None], None] = {}
 

@@ -72,6 +72,7 @@ class Dispatcher:
         self.id = context.id
         self.admin = admin
         self.log = context.log
+        self.pauses = context.pauses
         self.runs_scripts = context.options.runs_scripts
         self.key_bytes_max = context.config.limits.key_bytes_max
         self.value_bytes_max = context.config.limits.value_bytes_max

@@ -16,9 +16,12 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.paxos.messages import Forwards
+from paxoskv.raft.messages import Forward
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.server.context import NodeContext
 from paxoskv.server.loader import Loader
+from paxoskv.server.pauses import ABANDONED
 from paxoskv.storage.contract import Storage
 from paxoskv.transactions.iteration import IterationRunner
 from paxoskv.transactions.layer import TransactionLayer
@@ -62,6 +65,8 @@ class Driver:
         self._output = output
         self._scheduled = False
         self._appended = 0
+        self._paused_s = 0.0
+        """The pause clock at the latest iteration."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline = 0.0
         self._loader = Loader(context, storage, engine, self.wake)
@@ -161,10 +166,30 @@ class Driver:
         self._scheduled = False
         if not self._context.stopped:
             backlog_bytes = self.output_budget.refresh() if self.output_budget.used_bytes else 0
-            self._perform_effects(
-                self.runner.feed(self.engine, backlog_bytes, self.checkpointer.running, self.draining)
-            )
+            pauses = self._context.pauses
+            overdue = self._take_overdue() if pauses.check() > self._paused_s or pauses.is_catching_up() else None
+            effects = self.runner.feed(self.engine, backlog_bytes, self.checkpointer.running, self.draining)
+            if overdue:
+                effects.answers = effects.answers + [(operation, ABANDONED) for operation in overdue]
+            self._perform_effects(effects)
             self._set_timer()
+
+    def _take_overdue(self) -> list[Operation]:
+        """After a pause, remove and return the queued operations whose deadline has passed.
+
+        An engine looks at deadlines only in a tick, by which time it may have proposed a new write.
+        """
+        runner, now, pauses = self.runner, self._context.now(), self._context.pauses
+        if self._paused_s < pauses.total_s:
+            self._paused_s = pauses.total_s
+            if pauses.is_catching_up():
+                runner.messages = [(peer, without_forwarded_writes(messages)) for peer, messages in runner.messages]
+            runner.is_tick_due = True  # The engine's own queues must not wait for the timer.
+        overdue: list[Operation] = []
+        for queue in (self.checkpointer.stall.waiting, runner.operations):
+            overdue += [operation for operation in queue if operation.deadline <= now]
+            queue[:] = [operation for operation in queue if operation.deadline > now]
+        return overdue
 
     def _perform_effects(self, effects: Effects[Any]) -> None:
         context = self._context
@@ -193,6 +218,14 @@ class Driver:
             # uvloop rounds to the nearest millisecond, and would spin through the last half of one.
             delay_ms = math.ceil(max(deadline - self._context.now(), 0.0) * 1000)
             self._timer = self._context.loop.call_later(delay_ms / 1000, self._on_timer)
+
+
+def without_forwarded_writes(messages: list[Any]) -> list[Any]:
+    """Filter messages that have waited through a pause.
+
+    Forwarded writes carry no deadline. Losing them is safe, and a peer that still wants them sends them again.
+    """
+    return [message for message in messages if not isinstance(message, (Forwards, Forward))]
 
 
 def _is_same_stream(earlier: Operation, later: Operation) -> bool:

@@ -14,6 +14,7 @@ from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.session import AccessControl, Session
+from paxoskv.server.pauses import Pauses
 from paxoskv.server.redis.atomic.worker import respond
 from paxoskv.server.redis.connection import RedisConnection
 from paxoskv.server.redis.cursors import Cursors
@@ -62,6 +63,7 @@ class Host:
         self.transactions: list[Transaction] = []
         self._held_transactions: list[Transaction] = []
         self.submitted = 0
+        self.pauses = Pauses()
         self.ahead_s = 0.0
         self.limits: list[int | None] = []
         """The requested size of each scan page."""

@@ -23,6 +23,7 @@ from paxoskv.server.clients.connection import BACKLOG_S_MAX
 from paxoskv.server.clients.request_policy import STOPPING, error_of
 from paxoskv.server.lifecycle.listening import Port
 from paxoskv.server.node import Node
+from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.wire.net.output_backlog import OutputBacklog
 
 TICK_S = 1.0
@@ -105,12 +106,18 @@ class Connection(web.RequestHandler):
         self._ticks_left: float = _REQUEST_TICKS
         self._is_idle = True
         self._is_handling = False
+        self._sender = Sender(node.context.pauses)
+        self._stamp = 0.0
+        """The pause clock when the current request arrived. Pipelined requests share the first one's stamp."""
+        self._write_timeout_s: float | None = None
+        """The timeout of the current request, unless that only reads."""
         self._reading: asyncio.Timeout | None = None
         """Ends a read, which may be a long wait, when the node stops."""
         self._closed: asyncio.Future[None] = node.context.loop.create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self._sender.transport = transport
         self._socket = cast(asyncio.Transport, transport)
         self._socket.set_write_buffer_limits(high=0)  # `pause_writing` then reports everything that aiohttp buffers.
         self._backlog: OutputBacklog | None = OutputBacklog(
@@ -126,6 +133,7 @@ class Connection(web.RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         super().connection_lost(exc)
+        self._sender.transport = None
         self._clients.http.pop(self, None)
         self._clients.excess.pop(self, None)
         del self._server.request_factory, self._server.request_handler  # Both are reference cycles.
@@ -136,12 +144,17 @@ class Connection(web.RequestHandler):
             self._closed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
+        is_first = bool(data) and self._is_idle and not self._messages
+        if data:
+            self._sender.record_read(len(data))
         if data and self._is_idle:
             self._is_idle, self._ticks_left = False, self._ticks_left if self._is_excess else _REQUEST_TICKS
         try:
             super().data_received(data)
         except Exception:  # A fault in the parser must not end the node.
             self._socket.abort()
+        if is_first:
+            self._stamp = self._sender.last_stamp() if len(self._messages) == 1 else self._sender.stamp
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -227,6 +240,7 @@ class Connection(web.RequestHandler):
     async def _handle(self, http: web.BaseRequest) -> web.Response:
         self._check_sender(http)
         request = Request(http, self._session, partial(self._read_body, http))
+        self._write_timeout_s = None if http.method in ("GET", "HEAD") else request.timeout_s()
         if request.route.needs_login:
             await self._log_in(http.headers.get("Authorization"))
         self._check_open()
@@ -245,9 +259,12 @@ class Connection(web.RequestHandler):
             raise error_of(STOPPING) from None
 
     def _check_open(self) -> None:
-        """After `_end` has reported that a request changed nothing, it must not run, even if it is now complete."""
+        """Refuse an abandoned write, and a request for which `_end` has already reported that it changed nothing."""
         if self._socket.is_closing():
             raise errors.BadRequest("the connection is closed")
+        if self._write_timeout_s is not None and self._sender.has_abandoned(self._stamp, self._write_timeout_s):
+            self._dispatcher.count_request("connection", ABANDONED.status)
+            raise error_of(ABANDONED)
 
     def _check_sender(self, http: web.BaseRequest) -> None:
         if self._is_excess:

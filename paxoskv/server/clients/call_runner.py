@@ -11,13 +11,17 @@ import msgspec
 from paxoskv.core import errors, operations
 from paxoskv.server.auth.session import Session
 from paxoskv.server.clients.calls import Access
+from paxoskv.server.clients.request_policy import error_of
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
 CALLS_MAX: Final = 20_000
 """Calls in flight per connection. Most are idle long polls."""
+CALL_TIMEOUT_S: Final = 5.0
+"""An administrative request carries no timeout. It counts as abandoned after a pause of this length."""
 _REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
@@ -25,11 +29,17 @@ class CallRunner:
     """Every call gets exactly one REPLY, unless the client cancels it or disconnects."""
 
     def __init__(
-        self, context: NodeContext, dispatcher: Dispatcher, session: Session, write: Callable[[bytes], None]
+        self,
+        context: NodeContext,
+        dispatcher: Dispatcher,
+        session: Session,
+        sender: Sender,
+        write: Callable[[bytes], None],
     ) -> None:
         self._context = context
         self._dispatcher = dispatcher
         self._session = session
+        self._sender = sender
         self._write = write
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._admin_calls: set[int] = set()
@@ -45,7 +55,7 @@ class CallRunner:
             self._fail(request.id, errors.Overloaded("this connection has too many calls in flight; try again"))
             return
         self._request_bytes += len(request.payload)
-        task = self._tasks[request.id] = self._context.spawn(self._run(request))
+        task = self._tasks[request.id] = self._context.spawn(self._run(request, self._sender.stamp))
         task.add_done_callback(functools.partial(self._release, request))
 
     def cancel(self, identifier: int) -> None:
@@ -66,9 +76,9 @@ class CallRunner:
         self._request_bytes -= len(request.payload)
         self._admin_calls.discard(request.id)
 
-    async def _run(self, request: wire.CallRequest) -> None:
+    async def _run(self, request: wire.CallRequest, stamp: float) -> None:
         try:
-            self._write(framing.pack((wire.REPLY, request.id, operations.OK, await self._invoke(request))))
+            self._write(framing.pack((wire.REPLY, request.id, operations.OK, await self._invoke(request, stamp))))
         except errors.PaxosKVError as error:
             self._fail(request.id, error)
         except Exception:  # A bug in a handler must not let one request stop the node.
@@ -76,13 +86,15 @@ class CallRunner:
             self._fail(request.id, errors.OutcomeUnknown("internal error; see the node's log"))
         self._tasks.pop(request.id, None)
 
-    async def _invoke(self, request: wire.CallRequest) -> bytes:
+    async def _invoke(self, request: wire.CallRequest, stamp: float) -> bytes:
         call = self._dispatcher.admit_call(request.name, request.payload, self._session)
         try:
             argument = msgspec.msgpack.decode(request.payload, type=call.request_type)
         except framing.MALFORMED as error:
             raise errors.BadRequest(f"malformed request for call {request.name!r}: {error}") from None
         if call.access is Access.ADMIN:
+            if self._sender.has_abandoned(stamp, CALL_TIMEOUT_S):
+                raise error_of(ABANDONED)
             self._admin_calls.add(request.id)
         return framing.encode(await call.handler(self._session, argument))
 

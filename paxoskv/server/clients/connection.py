@@ -15,10 +15,11 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.server.auth.login import LoginGate
 from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
-from paxoskv.server.clients.call_runner import CallRunner
+from paxoskv.server.clients.call_runner import CALL_TIMEOUT_S, CallRunner
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.transactions.caller import Caller
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -78,7 +79,8 @@ class ClientConnection(asyncio.Protocol):
         self._session = dispatcher.open_session("")
         self._caller = Caller()
         self._gate = LoginGate(self._session, self._socket)
-        self._calls = CallRunner(context, dispatcher, self._session, self._socket.write)
+        self._sender = Sender(context.pauses)
+        self._calls = CallRunner(context, dispatcher, self._session, self._sender, self._socket.write)
         self._stall_timer: asyncio.TimerHandle | None = None
         self._stalled_checks = 0
         """Checks since the last bytes of a partial frame arrived."""
@@ -104,12 +106,14 @@ class ClientConnection(asyncio.Protocol):
             self._peername = f"{peername[0]}:{peername[1]}"
             self._session.address = peername[0]
         self._socket.attach(transport, self._budget, BACKLOG_S_MAX, self._evict)
+        self._sender.transport = transport
         if isinstance(transport, TlsStream):
             transport.on_partial_record = self._confirm_receipt
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._on_closed(self)
         self._socket.detach()
+        self._sender.transport = None
         self._gate.cancel()
         self._caller.record_close()
         self._calls.shut_down()
@@ -132,6 +136,7 @@ class ClientConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._gate.record_input(len(data), self._goodbye)
         self._caller.record_input()
+        self._sender.record_read(len(data))
         try:
             for body in self._frames.feed(data):
                 self._receipt_at = 0.0
@@ -232,6 +237,8 @@ class ClientConnection(asyncio.Protocol):
 
     def _admin_refusal(self) -> str:
         error = self._dispatcher.policy.check_access(self._session, Access.ADMIN)
+        if error is None and self._sender.has_abandoned(self._sender.stamp, CALL_TIMEOUT_S):
+            error = ABANDONED
         return "" if error is None else cast(bytes, error.value).decode()
 
     def _handshake(self, hello: wire.ClientHello) -> None:
@@ -292,8 +299,8 @@ class ClientConnection(asyncio.Protocol):
             for request in requests
         ]
         self._in_flight += len(operations)
-        if not knows_time:
-            operations = self._refuse_ttls(requests, operations)
+        if not knows_time or self._sender.stamp < self._context.pauses.check():
+            operations = self._admit(requests, operations, knows_time)
         transactions = [operation for operation in operations if operation.kind == TRANSACTION]
         if transactions:
             operations = [operation for operation in operations if operation.kind != TRANSACTION]
@@ -302,11 +309,13 @@ class ClientConnection(asyncio.Protocol):
             self._dispatcher.submit_transaction(operation, self._session, self._caller)
         self._throttle()
 
-    def _refuse_ttls(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:
-        """Refuse the operations with a TTL, which the client then sends again, and return the others."""
+    def _admit(self, requests: list[wire.Request], operations: list[Operation], knows_time: bool) -> list[Operation]:
+        """Refuse abandoned writes, and TTLs while the time is unknown. Return the other operations."""
         others: list[Operation] = []
         for request, operation in zip(requests, operations, strict=True):
-            if request.lifetime_ms is None:
+            if request.kind != GET and self._sender.has_abandoned(self._sender.stamp, request.timeout_ms / 1000):
+                self._dispatcher.refuse(operation, self._session, ABANDONED)
+            elif knows_time or request.lifetime_ms is None:
                 others.append(operation)
             else:
                 self._dispatcher.refuse(operation, self._session, _TIME_UNKNOWN)
@@ -416,7 +425,10 @@ class ClientConnection(asyncio.Protocol):
 
     def _throttle(self) -> None:
         """Read requests only while the client reads its replies and has few enough in flight."""
-        self._socket.want_input(self._socket.is_writable and self._in_flight < _IN_FLIGHT_MAX)
+        reading = self._socket.is_writable and self._in_flight < _IN_FLIGHT_MAX
+        if reading and not self._socket.wants_input:
+            self._sender.record_resumed_reading()
+        self._socket.want_input(reading)
 
     def _evict(self) -> None:
         self._context.log.warning("client closed", client=self._peername, reason="it does not read its replies")

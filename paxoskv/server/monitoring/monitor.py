@@ -82,9 +82,11 @@ class Monitor:
     async def run(self) -> None:
         """Run all checks periodically until cancelled."""
         self._context.spawn(probe_disk(self._storage))
+        self._context.pauses.start()
         while True:
             slept_at = self._context.machine.monotonic()
             await asyncio.sleep(_INTERVAL_S)
+            self._context.pauses.check()
             # After a process pause, finished commits may not have been collected yet.
             if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
                 self._check_disk()

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import without_forwarded_writes
 from paxoskv.server.monitoring.repeats import Repeats
 from paxoskv.server.peers.host import PeerHost
 from paxoskv.transactions.notes import Notes
@@ -299,6 +300,9 @@ class PeerConnection(asyncio.Protocol):
         if self._checked_frames is None:
             for message in messages:
                 check_result_tables(message)
+        pauses = self._context.pauses
+        if pauses.stamp_peer_input() < pauses.total_s:
+            messages = without_forwarded_writes(messages)
         self._host.on_messages(hello.node, messages)
 
     def _confirm_commits(self, heartbeat: peer.Heartbeat) -> peer.Heartbeat:

@@ -6,18 +6,19 @@ send blocks for too long.
 """
 
 import asyncio
-import select
 from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.results import Result
 from paxoskv.server.auth.login import LoginGate
+from paxoskv.server.pauses import Sender
 from paxoskv.server.redis.host import Host
 from paxoskv.server.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.server.redis.pipeline import Pipeline, Waiter
 from paxoskv.server.redis.session import Session, Sessions
 from paxoskv.wire.net.client_socket import ClientSocket
 from paxoskv.wire.net.partial_requests import SMALL_BYTES
+from paxoskv.wire.net.sockets import has_hung_up
 
 BACKLOG_S_MAX: Final = 60.0
 """A client that reads none of its output backlog for this long is disconnected."""
@@ -28,8 +29,6 @@ _ALL_UNPARSED_BYTES_MAX: Final = 256 * 1024 * 1024
 _PARSE_CHUNK_BYTES: Final = 256 * 1024
 _IDLE_S: Final = 1.0
 """At shutdown, a client that has been idle for this long is assumed to have no request in transit."""
-# Linux only. Elsewhere, polling detects a reset but not a half-close.
-_POLLRDHUP: Final[int] = getattr(select, "POLLRDHUP", 0)
 
 
 class RedisConnection(asyncio.Protocol):
@@ -40,11 +39,14 @@ class RedisConnection(asyncio.Protocol):
         self._sessions = sessions
         self._session = Session(host, sessions, address="", local_address="")
         self._session.access = host.open_session("")
-        self._pipeline = Pipeline(self._session, self)
+        self._sender = Sender(host.pauses)
+        self._pipeline = Pipeline(self._session, self, self._sender)
         self._parser = Parser(COMMAND_BYTES_MAX)
         self._socket = ClientSocket()
         self._gate = LoginGate(self._session.access, self._socket)
         self._unparsed = bytearray()
+        self._unparsed_by_stamp: dict[float, int] = {}
+        """How many of those bytes have each stamp, oldest first. There are several only after a pause."""
         self._holds_partial_request = False
         """Whether the parser's memory counts against the node's limit on partial requests."""
         self._half_closed = False
@@ -61,6 +63,7 @@ class RedisConnection(asyncio.Protocol):
         self._session.address = _address(transport.get_extra_info("peername"))
         self._session.local_address = _address(transport.get_extra_info("sockname"))
         self._session.pending = self._pipeline.pending
+        self._sender.transport = transport
         self._sessions.add(self._session)
         self._sessions.connections[self] = None
 
@@ -68,12 +71,17 @@ class RedisConnection(asyncio.Protocol):
         if self._pipeline.ended:
             return
         self._gate.record_input(len(data), self._refuse_anonymous)
+        self._sender.record_read(len(data))
+        stamp = self._sender.stamp
         if self._has_waiting_input() or not self._socket.is_writable:
             self._unparsed += data
+            self._unparsed_by_stamp[stamp] = self._unparsed_by_stamp.get(stamp, 0) + len(data)
             self._sessions.unparsed_bytes += len(data)
             self._throttle()
         else:
             self._parse(data)
+            self._pipeline.stamp = stamp
+            self._pipeline.last_stamp = self._sender.last_stamp() if self._parser.is_between_commands() else stamp
             self._advance()
 
     def eof_received(self) -> bool:
@@ -83,6 +91,7 @@ class RedisConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._socket.detach()
+        self._sender.transport = None
         self._gate.cancel()
         self._pipeline.close()
         self._sessions.fair_queue.backlogged.discard(self)
@@ -236,8 +245,13 @@ class RedisConnection(asyncio.Protocol):
         if self._parser.has_more and not self._pipeline.ended:
             self._parse(b"")
         elif self._can_parse_buffer():
-            chunk = bytes(self._unparsed[:_PARSE_CHUNK_BYTES])
-            del self._unparsed[:_PARSE_CHUNK_BYTES]
+            sizes = self._unparsed_by_stamp
+            stamp = self._pipeline.stamp = self._pipeline.last_stamp = next(iter(sizes))
+            chunk = bytes(self._unparsed[: min(sizes[stamp], _PARSE_CHUNK_BYTES)])
+            del self._unparsed[: len(chunk)]
+            sizes[stamp] -= len(chunk)
+            if not sizes[stamp]:
+                del sizes[stamp]
             self._sessions.unparsed_bytes -= len(chunk)
             self._parse(chunk)
         self._advance()
@@ -252,6 +266,8 @@ class RedisConnection(asyncio.Protocol):
         all_max = _ALL_UNPARSED_BYTES_MAX // 2 if self._socket.is_writable else _ALL_UNPARSED_BYTES_MAX
         size = len(self._unparsed)
         reading = not size or (size < _UNPARSED_BYTES_MAX and self._sessions.unparsed_bytes < all_max)
+        if reading and not self._socket.wants_input:
+            self._sender.record_resumed_reading()
         self._socket.want_input(reading)
 
 
@@ -267,13 +283,6 @@ class _LingeringClose(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.closed.done():
             self.closed.set_result(None)
-
-
-def has_hung_up(transport: asyncio.BaseTransport) -> bool:
-    """Whether the client has closed or half-closed the connection. Works while reading is paused."""
-    poll = select.poll()
-    poll.register(transport.get_extra_info("socket").fileno(), _POLLRDHUP)
-    return bool(poll.poll(0))
 
 
 def _address(name: object) -> str:

@@ -8,6 +8,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.server.auth.session import Session
+from paxoskv.server.pauses import Pauses
 from paxoskv.server.redis.cursors import Cursors
 from paxoskv.transactions.transaction import Transaction
 from paxoskv.wire.net.output_backlog import OutputBudget
@@ -54,6 +55,10 @@ class Host(Protocol):
     @property
     def partial_requests(self) -> PartialRequests:
         """Memory accounting for partially received requests."""
+
+    @property
+    def pauses(self) -> Pauses:
+        """The clock of the node's own pauses."""
 
     @property
     def cursors(self) -> Cursors:
@@ -130,6 +135,9 @@ class Host(Protocol):
         The host later calls `connection.completed(waiter, result)` for each, and then `connection.flush()` if that
         returned True. It calls neither before `submit` returns. The steps of a larger request are not counted.
         """
+
+    def refuse(self, operation: Operation, session: Session, error: Result) -> None:
+        """Answer an operation with an error, which is delivered as for `submit`."""
 
     def begin(self, transaction: Transaction, needs: Sequence[Operation], session: Session) -> None:
         """Start a transaction if `submit` would accept all of `needs`, which must cover its keys.

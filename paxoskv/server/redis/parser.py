@@ -70,6 +70,10 @@ class Parser:
         self.has_more = False
         """Parsing paused inside a long command. Call `feed` again, with b"" if there is no new input."""
 
+    def is_between_commands(self) -> bool:
+        """Whether the input so far ends with a complete command."""
+        return not (self._left or self._rest)
+
     def kept_bytes(self) -> int:
         """Return the memory held for a partially received array."""
         if not self._left:

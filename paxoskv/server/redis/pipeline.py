@@ -13,15 +13,17 @@ Calls run concurrently, as far as `order` allows.
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from typing import Final, Protocol
+from functools import partial
+from typing import Any, Final, Protocol
 
 from paxoskv.core import errors
 from paxoskv.core.context import SMALL_REPLY_BYTES
 from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.server.pauses import ABANDONED, Sender
 from paxoskv.server.redis import replies, rights
-from paxoskv.server.redis.atomic.job import DEFERRED
+from paxoskv.server.redis.atomic.job import DEFERRED, Job
 from paxoskv.server.redis.commands import find
 from paxoskv.server.redis.commands.client import NO_DATABASE
 from paxoskv.server.redis.commands.expiry import TimeUnknown
@@ -89,15 +91,21 @@ class Driver(Protocol):
 class Pipeline:
     """The commands of one connection, from parsed arguments to encoded replies."""
 
-    def __init__(self, session: Session, driver: Driver) -> None:
+    def __init__(self, session: Session, driver: Driver, sender: Sender) -> None:
         self.queued: deque[list[bytes]] = deque()
         """Commands that have not started. An empty command marks the position of a protocol error."""
+        self.stamp = 0.0
+        """The pause clock when the queued commands arrived (`server.pauses`)."""
+        self.last_stamp = 0.0
+        """The same for the last of them, which may be known to be younger."""
         self.ended = False
         """No more commands start: set by QUIT, a protocol error or `close`."""
         self._session = session
         self._sessions = session.sessions
         self._host = session.host
         self._driver: Driver | None = driver
+        self._sender = sender
+        self._pauses = session.host.pauses
         self._validator = Validator(session.host)
         self._calls: deque[CommandCall] = deque()
         """Started commands whose replies have not been taken, oldest first."""
@@ -194,6 +202,7 @@ class Pipeline:
         call = SingleCall(IN_FLIGHT, value_reply if kind == GET else ok_reply)
         call.key = key
         call.protocol = self._session.protocol
+        call.stamp = self._next_stamp()
         self._calls.append(call)
         order.busy[key] = EXCLUSIVE if kind == GET else 1
         order.ready.append(Operation(kind, key, value, None, now + OPERATION_S_MAX, (self._driver, call)))
@@ -376,9 +385,17 @@ class Pipeline:
         self._start_step(plan, plan)
         return True
 
+    def _next_stamp(self) -> float:
+        """Return the stamp of the first queued command."""
+        return self.last_stamp if len(self.queued) == 1 else self.stamp
+
     def _add_call(self, call: CommandCall) -> None:
         session = self._session
         call.protocol = session.protocol
+        call.stamp = self._next_stamp()
+        job = call.operation if isinstance(call, SingleCall) else call.job if isinstance(call, Plan) else None
+        if isinstance(job, Job):
+            job.is_abandoned = partial(self._sender.has_abandoned, call.stamp, OPERATION_S_MAX)
         if session.replies != ON:
             call.silent = session.replies in (OFF, SKIP)
             if session.replies == SKIP:
@@ -414,11 +431,28 @@ class Pipeline:
             order.start_deletions()
         if order.ready:
             operations, order.ready = order.ready, []
+            if self._calls and self._calls[0].stamp < self._pauses.check():
+                operations = self._refuse_abandoned(operations)
             self._host.submit(operations, self._session.access)
         while order.ready_jobs:
             self._sessions.executor.submit(self._host, order.ready_jobs.pop(0))
         while self._ready_scans:
             self._host.scan(self._ready_scans.pop(0), self._session.access)
+
+    def _refuse_abandoned(self, operations: list[Operation]) -> list[Operation]:
+        """Return the operations that may still start after a pause.
+
+        Each passes here, however long it has waited for earlier commands. Jobs wait again, so `JobBatch` checks them.
+        """
+        others: list[Operation] = []
+        for operation in operations:
+            reply: Any = operation.reply
+            call: Any = reply[1][0] if isinstance(reply[1], tuple) else reply[1]
+            if operation.kind != GET and self._sender.has_abandoned(call.stamp, OPERATION_S_MAX):
+                self._host.refuse(operation, self._session.access, ABANDONED)
+            else:
+                others.append(operation)
+        return others
 
     def record_result(self, waiter: Waiter, result: Result) -> None:
         """Record an operation's result. This may complete replies and make other operations ready."""

@@ -1,9 +1,12 @@
-"""TCP options that asyncio does not set."""
+"""TCP options that asyncio does not set, and TCP state that it does not report."""
 
 import asyncio
 import contextlib
+import math
+import select
 import socket
 import struct
+import sys
 from typing import Final
 
 # Keepalive idle time, probe count and probe interval.
@@ -12,6 +15,41 @@ _PROBES: Final = 6
 _PROBE_S: Final = 10
 _UNACKNOWLEDGED_S: Final = 5
 _UNSENT_BYTES: Final = 128 * 1024
+# Of Linux's `struct tcp_info`: the state, and the milliseconds since data last arrived.
+_TCP_INFO: Final = struct.Struct("=B51xI")
+_ESTABLISHED: Final = 1
+
+
+def has_hung_up(transport: asyncio.BaseTransport) -> bool:
+    """Whether the other side has closed or half-closed the connection, even if unread input precedes that.
+
+    Only Linux shows a half-close. Elsewhere, this detects a reset.
+    """
+    if transport.is_closing() or transport.get_extra_info("close_notify"):
+        return True
+    info = _read_tcp_info(transport)
+    return _is_ready(transport, 0) if info is None else info[0] > _ESTABLISHED
+
+
+def last_read_age_s(transport: asyncio.BaseTransport) -> float:
+    """Return how long ago the last byte that was read had arrived, or infinity if the kernel cannot tell."""
+    info = _read_tcp_info(transport)
+    return math.inf if info is None or _is_ready(transport, select.POLLIN) else info[1] / 1000
+
+
+def _read_tcp_info(transport: asyncio.BaseTransport) -> tuple[int, ...] | None:
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError, struct.error):
+            connection = transport.get_extra_info("socket")
+            return _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
+    return None
+
+
+def _is_ready(transport: asyncio.BaseTransport, events: int) -> bool:
+    poll = select.poll()
+    if (descriptor := transport.get_extra_info("socket").fileno()) >= 0:
+        poll.register(descriptor, events)
+    return bool(poll.poll(0))
 
 
 def keep_alive(transport: asyncio.BaseTransport) -> None:

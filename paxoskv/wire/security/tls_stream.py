@@ -55,6 +55,8 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         self._application: asyncio.Protocol | None = None
         self._error: OSError | None = None
         self._input_ended = self._output_ended = False
+        self._has_close_notify = False
+        """Set before the application gets the data that precedes the other side's close_notify."""
 
     # Called by the TCP transport.
 
@@ -135,6 +137,7 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         except ssl.SSLError as error:
             self.fail(explain_failure(error))
         self._flush()
+        self._has_close_notify = has_ended
         if self._application is not None and not self.tcp.is_closing():
             if data := b"".join(records):
                 self._application.data_received(data)
@@ -200,6 +203,8 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         return self.tcp.is_closing()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "close_notify":
+            return self._has_close_notify
         return self._tls.getpeercert() if name == "peercert" else self.tcp.get_extra_info(name, default)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:

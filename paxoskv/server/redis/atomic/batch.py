@@ -16,6 +16,7 @@ from paxoskv.core import errors
 from paxoskv.core.guard_operations import Write
 from paxoskv.core.operations import CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, TRANSACTION, Operation
 from paxoskv.core.results import Result
+from paxoskv.server.pauses import ABANDONED
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import DEFERRED, Job
 from paxoskv.server.redis.atomic.limits import REMEDY
@@ -68,6 +69,12 @@ class JobBatch:
 
     async def commit(self) -> list[Result]:
         """Return the results of the first jobs, at least one. The others have had no effect."""
+        for index, job in enumerate(self._jobs):
+            if job.is_abandoned():
+                if not index:
+                    return [ABANDONED]
+                del self._jobs[index:]
+                break
         if self._host.now() >= self._deadline:
             return [_result_of(_TIMED_OUT)]
         if len(self._jobs[0].program.keys) < 2 and (results := await self._commit_optimistically()):

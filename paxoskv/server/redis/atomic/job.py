@@ -1,5 +1,6 @@
 """The unit of atomic execution."""
 
+from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.guard_operations import Write
@@ -15,7 +16,18 @@ DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
 class Job(Operation):
     """A program, which a pipeline orders like a conditional write. Its result's value is the encoded reply."""
 
-    __slots__ = ("access", "is_read_only", "program", "puts", "reads", "size", "submitted_at", "timeout_s", "watched")
+    __slots__ = (
+        "access",
+        "is_abandoned",
+        "is_read_only",
+        "program",
+        "puts",
+        "reads",
+        "size",
+        "submitted_at",
+        "timeout_s",
+        "watched",
+    )
 
     def __init__(self, program: Program, size: int, access: Access) -> None:
         super().__init__(CAS, program.keys[0] if program.keys else b"", condition=b"")
@@ -26,6 +38,8 @@ class Job(Operation):
         self.reads: list[bytes] = program.keys
         """The keys whose values the program may need."""
         self.is_read_only = False
+        self.is_abandoned: Callable[[], bool] = bool
+        """Whether the job has waited through a pause of the node, and must not start (`server.pauses`)."""
         self.puts: dict[bytes, Write] = {}
         """The writes of an MSET, in place of steps. They need neither the worker nor the read right."""
         self.submitted_at = 0.0

@@ -8,6 +8,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.numbers import parse_integer
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.server.pauses import ABANDONED
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.atomic.job import Job
 from paxoskv.server.redis.session import Session
@@ -44,7 +45,7 @@ class CommandError(Exception):
 class CommandCall:
     """A started command whose reply has not been sent."""
 
-    __slots__ = ("deletes", "protocol", "reply", "silent")
+    __slots__ = ("deletes", "protocol", "reply", "silent", "stamp")
 
     def __init__(self, reply: bytes | None = None) -> None:
         self.reply = reply
@@ -53,6 +54,8 @@ class CommandCall:
         self.deletes = False
         self.silent = False
         """Whether CLIENT REPLY suppresses the reply."""
+        self.stamp = 0.0
+        """The pause clock when the command arrived (`server.pauses`)."""
 
 
 @final
@@ -66,6 +69,7 @@ class SingleCall(CommandCall):
 
     def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes], has_ttl: bool = False) -> None:
         self.has_ttl = has_ttl
+        self.stamp = 0.0
         self.reply = None
         self.silent = False
         self.deletes = operation.kind in _DELETIONS
@@ -349,7 +353,7 @@ def failure(result: Result) -> bytes | None:
     if result.status < operations.ERROR_STATUS_MIN:
         return None
     # CLUSTERDOWN would make a cluster client reconnect to all nodes.
-    code = "TRYAGAIN" if result is KEY_BUSY else _CODES.get(result.status, "ERR")
+    code = "TRYAGAIN" if result is KEY_BUSY or result is ABANDONED else _CODES.get(result.status, "ERR")
     return replies.error(f"{code} {_reason(result)}")
 
 
