@@ -4,6 +4,8 @@ Redis runs commands serially. Here that would cost a quorum round trip each, so 
 
 - Commands on one key keep their order, so a client reads its own writes. Unconditional writes are still submitted
   together, because the engine applies them in submission order. Consecutive blocked reads share one operation.
+  Consecutive scripts and transactions share a commit: the first holds the key, and its batch takes the blocked ones
+  along. Those that it does not finish stay blocked, so none loses its place or spends its timeout on the wait.
 - Commands on different keys with the same hash tag run one after another.
 - A deletion waits for all earlier commands except deletions, because it may release a lock that guards them. It stops
   waiting if an unconditional write to its key follows, since locks are not acquired that way. A script or
@@ -16,6 +18,8 @@ and no later command starts before it. No command waits for a later one.
 
 from collections import deque
 from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import islice
 from typing import Final
 
 from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
@@ -151,11 +155,38 @@ class Order:
         operation.reply = (self._connection, waiting)
         if isinstance(operation, Job):
             operation.program.may_delete = call.deletes or self._calls[0] is call
+            operation.followers = partial(self._lend_followers, call) if call.key else None
             self.ready_jobs.append(operation)
             return
         # Breaks a reference cycle. Collecting these cycles would take a tenth of the CPU time under load.
         call.operation = IN_FLIGHT
         self.ready.append(operation)
+
+    def _lend_followers(self, first: SingleCall, count_max: int) -> list[Job]:
+        """Return the jobs that are blocked directly behind a running one. See `Job.followers`."""
+        jobs: list[Job] = []
+        if first.key not in self.blocked:
+            return jobs
+        unfinished = [call for call in self._calls if not call.deletes and call.reply is None and call is not first]
+        for call in islice(self.blocked[first.key], count_max):
+            job = call.operation
+            # A batch marks watched keys only for its first job.
+            if not isinstance(job, Job) or job.watched is not None or not job.may_follow:
+                break
+            # A deletion overtakes nothing if all unfinished calls before it are part of the same commit.
+            job.program.may_delete = unfinished[len(jobs)] is call
+            job.reply = (self._connection, call)
+            jobs.append(job)
+        return jobs
+
+    def finish(self, call: SingleCall) -> None:
+        """Release a finished call's key. A job that has followed another never held it, and only leaves the line."""
+        job = call.operation
+        if not isinstance(job, Job) or job.program.follows is None:
+            self.release(call.key)
+        elif self._connection is not None:
+            oldest = self.blocked[call.key].popleft()
+            assert oldest is call, "followers finish in order"
 
     def share(self, reads: list[SingleCall], result: Result) -> list[SingleCall]:
         """Return the reads that get this result. Each reply copies the value, so large values serve fewer reads."""

@@ -463,7 +463,7 @@ class Pipeline:
             reply = waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
             if len(reply) > SMALL_REPLY_BYTES:
                 waiter.reply = self._admit_reply(waiter, reply, waiter.kind != GET)
-            self._order.release(waiter.key)
+            self._order.finish(waiter)
         elif isinstance(waiter, list):
             for read in self._order.share(waiter, result):
                 reply = read.reply = failure(result) or read.finish(result, read.protocol)

@@ -20,10 +20,11 @@ from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation
 from paxoskv.server.redis import connection as connections
 from paxoskv.server.redis.commands import keyspace
 from paxoskv.server.redis.commands.table import Plan, SingleCall
-from paxoskv.server.redis.connection import _address, has_hung_up
+from paxoskv.server.redis.connection import _address
 from paxoskv.server.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
 from paxoskv.server.redis.order import OPERATION_S_MAX
 from paxoskv.wire.net.partial_requests import PartialRequests
+from paxoskv.wire.net.sockets import has_hung_up
 
 
 def test_addresses_are_written_as_redis_writes_them() -> None:

@@ -11,6 +11,7 @@ from paxoskv.core import errors
 from paxoskv.core.address import Address
 from paxoskv.server.clients import call_runner, connection
 from paxoskv.server.monitoring.requests import RequestStats
+from paxoskv.server.pauses import Sender
 from paxoskv.server.redis.atomic import executor, process
 from paxoskv.server.redis.commands import transactions
 from paxoskv.wire.client import CallRequest
@@ -115,7 +116,8 @@ def test_native_scans_and_calls_that_are_refused_are_counted(mode, monkeypatch):
         assert probe.take().keys() == {"scan overloaded"}
         dispatcher = probe.node.dispatcher
         monkeypatch.setattr(call_runner, "CALLS_MAX", 0)
-        runner = call_runner.CallRunner(probe.node.context, dispatcher, dispatcher.open_session(""), lambda frame: None)
+        session, sender = dispatcher.open_session(""), Sender(dispatcher.pauses)
+        runner = call_runner.CallRunner(probe.node.context, dispatcher, session, sender, lambda frame: None)
         runner.start(CallRequest(1, "map", b""))
         assert probe.take() == {"call overloaded": 1}
         dispatcher.access.install(None)

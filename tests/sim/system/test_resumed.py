@@ -9,7 +9,6 @@ from harness.rules import Rules
 from paxoskv.core.address import Address
 from paxoskv.core.operations import PUT
 from paxoskv.server.clients.calls import Access
-from paxoskv.sim.system.network import Transport
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from sim.system.scripted import run
@@ -28,12 +27,6 @@ WRITES = {
 }
 KINDS = [*WRITES, "native"]
 rules = Rules()
-
-
-@pytest.fixture(autouse=True)
-def _tcp_state(monkeypatch):
-    info = Transport.tcp_info
-    monkeypatch.setattr(Transport, "tcp_info", lambda end: bytes([8 if end._input_end else 1]) + info(end)[1:])
 
 
 def catches(name, where, old, new, *arguments):

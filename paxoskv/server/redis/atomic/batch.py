@@ -124,6 +124,8 @@ class JobBatch:
             except WorkerFailed as error:
                 if len(self._jobs) == 1:
                     return Response([error.refusal], {})
+                for job in self._jobs:
+                    job.may_follow = False
                 del self._jobs[1:]  # Any of them may be the cause.
                 continue
             if (watched := self._jobs[0].watched) is not None:

@@ -2,11 +2,15 @@
 
 A job joins the queue of a running batch that uses one of its keys, or else starts a queue. Jobs on one key and jobs on
 several have separate queues, because only the latter always need locks. Safety does not depend on the queues.
+
+A connection has one job per key in a queue. Room that is left in a batch goes to the jobs that wait behind those in
+their connections, so a long pipeline shares commits, but never stands ahead of another client.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Any, Final, cast
 
 from paxoskv.core import errors
@@ -145,7 +149,7 @@ class Executor:
             host.count_request(job.name, result.status, host.now() - job.submitted_at)
         self._queued_bytes -= job.size
         connection, waiter = cast("tuple[Any, object]", job.reply)
-        job.reply = None
+        job.reply = job.followers = None  # Both are reference cycles.
         if connection.completed(waiter, result):
             asyncio.get_running_loop().call_soon(connection.flush)
 
@@ -162,7 +166,7 @@ class Executor:
         jobs = _next_batch(queue.jobs)
         first = jobs[0]
         if len(first.program.keys) < 2:
-            return await JobBatch(host, worker, jobs, first.deadline).commit()
+            return await self._commit_with_followers(host, worker, jobs)
         keys = keys_of(jobs)
         queue.register(keys)
         if len(keys) <= _SMALL_KEYS_MAX and not first.puts:
@@ -173,6 +177,36 @@ class Executor:
             return await JobBatch(host, worker, jobs, host.now() + first.timeout_s).commit()
         finally:
             self._window.release(len(keys))
+
+    async def _commit_with_followers(self, host: Host, worker: Worker, jobs: list[Job]) -> list[Result]:
+        """Commit jobs on one key, and return their results as `JobBatch` does. Their followers are answered here."""
+        followers, began = _borrow_followers(jobs), host.now()
+        results = await JobBatch(host, worker, jobs + followers, jobs[0].deadline).commit()
+        for job, result in zip_longest(followers, results[len(jobs) :]):
+            if result is None or result is DEFERRED:
+                job.reply = job.program.follows = None
+            else:
+                job.submitted_at = began
+                self._queued_bytes += job.size  # It has bypassed `submit`.
+                self._finish(host, job, result)
+        return results[: len(jobs)]
+
+
+def _borrow_followers(jobs: list[Job]) -> list[Job]:
+    """Return the followers that fit into a batch after `jobs`, each linked to its predecessor."""
+    followers: list[Job] = []
+    size = sum([job.size for job in jobs])
+    for index, job in enumerate(jobs):
+        previous, room = index, _BATCH_MAX - len(jobs) - len(followers)
+        for follower in job.followers(room) if job.followers and room else ():
+            size += follower.size
+            if size > _BATCH_BYTES:
+                follower.reply = None
+                continue
+            follower.program.unwritable = job.program.unwritable
+            follower.program.follows, previous = previous, len(jobs) + len(followers)
+            followers.append(follower)
+    return followers
 
 
 def _next_batch(queue: deque[Job]) -> list[Job]:

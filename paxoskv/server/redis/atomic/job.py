@@ -18,8 +18,10 @@ class Job(Operation):
 
     __slots__ = (
         "access",
+        "followers",
         "is_abandoned",
         "is_read_only",
+        "may_follow",
         "program",
         "puts",
         "reads",
@@ -38,6 +40,13 @@ class Job(Operation):
         self.reads: list[bytes] = program.keys
         """The keys whose values the program may need."""
         self.is_read_only = False
+        self.followers: Callable[[int], list[Job]] | None = None
+        """Lends up to this many jobs of its connection that wait directly behind it, to share its commit.
+
+        Each has its `reply` set. The borrower answers it before this job, or returns it by clearing `reply`.
+        """
+        self.may_follow = True
+        """False once it was in a batch that broke the worker. It could otherwise break that of each job before it."""
         self.is_abandoned: Callable[[], bool] = bool
         """Whether the job has waited through a pause of the node, and must not start (`server.pauses`)."""
         self.puts: dict[bytes, Write] = {}

@@ -41,6 +41,8 @@ class Program(Struct):
     """The keys for which the client lacks the write right."""
     may_delete: bool = True
     """False while a deletion could overtake earlier commands of the connection; see `server.redis.order`."""
+    follows: int | None = None
+    """The index in the request of its connection's previous program. If that one must wait, so must this one."""
 
 
 class KeyCopy(Struct, frozen=True):
@@ -77,7 +79,7 @@ class Response(Struct, frozen=True):
     """The outcome of the first programs of a request, at least one."""
 
     replies: list[bytes | Refusal | None]
-    """None for a program that had no effect because it may not delete a key yet."""
+    """None for a program that had no effect because it may not delete a key yet, or follows such a program."""
     writes: dict[bytes, Write]
 
 

@@ -242,7 +242,8 @@ def respond(request: Request, cpu_time: Callable[[], float] = time.process_time)
     stop_at = cpu_time() + _BATCH_CPU_S
     size = 0
     for program in request.programs:
-        reply = draft.run(program)
+        must_wait = program.follows is not None and finished[program.follows] is None
+        reply = None if must_wait else draft.run(program)
         finished.append(reply)
         size += len(reply) if isinstance(reply, bytes) else 0
         if cpu_time() > stop_at or size > _BATCH_REPLY_BYTES:
