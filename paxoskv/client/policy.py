@@ -163,9 +163,9 @@ _QUEUED_LIMIT_S_MAX: Final = 0.4
 """An attempt that has waited in a moving queue may stand still for as long again, up to this time. A short pause would
 otherwise copy the whole queue to another node.
 Trial: test_a_short_pause_does_not_copy_a_long_queue_of_holds_to_another_node"""
-_HOLD_PATIENCE_S: Final = 0.25
-"""How long a responsive node may take to lock the keys that `transact` reads. It may be waiting for another caller's
-locks, and a needless copy would lock the keys a second time.
+_HOLD_PATIENCE_S: Final = 0.1
+"""How long a responsive node may make no progress in locking the keys that `transact` reads, since a needless copy
+would lock them a second time. A wait for another caller's locks counts as progress, and needs no patience.
 Trial: test_a_short_wait_for_a_hold_does_not_lock_its_keys_twice"""
 _BARE_QUORUM_PATIENCE_S: Final = 1.0
 """The same for any transaction while only a majority of its replicas is up. Another node would wait for the same

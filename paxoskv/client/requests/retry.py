@@ -240,6 +240,9 @@ class RetryingRequest:
 
     def _mark_slow(self, link: Link, now: float) -> None:
         link.health.mark_slow(self._is_read, now, self._request.request_class == TRANSACTION)
+        if self._request.begins_hold:
+            # A hold only reads, but is routed like a write. The next one would otherwise wait for this node again.
+            link.health.mark_slow(False, now, is_transaction=True)
 
     def _record_latency(self, attempt: Attempt) -> None:
         router, request, now = self._router, self._request, self._loop.time()

@@ -180,8 +180,19 @@ def test_a_client_with_only_small_transactions_learns_to_fail_over_early():
 
 def test_a_short_wait_for_a_hold_does_not_lock_its_keys_twice():
     async def action(stage, kv):
-        stall_disks(stage, 0.15)
+        stall_disks(stage, 0.08)
         await begin_hold(kv, [b"k"], [b"k"], (), 5, False, 50)
+
+    assert last_call(action).attempts == 1
+
+
+def test_only_the_first_hold_waits_for_a_node_that_is_cut_off():
+    async def action(stage, kv):
+        with stage.cut_link(1, 2), stage.cut_link(1, 3):
+            for key, bound_s in (b"a", 0.17), (b"b", 0.03):
+                began = stage.now
+                await begin_hold(kv, [key], [key], (), 5, False, 50)
+                assert stage.now - began < bound_s
 
     assert last_call(action).attempts == 1
 
