@@ -285,8 +285,14 @@ class BlockingClient(Unpicklable):
     ) -> Entry:
         """See `Client.update`. The function runs on the calling thread."""
         update = self._client._begin_update(key, ttl, timeout)
-        while (entry := self._run(update.write(function(self._run(update.read()))))) is None:
-            pass
+        thread = self._thread
+        try:
+            while (entry := self._run(update.write(function(self._run(update.read()))))) is None:
+                pass
+        except BaseException:
+            if os.getpid() == thread.process:
+                thread.post(update.end)
+            raise
         return entry
 
     def atomic(self) -> BlockingAtomic:
